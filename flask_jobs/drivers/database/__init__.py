@@ -77,7 +77,7 @@ def create_as(driver_class: type[D], settings: ConnectionSettings, surroundings:
     # The dashboard's drivers are read-only, and must not wait for one of the app's connections.
     if direct_url is not None and app_engine is not None and surroundings.answer_within is None:
         driver.direct_url = DirectUrl(driver.dialect, driver.engine, app_engine, surroundings.app_connection)
-    # Check now, so that the dispatch fails rather than the later commit that the job is deferred to.
+    # Check now, so that an error is raised by the dispatch rather than by the commit that the job is deferred to.
     driver.dialect.check_engine(engine)
     return driver
 
@@ -95,7 +95,7 @@ def _direct_url(settings: ConnectionSettings, app_engine: sa.Engine | None, wher
 
 
 def _is_supported(engine: sa.Engine) -> bool:
-    """Whether the driver can use this engine for its own transactions, not just to push within the app's."""
+    """Whether the driver can run its own transactions on this engine, rather than only push in app transactions."""
     return engine.dialect.name == "sqlite" or engine.dialect.driver in SUPPORTED_DRIVERS
 
 
@@ -123,9 +123,9 @@ def _parse_url(value: object, where: str) -> sa.URL:
         url = sa.make_url(value)
     except ArgumentError:
         raise ConfigurationError(f"{where} {_INVALID_URL}") from None
-    except ValueError:  # its message quotes the port, which may be part of a password
+    except ValueError:  # the error message quotes the port, which may be part of a password
         url = None
-    # SQLAlchemy ends a password at the first "@". The rest would appear in errors as the host or the database.
+    # SQLAlchemy splits the URL at the first "@", so errors would show the rest of the password as host or database.
     if url is None or (
         url.password is not None and re.match(r".*?://[^:]*:[^@]*@([^/?]*@|[^=]*@[^?]*[:/])", str(value))
     ):

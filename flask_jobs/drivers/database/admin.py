@@ -35,7 +35,7 @@ _OLDEST_SAMPLE_SIZE = 20
 # Each queue adds a SELECT to the union, and SQLite allows at most 500.
 _QUEUE_CHUNK_SIZE = 256
 
-# Pad in small steps, because a queue repeated as padding costs as much as a real one.
+# Pad in small steps, because each padding entry costs as much to query as a real queue.
 _PADDING_STEP = 8
 
 # Below this many jobs, it is faster to find a queue's jobs by queue than to scan by id.
@@ -43,7 +43,7 @@ _SMALL_QUEUE_SIZE = 1_000
 
 
 class AdminQueries(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promotable, Clearable, Pausable):
-    """Each operation is a single transaction of bounded size."""
+    """Administrative operations. Each is a single transaction of bounded size."""
 
     ended_jobs: EndedJobs
     workflows: Workflows
@@ -55,7 +55,7 @@ class AdminQueries(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promota
             return Sizes(*transaction.rows(self._queue_statements.sizes, {"queue": queue})[0])
 
     def levels(self, queue: str, *, upto: int) -> Levels:
-        """Count the queue's jobs up to `upto` and find the oldest due one, using only the pop index."""
+        """Count the queue's jobs, stopping at `upto`, and find the oldest due job. Uses only the pop index."""
         return self.levels_of([queue], upto=upto)[queue]
 
     def levels_of(self, queues: Collection[str], *, upto: int) -> Mapping[str, Levels]:
@@ -70,7 +70,7 @@ class AdminQueries(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promota
         return {name: _levels(*found) for rows in self.read_each(steps) for name, *found in rows}
 
     def ended_at(self, job_id: str) -> float | None:
-        """Return when the job with this id ended, or None."""
+        """Return when the job with this id finished, or None."""
         with self.reading() as transaction:
             (ended_at,) = transaction.rows(self._queue_statements.ended_at, {"job_id": job_id})[0]
             return None if ended_at is None else float(ended_at)
@@ -127,12 +127,12 @@ class AdminQueries(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promota
 
     @retry_on_conflict
     def cancel(self, job_id: str) -> bool:
-        """Delete a waiting job, and return whether it existed. A reserved job is left alone."""
+        """Delete a waiting job, and return whether it existed. Reserved jobs are not deleted."""
         with self.writing() as transaction:
             return self.remove_waiting(transaction, [job_id])[0]
 
     def remove_waiting(self, transaction: Transaction, job_ids: Sequence[str]) -> list[bool]:
-        """Delete waiting jobs within a transaction, and return for each whether it existed."""
+        """Delete waiting jobs within a transaction, and return whether each job existed."""
         deleted: dict[str, Sequence[Any]] = {}
         # Sorted, because two transactions that remove the same jobs in different orders would deadlock.
         for job_id in sorted(set(job_ids)):
@@ -157,7 +157,7 @@ class AdminQueries(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promota
 
     @retry_on_conflict
     def clear(self, queue: str, *, limit: int = PORTION) -> int:
-        """Remove up to `limit` waiting jobs, and return how many."""
+        """Remove up to `limit` waiting jobs, and return the count."""
         queue_name(queue)
         with self.writing() as transaction:
             chunk = {"queue": queue, "limit": min(limit, PORTION)}
@@ -262,7 +262,7 @@ _NO_NAME = sa.literal_column("''", sa.String)
 def _distinct_queues() -> Sequence[sa.Select[Any]]:
     """Select the non-empty queues by state, for servers that run DISTINCT as a loose index scan.
 
-    Without fresh statistics, MariaDB does so only if both columns have a condition.
+    Without fresh statistics, MariaDB uses a loose index scan only if both columns have a condition.
     """
     found = sa.select(jobs.c.state, jobs.c.queue).distinct().where(jobs.c.queue > _NO_NAME)
     return [found.where(jobs.c.state == constant(state)) for state in (READY, DELAYED, RESERVED, WAITING)]
@@ -273,11 +273,12 @@ def _walk() -> sa.Select[Any]:
     start = sa.select(constant(READY).label("state"), _NO_NAME.label("queue"))
     walk = start.cte("walk", recursive=True)
     following = lowest(jobs.c.queue, jobs.c.state == walk.c.state, jobs.c.queue > walk.c.queue)
-    # After a state's last queue, continue with the next state's first.
+    # After the last queue of one state, continue with the first queue of the next state.
     is_due = walk.c.queue.is_(None)
     step = sa.select(
         sa.case((is_due, walk.c.state + constant(1)), else_=walk.c.state),
-        # NULLIF gives PostgreSQL the type text. With a CAST, SQLite would find a name stored as a BLOB again forever.
+        # NULLIF makes PostgreSQL infer the type text. With a CAST, SQLite would loop forever on a name stored as a
+        # BLOB.
         sa.case((is_due, _NO_NAME), else_=sa.func.nullif(following, _NO_NAME)),
     ).where(sa.or_(walk.c.state < constant(WAITING), walk.c.queue.is_not(None)))
     walk = walk.union_all(step)
@@ -331,7 +332,7 @@ def _select_in_queue(queue: sa.ColumnElement[str], column: sa.ColumnElement[Any]
 def _due_since(compile_: Compiler, queue: sa.ColumnElement[str]) -> Sequence[sa.ColumnElement[Any]]:
     """Return the oldest push time at the queue's head, and the earliest expired delay and lease. Each may be NULL."""
     next_ready = _select_in_queue(queue, jobs.c.pushed_at).where(jobs.c.state == constant(READY))
-    # Jobs at the head of the queue may be younger than those behind them.
+    # Jobs at the head of the queue may be newer than the jobs behind them.
     first = (
         next_ready.order_by(jobs.c.at, jobs.c.seq).limit(constant(_OLDEST_SAMPLE_SIZE)).offset(constant(0)).subquery()
     )
@@ -343,7 +344,7 @@ def _due_since(compile_: Compiler, queue: sa.ColumnElement[str]) -> Sequence[sa.
 
 
 def _page(state: State | None, *, is_small: bool) -> sa.Select[Any]:
-    """Select a queue's jobs in id order. Small queues are found by queue and sorted; large ones scan the id index."""
+    """Select a queue's jobs in id order. Small queues are fetched and sorted. Large queues use the id index."""
     now, is_due = parameter("now", sa.Double), jobs.c.at <= parameter("now", sa.Double)
     states, conditions = {
         None: ((READY, DELAYED, RESERVED, WAITING), ()),

@@ -57,7 +57,7 @@ class Translation:
 class DatabaseBase(Driver):
     """Opens transactions on the driver's engine and ensures that the tables exist.
 
-    `clock` is "store" for server time or "local" for this process's time. `wal` lets `prepare` enable SQLite's
+    `clock` is "store" for server time or "local" for this process's time. With `wal`, `prepare` enables SQLite's
     write-ahead log. `close` disposes of the engine only if the driver owns it.
     """
 
@@ -79,7 +79,7 @@ class DatabaseBase(Driver):
             raise ConfigurationError(f"clock must be 'store' or 'local', not {clock!r}.")
         self.retry_after = seconds(retry_after, what="retry_after")
         self.remember_ids = seconds(remember_ids, what="remember_ids")
-        # SQLAlchemy would apply the map to some of the driver's statements, but not to those sent as text.
+        # SQLAlchemy would apply the map to only some of the driver's statements, because it skips textual SQL.
         is_mapped = "schema_translate_map" in engine.get_execution_options()
         self.engine = engine.execution_options(schema_translate_map=None) if is_mapped else engine
         self.dialect: Dialect = dialect_of(engine)
@@ -151,7 +151,7 @@ class DatabaseBase(Driver):
         return []
 
     def pooler_warnings(self) -> list[str]:
-        """Warn if the driver's connections may have to wait for those held by the app's open transactions."""
+        """Warn if the driver may have to wait for pooler connections that the app's open transactions hold."""
         # A `direct_url` may point to a separate pool.
         if self.direct_url is not None and self.direct_url.has_own_address:
             return []
@@ -173,7 +173,7 @@ class DatabaseBase(Driver):
         self._required.add(table.name)
 
     def require_table_within(self, connection: sa.Connection, table: sa.Table) -> None:
-        """Like `require_table`, but in the app's transaction, whose rollback drops the table again."""
+        """Like `require_table`, but in the app's transaction. A rollback undoes the table's creation."""
         if table.name not in self._required and self.dialect.creates_tables and self.has_tables():
             self.dialect.ensure_app_transaction(connection)
             self._create_tables(connection)
@@ -190,7 +190,7 @@ class DatabaseBase(Driver):
 
     @cached_property
     def bookings(self) -> RateLimits:
-        """Charges rate limits, and releases a job's bookings when the job ends."""
+        """Charges rate limits, and releases a job's reserved slots when the job finishes."""
         return RateLimits(self.compile)
 
     @contextmanager
@@ -301,7 +301,7 @@ class DatabaseBase(Driver):
 
     @contextmanager
     def checkout(self) -> Iterator[PoolProxiedConnection]:
-        """Check out a connection once the tables are known to exist. A broken one is not returned to the pool."""
+        """Check out a connection once the tables are known to exist. Discard the connection if it breaks."""
         self._ensure_ready()
         connection = self._connection_cache.check_out()
         try:
@@ -337,10 +337,10 @@ class DatabaseBase(Driver):
                     self.partitions.advance(transaction)
 
     def can_use_own_connection(self, transaction: Transaction) -> bool:
-        """Whether this is the app's transaction, and the driver can use its own connection alongside it.
+        """Whether `transaction` is an app transaction, and the driver can use its own connection alongside it.
 
-        That keeps lookups out of the app's transaction, where they would conflict with unrelated pushes if it is
-        serializable.
+        A separate connection keeps lookups out of the app's transaction. In a serializable transaction, they would
+        conflict with unrelated pushes.
         """
         # A shared engine may have a single connection.
         if not isinstance(transaction, AppTransaction) or not self._owns_engine or self.dialect.has_one_writer:
@@ -363,7 +363,7 @@ class DatabaseBase(Driver):
         return self._shares_pooler
 
     def _find_schema(self, app_side: sa.Connection) -> str | None:
-        """Return the schema in which workers find the tables; None if every connection finds the same tables."""
+        """Return the schema in which workers find the tables, or None if all connections see the same tables."""
         if self._schema is not None or not self.dialect.has_schemas:
             return self._schema
         # A `direct_url` may use a different user, and therefore a different search path.
@@ -434,7 +434,7 @@ class DatabaseBase(Driver):
             connection.invalidate()
 
     def _is_unusable(self, error: BaseException, connection: PoolProxiedConnection) -> bool:
-        """Whether the server is unreachable or read-only, or a signal interrupted its response."""
+        """Whether the server is unreachable or read-only, or a signal interrupted the reading of a response."""
         if not isinstance(error, Exception):
             return True
         if not isinstance(error, self.engine.dialect.loaded_dbapi.Error):

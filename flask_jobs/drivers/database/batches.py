@@ -1,4 +1,4 @@
-"""Batch storage. A member is counted in the same transaction that ends it."""
+"""Batch storage. A member is counted in the same transaction that finishes it."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ class Batches:
         return results if self._count_members(transaction, batch_id, results) else None
 
     def handle_ends(self, transaction: Transaction, batch_id: str, job_ends: Sequence[JobEnd]) -> list[Followed]:
-        """Count ended members and callbacks, and push callbacks that are due. Return what was pushed or dropped."""
+        """Count finished members and callbacks, and push callbacks that are due. Return what was pushed or dropped."""
         found = self._lock(transaction, batch_id)
         if found is None:
             return []
@@ -74,7 +74,7 @@ class Batches:
             if not ended.ties.is_callback:
                 after = counted(after, ended.end, again=ended.again, now=now)
             elif ended.end is not End.FAILED:
-                # A failed callback may be retried, and needs its batch then.
+                # A failed callback still needs its batch, because it may be retried.
                 after = replace(after, callbacks=after.callbacks - 1)
         return self._update(transaction, batch, after, now)
 
@@ -106,7 +106,7 @@ class Batches:
     def _count_members(
         self, transaction: Transaction, batch_id: str, results: Sequence[Pushed], *, assumed: int = 0
     ) -> bool:
-        """Count the stored members and those skipped as duplicates. Return False if the batch has finished.
+        """Count stored members and skipped duplicates. Return False if the batch has finished.
 
         `assumed` is the number of members already counted as pending.
         """
@@ -204,7 +204,7 @@ def _update() -> sa.Update:
 
 def _finished(compile_: Compiler) -> sa.Select[Any]:
     is_old = batches.c.finished_at <= compile_.now - parameter("age", sa.Double)
-    # A failed member no longer counts as failed after a successful retry or after it was forgotten.
+    # A member no longer counts as failed once it has been retried successfully or deleted.
     is_unreferenced = (batches.c.callbacks == constant(0), batches.c.failed == constant(0))
     finished = sa.select(batches.c.id).where(is_old, *is_unreferenced)
     return finished.order_by(batches.c.finished_at)

@@ -1,4 +1,4 @@
-"""Chain storage. The next link is stored in the same transaction that ends the current one."""
+"""Chain storage. The next link is stored in the same transaction that finishes the current link."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _CHAIN = chains.c.id == parameter("chain", sa.String)
 
 
 class Chains:
-    """Pushes, advances and ends chains."""
+    """Pushes, advances and finishes chains."""
 
     def __init__(self, compile_: Compiler, inserter: JobInserter, planned: PlannedJobs) -> None:
         self._inserter = inserter
@@ -50,7 +50,7 @@ class Chains:
         self._end = compile_(sa.delete(chains).where(_CHAIN))
 
     def push(self, transaction: Transaction, chain: ChainPush) -> Pushed:
-        """Store the chain and push its first link. If that link is not stored, nothing is."""
+        """Store the chain and push its first link. If that link is not stored, the chain is not stored either."""
         (result,) = self._inserter.store(transaction, chain.links[:1])
         if not result.stored:
             return result
@@ -63,7 +63,7 @@ class Chains:
         return result
 
     def find(self, transaction: Transaction, chain_id: str) -> StoredChain | None:
-        """Return the chain, or None if it has ended."""
+        """Return the chain, or None if it has finished."""
         rows = transaction.rows(self._find, {"chain": chain_id})
         if not rows:
             return None
@@ -75,7 +75,7 @@ class Chains:
         return StoredChain(chain_id, total, link, job_id, created_at, waiting, catch)
 
     def handle_end(self, transaction: Transaction, chain_id: str, ended: JobEnd) -> Followed | None:
-        """Continue the chain after a link has ended. Return what was pushed or dropped."""
+        """Advance the chain after a link has finished. Return what was pushed or dropped."""
         rows = transaction.rows(self._lock, {"chain": chain_id})
         if not rows or rows[0][1] != ended.ties.link:
             return None
@@ -182,7 +182,7 @@ class PlannedJobs:
 
 @dataclass(frozen=True, slots=True)
 class JobEnd:
-    """How a job with ties ended. `again` means that its batch has already counted it as failed."""
+    """The outcome of a job with ties. `again` means that its batch has already counted it as failed."""
 
     ties: Ties
     end: End

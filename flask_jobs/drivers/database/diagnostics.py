@@ -1,4 +1,4 @@
-"""Read-only queries for monitoring: stopped partitions, and the states of many jobs at once."""
+"""Read-only monitoring queries for blocked partitions and bulk job state lookups."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class Diagnostics(DatabaseBase, FindsStoppedPartitions, ReportsJobStates):
         return states
 
     def stopped_partitions(self) -> list[StoppedPartition]:
-        """Return the stopped partitions that have waiting jobs."""
+        """Return the blocked partitions that have waiting jobs."""
         self.require_table(partitions)
         with self.reading() as transaction:
             return [StoppedPartition(*row) for row in transaction.rows(self._diagnostic_statements.stopped, {})]
@@ -78,7 +78,7 @@ def _states(compile_: Compiler, size: int) -> sa.CompoundSelect[Any]:
 def _stopped() -> sa.Select[Any]:
     counts = sa.select(jobs.c.queue, jobs.c.at, sa.func.count().label("waiting")).where(_IS_WAITING)
     lines = counts.group_by(jobs.c.queue, jobs.c.at).subquery("counted")
-    # A subquery rather than a join, so that the planner starts from the waiting jobs and not from the failed ones.
+    # A subquery rather than a join, so that the planner starts from the waiting jobs instead of the failed jobs.
     first = sa.select(partitions.c.first).where(partitions.c.number == lines.c.at, partitions.c.stops)
     is_first = failed.c.id == first.correlate(lines).scalar_subquery()
     columns = (failed.c.id, failed.c.name, lines.c.queue, failed.c.failed_at, lines.c.waiting)

@@ -39,7 +39,7 @@ class DirectUrl:
         return own != app_side
 
     def verify(self, connection: sa.Connection | None = None) -> None:
-        """Raise `ConfigurationError` if the URL points to another database. Deferred if the check might deadlock."""
+        """Raise `ConfigurationError` if the URL points to a different database. Defer the check if it may deadlock."""
         if self._is_verified:
             return
         pool = self._app_engine.pool

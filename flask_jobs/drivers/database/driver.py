@@ -75,12 +75,13 @@ class TableDriver(
 ):
     """Stores jobs in tables, using its own engine (see `open_engine` and `engine_beside`).
 
-    This is `DatabaseDriver` without pushing and cancelling in the app's transactions.
+    Unlike `DatabaseDriver`, it cannot push or cancel jobs in the app's transactions.
 
-    `app_engine` is the app's engine for the same database, if any; it allows pushing in the app's transactions.
-    `retry_after` is the lease duration. `remember_ids` is how long an id is remembered after its push, and
-    `keep_failed` how long failed jobs are retained (None: forever). `clock` is "store" for server time or "local" for
-    this process's time.
+    - `app_engine` is the app's engine for the same database, if any. It allows pushing in the app's transactions.
+    - `retry_after` is the lease duration.
+    - `remember_ids` is how long an id is remembered after its push.
+    - `keep_failed` is how long failed jobs are retained. None means forever.
+    - `clock` is "store" for server time or "local" for this process's time.
     """
 
     def __init__(
@@ -133,7 +134,7 @@ class TableDriver(
 
     @retry_on_conflict
     def push(self, pushes: Sequence[Push]) -> list[Pushed]:
-        """Store the jobs in one transaction, skipping those whose id is already known."""
+        """Store the jobs in one transaction, skipping jobs whose id is already known."""
         check_names(pushes)
         if not pushes:
             return []
@@ -153,7 +154,7 @@ class TableDriver(
             summary = self._summarize(names)
             if not summary.has_work:
                 return summary.popped()
-        # Not `self.exchange`: a subclass that extends it also extends `pop`, and would do its work twice.
+        # Avoid `self.exchange`. A subclass that extends both `exchange` and `pop` would do its work twice.
         return TableDriver.exchange(self, (), names, token, room).popped
 
     @retry_on_conflict
@@ -168,7 +169,7 @@ class TableDriver(
 
     @retry_on_conflict
     def exchange(self, settlements: Sequence[Settlement], queues: Sequence[str], token: str, room: Room) -> Exchange:
-        """Settle, then pop, in one transaction."""
+        """Apply the settlements and then pop jobs, in one transaction."""
         names = checked_queues(queues)
         self.delete_old_failed()
         self._advance_stopped_partitions()
@@ -184,12 +185,12 @@ class TableDriver(
 
     @retry_on_conflict
     def recover(self, token: str, keep: Collection[str] = ()) -> int:
-        """Return the jobs that this pop still holds to the head of their queues, without counting the attempt."""
+        """Move the jobs still reserved under `token` to the head of their queues, without counting the attempt."""
         with self.writing() as transaction:
             return self._leases.recover(transaction, token, keep)
 
     def held(self, token: str) -> list[Reservation]:
-        """Return the jobs that this pop still holds, in the order they were popped or last renewed."""
+        """Return the jobs still reserved under `token`, in the order they were popped or last renewed."""
         with self.reading() as transaction:
             return self._leases.held(transaction, token, self.current_time(transaction))
 
@@ -208,7 +209,7 @@ class TableDriver(
             return self.settlement_writer.note_progress(transaction, reservation, progress)
 
     def wait(self, queues: Sequence[str], *, timeout: float, stopping: Callable[[], bool]) -> None:
-        """Return when the queues have work, after `timeout` seconds, or soon after `stopping()` is true."""
+        """Block until the queues have work or `timeout` seconds pass. Return early if `stopping()` becomes true."""
         names = checked_queues(queues)
         deadline = clocks.monotonic() + timeout
         with self.translating():
@@ -254,7 +255,7 @@ class TableDriver(
             return settle(), popped
 
     def _advance_stopped_partitions(self) -> None:
-        """Periodically advance partitions that are stalled although their first job is gone."""
+        """Periodically advance partitions that have stalled after their first job was removed."""
         began = clocks.monotonic()
         if began < self._check_partitions_at:
             return
@@ -281,11 +282,11 @@ class TableDriver(
         return self._reserver.summarize(self.read_each, queues)
 
     def _check_still_primary(self) -> None:
-        """Try an empty write periodically: an idle worker only reads, which a demoted primary still allows."""
+        """Periodically try an empty write. An idle worker only reads, so it would not notice a demoted primary."""
         if self.has_one_writer or clocks.monotonic() < self._check_writable_at:
             return
         self._check_writable_at = clocks.monotonic() + WRITABLE_CHECK_INTERVAL
-        with suppress(StoreRefused):  # if the server is read-only, the error has already closed its connections
+        with suppress(StoreRefused):  # if the server is read-only, error handling has already closed the connections
             self.write_autocommit(self._write_nothing, {"queue": ""}, durable=True)
 
     def _wait(self, queues: Sequence[str], deadline: float, stopping: Callable[[], bool]) -> None:
@@ -331,7 +332,7 @@ class DatabaseDriver(TableDriver, CancelsWithin):
             return self.workflows.push(transaction, packages)
 
     def holder_within(self, connection: sa.Connection, digest: str) -> str | None:
-        """Like `holder`. Behind a pooler, read through the app's connection if it sees the current state."""
+        """Like `holder`. Behind a pooler, read through the app's connection if it sees the latest commits."""
         with self.translating():
             if not self.must_read_within(connection):
                 return self.holder(digest)
@@ -339,9 +340,9 @@ class DatabaseDriver(TableDriver, CancelsWithin):
             return self.keys.holder(transaction.rows, digest)
 
     def cancel_within(self, connection: sa.Connection, job_ids: Sequence[str]) -> list[bool]:
-        """Delete waiting jobs in the app's transaction, and return for each whether it was deleted.
+        """Delete waiting jobs in the app's transaction, and return whether each job was deleted.
 
-        A job is left alone if the transaction cannot see it, or if locking its row would abort the transaction.
+        A job is skipped if the transaction cannot see it, or if locking its row would abort the transaction.
         """
         with self.within(connection) as transaction:
             lockable = job_ids if self._snapshots is None else self._snapshots.lockable(transaction, job_ids)
@@ -351,7 +352,7 @@ class DatabaseDriver(TableDriver, CancelsWithin):
 
     def committed(self, packages: Sequence[Package]) -> None:
         """Wake the workers waiting for these jobs, after the app's transaction has committed them."""
-        # The app's pool may have a single connection, held by a transaction that encloses the session's.
+        # The app's pool may have only one connection, held by an outer transaction around the session's transaction.
         if self._owns_engine:
             envelopes = [push.envelope for package in packages for push in pushes_in(package)]
             # A partition wakes the workers when it advances.
@@ -359,7 +360,7 @@ class DatabaseDriver(TableDriver, CancelsWithin):
         self._advance_committed(partitions_of(packages))
 
     def cancellation_committed(self, job: StoredJob) -> None:
-        """Advance the partition of a job that the app's transaction has deleted and committed."""
+        """Advance a job's partition after the app's transaction has committed the job's deletion."""
         if job.envelope.partition is not None:
             self._advance_committed([job.envelope.partition])
 
@@ -403,7 +404,7 @@ _PARTS: Mapping[type[Dialect], _Parts] = {
 }
 
 
-# The server's clock may lag by this much, and the job must also be due by that clock when the wait ends.
+# The server's clock may lag by this much. When the wait ends, the job must be due by the server's clock too.
 _CLOCK_RESOLUTION = 0.001
 
 

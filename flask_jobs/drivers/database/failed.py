@@ -86,7 +86,7 @@ class FailedJobs(Records, Diagnostics, GroupsFailedJobs, RetriesInPlace, Spreads
         ]
 
     def group_failed(self, *, limit: int = PORTION) -> int:
-        """Assign causes to one chunk of failed jobs that have none, and return how many."""
+        """Assign causes to one chunk of ungrouped failed jobs, and return how many were updated."""
         self.require_table(failed)
         with self.reading() as transaction:
             # Small chunks, because each row includes a traceback.
@@ -100,7 +100,7 @@ class FailedJobs(Records, Diagnostics, GroupsFailedJobs, RetriesInPlace, Spreads
 
     @retry_on_conflict
     def _set_causes(self, numbers: Mapping[str, Sequence[int]]) -> None:
-        # Sorted, because a retry locks the same rows in that order, and any other order could deadlock.
+        # Sorted, because a retry locks the same rows in this order, and a different order could deadlock.
         rows = sorted((seq, cause) for cause, of_cause in numbers.items() for seq in of_cause)
         with self.writing(durable=False) as transaction:
             transaction.run_many(
@@ -113,7 +113,7 @@ class FailedJobs(Records, Diagnostics, GroupsFailedJobs, RetriesInPlace, Spreads
         return {"queue": None if queue is None else queue_name(queue), "name": name, "cause": cause}
 
     def newest_failed(self) -> int:
-        """Return the `position` of the newest failed job, 0 if there is none."""
+        """Return the `position` of the newest failed job, or 0 if there is none."""
         with self.reading() as transaction:
             return int(transaction.rows(self._failed_statements.newest, {})[0][0])
 
@@ -147,7 +147,7 @@ class FailedJobs(Records, Diagnostics, GroupsFailedJobs, RetriesInPlace, Spreads
         delay: float = 0.0,
         every: float = 0.0,
     ) -> list[tuple[str, str]]:
-        """Retry up to `limit` of the oldest failed jobs with a `position` up to `upto`, in one transaction."""
+        """Retry up to `limit` of the oldest failed jobs whose `position` is at most `upto`, in one transaction."""
         filters = {**self._filters(queue, name, cause), "upto": upto, "limit": min(limit, PORTION)}
         oldest = self._failed_statements.oldest[_filter_key(queue, name, cause)]
         has_records = self.has_records_table()
@@ -188,7 +188,7 @@ class FailedJobs(Records, Diagnostics, GroupsFailedJobs, RetriesInPlace, Spreads
         cause: str | None = None,
         limit: int = PORTION,
     ) -> int:
-        """Delete up to `limit` jobs that failed at least `older_than` seconds ago, and return how many."""
+        """Delete up to `limit` jobs that failed at least `older_than` seconds ago, and return the count."""
         age = 0.0 if older_than is None else seconds(older_than, what="older_than")
         filters = {**self._filters(queue, None, cause), "age": age, "limit": min(limit, PORTION)}
         with self.writing() as transaction:
@@ -248,7 +248,7 @@ class FailedJobs(Records, Diagnostics, GroupsFailedJobs, RetriesInPlace, Spreads
     def _insert_again(
         self, transaction: OwnTransaction, found: Sequence[_Retried], rows: Sequence[Parameters], *, is_delayed: bool
     ) -> list[str | None]:
-        """Reinsert the jobs. Return None for each inserted job, otherwise the holder of its unique key."""
+        """Reinsert the jobs. For each, return None if it was inserted, or the holder of its unique key if not."""
         if any(job.unique_key for job in found):
             insert = self._failed_statements.put_back_keyed[is_delayed]
             return [self._insert_keyed(transaction, job, row, insert) for job, row in zip(found, rows, strict=True)]
@@ -275,7 +275,7 @@ _MAX_POSITION = 2**63 - 1
 
 _GROUP_CHUNK_SIZE = 200
 
-# Matches `dump_ties` of a job that stops its partition. A join would need a table that older databases lack.
+# Matches `dump_ties` of a job that blocks its partition. A join would need a table that older databases lack.
 _STOPS_PARTITION = '%"partition":[%,true]}'
 
 _BOOLEANS = (False, True)
@@ -297,7 +297,7 @@ def _failure_cause(key: str, count: int, first: Sequence[Any], last: Sequence[An
 
 
 class _Retried(NamedTuple):
-    """The columns of a failed job that a retry changes. The server copies the others."""
+    """The columns of a failed job that a retry changes. The server copies the remaining columns."""
 
     seq: int
     id: str

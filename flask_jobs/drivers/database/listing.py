@@ -1,4 +1,4 @@
-"""Lists the jobs of one queue or all queues in pop index order."""
+"""Lists the jobs of one queue or all queues, in the order of the index that pops use."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ _RANGES = (
 
 
 class _Cursor(NamedTuple):
-    """A pagination cursor: the number of a job's range, and its index values."""
+    """A pagination cursor, consisting of a job's range number and index values."""
 
     range: int
     at: float

@@ -21,7 +21,7 @@ _HOLDER = parameter("lock_holder", sa.String)
 _OF_KEY = locks.c.key == _KEY
 _ROW = (_OF_KEY, locks.c.place == _PLACE)
 
-# Sweep abandoned slots once per this many acquires, and at most this many at a time.
+# How many acquires trigger a sweep of abandoned slots, and the maximum slots deleted per sweep.
 _SWEEP_THRESHOLD, _SWEEP_LIMIT = 50, 20
 
 # Maximum attempts when other processes keep taking the free slot first.
@@ -72,7 +72,7 @@ class Locks:
         row = {"lock_key": key, "lock_holder": holder.id, "seconds": seconds}
         with self._database.writing(durable=False) as transaction:
             if holder.delivery is not None:
-                # A job holds its slot as long as its lease, which the worker renews.
+                # A job holds its slot for the duration of its lease, which the worker renews.
                 return bool(transaction.rows(self._is_held, row))
             return transaction.run(self._extend, row) > 0
 
@@ -112,9 +112,9 @@ class Locks:
         return {**row, "lock_seq": int(seq), "lock_token": token, "seconds": self._retry_after}
 
     def _try_acquire(self, transaction: OwnTransaction, holder: str, row: Mapping[str, object]) -> Held | Taken | None:
-        """Try once, with the existing rows locked. Return None if another process may have added a row meanwhile."""
+        """Try once to acquire a slot, locking the existing rows. Return None if a row may have been added meanwhile."""
         known = {place for (place,) in transaction.rows(self._rows, row)}
-        # A separate statement, so that it sees what was committed while the first waited for the row locks.
+        # A separate statement, so that it sees what was committed during the wait for the row locks.
         live = transaction.rows(self._live, {**row, "now": clock.now()})
         if any(found == holder for _, found, _, _ in live):
             return Held()

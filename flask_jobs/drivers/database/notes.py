@@ -26,7 +26,7 @@ from .statements import Compiler, OwnTransaction, chunked, constant, limited, pa
 _KIND = parameter("note_kind", sa.String)
 _KEY = parameter("note_key", sa.String)
 
-# Delete old notes once per this many new ones.
+# Old notes are deleted each time this many notes have been written.
 _SWEEP_THRESHOLD = 100
 
 # Bounds on all timestamps.
@@ -91,7 +91,7 @@ class Notes(DatabaseBase, KeepsSchedules):
 
     @retry_on_conflict
     def delete_notes(self, kind: str, keys: Collection[str]) -> int:
-        """Delete the notes with these keys, and return how many there were."""
+        """Delete the notes with these keys, and return how many were deleted."""
         self.require_table(table)
         with self.writing(durable=False) as transaction:
             return sum(
@@ -139,7 +139,7 @@ class Notes(DatabaseBase, KeepsSchedules):
         return [results.get(index, False) for index in range(len(steps))]
 
     def _write_step(self, transaction: OwnTransaction, step: ScheduleStep, now: float) -> Callable[[], int]:
-        """Write the note if it has the expected text. Return a function that gives the affected row count."""
+        """Write the note if it has the expected text. Return a callable that reports the affected row count."""
         row = {**_note_parameters(step.note, now), "note_before": step.before}
         if step.before is not None:
             return transaction.run_later(self._schedule_statements.change, row)

@@ -19,8 +19,8 @@ class QueueNotifier:
     """Wakes workers with NOTIFY, unless their queue is paused. A no-op on other servers or with `notify=False`.
 
     NOTIFY holds a server-wide lock until its transaction ends. In the transaction that writes jobs and flushes to disk,
-    it would serialize all commits, including the app's. So it is sent after that commit, in a separate transaction that
-    does not flush.
+    the lock would serialize all commits, including the app's. NOTIFY is therefore sent after that commit, in a separate
+    transaction that does not flush.
     """
 
     def __init__(self, compile_: Compiler, *, notify: bool) -> None:
@@ -29,14 +29,14 @@ class QueueNotifier:
         self._notify = text_statement(_NOTIFY, local_clock=compile_.local_clock)
 
     def wake_after_commit(self, transaction: Transaction, queues: Collection[str]) -> None:
-        """Wake the workers of these queues after the commit, if the transaction is the driver's own."""
+        """Wake the workers of these queues after the commit. Does nothing for an app transaction."""
         if self.is_active and isinstance(transaction, OwnTransaction):
             transaction.queues_to_wake.update(queues)
 
     def queues_to_notify(self, queues: Collection[str]) -> list[str]:
         """Return the queues that have not been notified in the last `NOTIFY_INTERVAL` seconds.
 
-        Workers on the other queues will poll again anyway.
+        Workers on recently notified queues will poll again anyway.
         """
         if not (self.is_active and queues):
             return []

@@ -1,11 +1,11 @@
-"""Runs a partition's jobs sequentially: the transaction that ends the first job enqueues the next.
+"""Runs a partition's jobs sequentially. The transaction that finishes the first job enqueues the next.
 
 A job joins its partition in the `WAITING` state, invisible to pops, even if no job is ahead of it. The partition then
-advances in the same transaction or, if that is the app's, right after the commit. The app's transaction may see a stale
-snapshot of the partition, and would block workers until it ends.
+advances in the same transaction. For an app transaction, it advances right after the commit instead, because that
+transaction may see a stale snapshot of the partition, and would block workers until it ends.
 
-A partition can stall although its first job is gone: workers of an earlier release do not know about partitions, and a
-process can die between the app's commit and the advance. So drivers that pop also scan for stalled partitions.
+A partition can stall after its first job is removed: workers of an earlier release do not know about partitions, and a
+process can die between the app's commit and the advance. Drivers that pop therefore also scan for stalled partitions.
 """
 
 from __future__ import annotations
@@ -82,12 +82,12 @@ class Partitions:
         )
         self._stopped = compile_(_stopped(compile_))
         self._next_rows = compile_(_next_rows())
-        # The last partition numbers that `find_stopped` has scanned; 0 at the start of a scan.
+        # The last partition numbers that `find_stopped` has scanned. Both are 0 at the start of a scan.
         self._scan_cursor = self._row_cursor = 0.0
         self._is_used = False
 
     def advance(self, transaction: Transaction) -> None:
-        """Enqueue the next job of each partition that the transaction changed, if its first job is gone."""
+        """Enqueue the next job of each partition that the transaction changed, unless it still has a first job."""
         changed, transaction.partitions = sorted(transaction.partitions.items()), {}
         self._is_used = True
         for start in range(0, len(changed), PORTION):
@@ -100,9 +100,7 @@ class Partitions:
             transaction.partitions[partition.number] = partition.queue
 
     def job_retried(self, transaction: Transaction, ties: Ties, *, old_id: str, new_id: str, due: object) -> None:
-        """If the failed job was still first, the retry replaces it. Otherwise the retry goes last, with its due
-        time.
-        """
+        """Put a retry in its partition: first if the failed job was still first, otherwise last with its due time."""
         if (partition := ties.partition) is None:
             return
         row = {"partition": float(partition.number), "job_id": old_id, "first_now": new_id}
@@ -117,7 +115,7 @@ class Partitions:
         return PlaceInLine(str(rows[0][0]), int(rows[0][1]) + 2, bool(rows[0][2])) if rows else None
 
     def find_stopped(self, transaction: OwnTransaction) -> tuple[dict[int, str], bool]:
-        """Scan the next chunk of partitions. Return those whose first job is gone, and whether more remain."""
+        """Scan the next chunk of partitions. Return the stalled partitions, and whether more chunks remain."""
         after, self._scan_cursor, queue = self._scan_cursor, 0.0, ""
         stopped: dict[int, str] = {}
         while (queue := transaction.rows(self._next_queue, {"after": queue})[0][0]) is not None:
@@ -167,7 +165,7 @@ _SCAN_CHUNK_SIZE = 500
 
 
 def _run_for_each(transaction: Transaction, statement: Statement, rows: Sequence[Parameters]) -> None:
-    """Run the statement for each row. A single row is deferred, to share the next statement's round trip."""
+    """Run the statement for each row. With only one row, defer it to share the next statement's round trip."""
     if len(rows) == 1 and isinstance(transaction, OwnTransaction):
         transaction.run_later(statement, rows[0])
     else:
@@ -182,7 +180,7 @@ def _first_parameters(number: float, seq: int, job_id: str, text: object) -> dic
 
 
 def _has_first() -> sa.ColumnElement[bool]:
-    """Whether the first job of a partition is stored, or has failed and stops the partition."""
+    """Whether a partition's first job is still stored, or has failed and blocks the partition."""
     return sa.or_(_is_first_in(jobs), sa.and_(partitions.c.stops, _is_first_in(failed)))
 
 
@@ -194,7 +192,7 @@ def _is_first_in(table: sa.Table) -> sa.ColumnElement[bool]:
 
 
 def _vacant(size: int) -> sa.Select[Any]:
-    """Select those of the given partitions whose first job is gone, each with its next job."""
+    """Select the given partitions that have no first job, each with its next job."""
     numbers = placeholders("number", size, sa.Double)
 
     def of_next(column: sa.Column[Any]) -> sa.ScalarSelect[Any]:

@@ -17,12 +17,12 @@ from .schema import DELAYED, READY, RESERVED, jobs, paused
 from .servers.dialect import Parameters, Statement
 from .statements import Compiler, OwnTransaction, Row, constant, limited, lowest, parameter
 
-# Lease expiry times encode the pop order: each is this much later than the previous one.
+# Lease expiry times encode the pop order. Each lease expires this much later than the previous one.
 LEASE_STEP = 1e-6
 """Seconds between the leases of jobs that are popped together."""
 
 MANY_QUEUES = 16
-"""With this many queues or more, listing the non-empty ones is cheaper than checking each."""
+"""With this many queues or more, listing the non-empty queues is cheaper than checking each queue."""
 
 QUEUE = parameter("queue", sa.String)
 _NOW = parameter("now", sa.Double)
@@ -34,7 +34,7 @@ ReadEach = Callable[[Sequence[tuple[Statement, Parameters]]], list[Sequence[Row]
 
 @dataclass(frozen=True, slots=True)
 class QueueSummary:
-    """Whether a pop would find work in some queues, and if not, when it might."""
+    """Whether a pop would find work in a set of queues, and if not, when work may become available."""
 
     now: float
     has_work: bool
@@ -62,8 +62,7 @@ class QueueState:
 class JobReserver:
     """Reserves jobs in queue order. Within a queue, it alternates between ready jobs and due delayed jobs.
 
-    That way neither kind starves the other. Jobs at the head of the queue, which were pushed to the front or recovered,
-    precede both.
+    Alternating prevents either kind from starving. Jobs that were pushed to the front or recovered come before both.
     """
 
     columns: ClassVar[Sequence[sa.ColumnElement[Any]]] = JOB_COLUMNS
@@ -110,9 +109,9 @@ class JobReserver:
         return [queue_state(queue, *rows[0]) for queue, rows in zip(queues, results, strict=True)]
 
     def _skip_empty(self, read_each: ReadEach, queues: Sequence[str]) -> Sequence[str]:
-        """Drop queues without jobs or a pause, except the first, whose state supplies the time.
+        """Drop queues that are empty and not paused. The first queue is kept, because its state includes the time.
 
-        Each queue in use costs a round trip, so this gives up and returns all queues if many are in use.
+        Each queue in use costs a round trip, so if many are in use, all queues are returned unfiltered.
         """
         if len(queues) < MANY_QUEUES:
             return queues
@@ -175,7 +174,7 @@ class JobReserver:
             yield from (row for row in self._read(transaction, self._ready, parameters) if row.seq not in read)
 
     def _read(self, transaction: OwnTransaction, statement: Statement, parameters: Parameters) -> Iterator[JobRow]:
-        """Stream jobs. A generator, so that the query runs only when its rows are needed."""
+        """Stream jobs. This is a generator, so the query runs only when its rows are needed."""
         yield from map(self.row, transaction.stream(statement, parameters))
 
     def row(self, read: Row) -> JobRow:

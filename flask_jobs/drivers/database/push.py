@@ -35,14 +35,14 @@ from .statements import (
 
 
 class JobInserter:
-    """Inserts jobs unless their id belongs to a stored, failed or recently ended job."""
+    """Inserts jobs unless their id belongs to a stored, failed or recently finished job."""
 
     def __init__(self, database: DatabaseBase, ended_jobs: EndedJobs) -> None:
         compile_ = database.compile
         self._database = database
         self.keys = UniqueKeys(compile_)
         self._ended_jobs = ended_jobs
-        # Other servers would keep rows locked until the app's transaction ends, and other pushes would wait for it.
+        # With concurrent writers, rows would stay locked until the app's transaction ends, and block other pushes.
         self._has_one_writer = compile_.dialect.has_one_writer
         self._insert = compile_(_insert(compile_))
         self._insert_with_ties = compile_(_insert_with_ties(compile_))
@@ -66,7 +66,7 @@ class JobInserter:
         return [Pushed(pushes[0].envelope.id, stored=bool(stored))]
 
     def store(self, transaction: Transaction, pushes: Sequence[Push]) -> list[Pushed]:
-        """Store the new jobs in chunks, and return for each push whether it was stored."""
+        """Store the new jobs in chunks, and return whether each push was stored."""
         # Write first. On SQLite, a transaction that reads first fails if another one writes before it does.
         self._prune(transaction, pushes)
         if isinstance(transaction, OwnTransaction):
@@ -82,11 +82,11 @@ class JobInserter:
     def _remove_concurrently_used(
         self, transaction: Transaction, pushes: Sequence[Push], pushed: Sequence[Pushed]
     ) -> list[Pushed]:
-        """Delete jobs that the app's transaction stored under an id that another job has used in the meantime.
+        """Delete jobs that the app's transaction stored under an id that a different job has used in the meantime.
 
-        The app's transaction may see a stale snapshot. A locking read would abort it on some servers, and block other
-        transactions on the rest, so the current state is read on a driver connection. No id can become used after that:
-        the id is stored, and using it would need the lock that the app's transaction holds.
+        The app's transaction may see a stale snapshot. A locking read would abort it on some servers and block other
+        transactions on the rest, so the latest state is read on a driver connection. There is no race after that read,
+        because using one of these ids would require the lock that the app's transaction holds.
         """
         chosen = {push.envelope.id for push in pushes if not push.has_new_id}
         ids = [result.id for result in pushed if result.stored and result.id in chosen]
@@ -143,7 +143,7 @@ class JobInserter:
         return self._results(transaction, pushes, push_token)
 
     def store_single(self, transaction: Transaction, row: Parameters) -> Pushed:
-        """Store one job with ties. If its unique key is held, the result names the holder."""
+        """Store one job with ties. If its unique key is held, the result identifies the holder."""
         for _ in range(MAX_KEY_ATTEMPTS):
             if self.insert_with_ties(transaction, row):
                 return Pushed(str(row["id"]))
@@ -166,7 +166,7 @@ class JobInserter:
         return self.keys.insert(transaction, self._insert_with_ties, row)
 
     def mark_ids_used(self, transaction: Transaction, ids: Sequence[str]) -> None:
-        """Remember the ids of batch members that were counted but not stored, so that they are counted once."""
+        """Remember the ids of batch members that were counted but not stored, so that they are not counted again."""
         if ids:
             transaction.run_many(self._ended_jobs.insert_used_id, [{"id": id_} for id_ in ids])
 
@@ -246,7 +246,7 @@ def join_partitions(transaction: Transaction, pushes: Sequence[Push]) -> None:
 
 
 def have_ties(pushes: Sequence[Push]) -> bool:
-    """Whether any job has ties, in which case those columns must be written."""
+    """Whether any job has ties, in which case the columns for ties must be written."""
     return any(push.envelope.ties is not None for push in pushes)
 
 
@@ -318,13 +318,13 @@ def _find_used_ids(compile_: Compiler, size: int) -> sa.CompoundSelect[Any]:
 
 
 def _expired_keys(compile_: Compiler, size: int) -> sa.Select[Any]:
-    """Select the jobs whose hold on one of these keys has expired."""
+    """Select the jobs that have one of these unique keys but whose key has expired."""
     of_digests = jobs.c.unique_key.in_(placeholders("digest", size, sa.String))
     return sa.select(jobs.c.id).where(of_digests, jobs.c.key_until <= compile_.now)
 
 
 MAX_KEY_ATTEMPTS = 5
-"""Maximum insert attempts when the unique key's holder is gone by the time it is looked up."""
+"""Maximum insert attempts when the unique key's holder keeps disappearing before it can be looked up."""
 
 _OF_DIGEST = jobs.c.unique_key == parameter("digest", sa.String)
 
@@ -350,7 +350,7 @@ class UniqueKeys:
         return str(rows[0][0]) if rows else None
 
     def blocking_holder(self, transaction: Transaction, digest: str) -> str | None:
-        """Return the id of the job whose unique key blocks an insert, or None if there no longer is one."""
+        """Return the id of the job whose unique key blocks an insert, or None if the conflict no longer exists."""
         found = self.row_with_key(transaction, digest)
         if found is None:
             return None
@@ -370,7 +370,7 @@ class UniqueKeys:
         transaction.run(self._free_expired, {"job_id": job_id})
 
     def insert(self, transaction: Transaction, statement: Statement, row: Parameters) -> bool:
-        """Run an `insert_unless_taken`, and return whether it has inserted the row."""
+        """Run an `insert_unless_taken` statement, and return whether it inserted the row."""
         try:
             return transaction.run(statement, row) > 0
         except Exception as error:  # only the dialect knows the DBAPI's exception class

@@ -1,4 +1,4 @@
-"""Rate limit storage: the usage of each quota, and which jobs have booked a future start (a turn)."""
+"""Rate limit storage. Tracks the usage of each quota, and the future start times (turns) that jobs have reserved."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ _SWEEP_LIMIT = 100
 
 @dataclass(frozen=True, slots=True)
 class _Booking:
-    """A time slice that a job has booked."""
+    """A time slice that a job has reserved."""
 
     owner: str
     name: str
@@ -49,7 +49,7 @@ class _Booking:
 
 
 class RateLimits:
-    """Charges quotas and books turns. Every transaction locks the limit rows first, in key order."""
+    """Charges quotas and reserves turns. Every transaction locks the limit rows first, in key order."""
 
     def __init__(self, compile_: Compiler) -> None:
         dialect = compile_.dialect
@@ -77,9 +77,9 @@ class RateLimits:
     def book(
         self, transaction: OwnTransaction, quotas: Sequence[Quota], *, owner: str, name: str, ahead: bool
     ) -> Granted | Turn:
-        """Charge all quotas now if all allow it. Otherwise book the earliest turn that all allow."""
+        """Charge the quotas now if they all have capacity. Otherwise reserve the earliest turn that fits them all."""
         held = self._lock_limits(transaction, quotas)
-        # Read the time after locking all rows, so that it is later than that of every earlier booking.
+        # Read the time after locking all rows, so that reservation times always increase.
         now = self._now(transaction)
         own = [found for found in self._booked_by(transaction, owner) if found.name == name]
         by_key = {found.key: found.number for found in own}
@@ -97,25 +97,25 @@ class RateLimits:
         return self._book_new(transaction, quotas, held, now, owner=owner, name=name, ahead=ahead)
 
     def release(self, transaction: Transaction, *owners: str) -> bool:
-        """Cancel these owners' bookings. Return whether there were any."""
+        """Cancel these owners' reserved slots. Return whether there were any."""
         booked = self._booked_by(transaction, *owners)
         self._release(transaction, booked)
         return bool(booked)
 
     def return_places(self, transaction: OwnTransaction, places: Sequence[Place]) -> None:
-        """Refund starts that were granted but not used."""
+        """Refund capacity that was charged but not used."""
         for place in sorted(places, key=lambda place: place.quota.key):
             row = {"quota_key": place.quota.key, "slice_number": place.number}
             transaction.run(self._reopen, {**row, "reopens": reopens(place.quota, place.number)})
             transaction.run(self._put_back, row)
 
     def turns(self, transaction: OwnTransaction, limit: int) -> list[BookedTurn]:
-        """Return the unexpired booked turns, earliest expiry first."""
+        """Return the unexpired reserved turns, earliest expiry first."""
         rows = transaction.rows(self._turns, {"limit": limit, "now": clock.now()})
         return [BookedTurn(key, owner, float(until)) for key, owner, until in rows]
 
     def sweep(self, transaction: OwnTransaction) -> None:
-        """Delete one chunk of expired bookings and quotas."""
+        """Delete one chunk of expired reservations and quotas."""
         for owner, name, key in transaction.rows(self._old_bookings, {"limit": _SWEEP_LIMIT}):
             transaction.run(self._remove_booking, {"owner": owner, "limiter": name, "quota_key": key})
         for (key,) in transaction.rows(self._old_limits, {"limit": 1 + _SWEEP_LIMIT // 10}):
@@ -213,7 +213,7 @@ class RateLimits:
         for one in sorted(booked, key=lambda one: one.key):
             row = {"quota_key": one.key, "slice_number": one.number, "reopens": one.reopens}
             transaction.run(self._reopen, row)
-            # Only the transaction that deletes the booking refunds its slice.
+            # Only the transaction that deletes the reservation refunds its slice.
             if transaction.run(self._remove_booking, {**row, "owner": one.owner, "limiter": one.name}):
                 transaction.run(self._put_back, row)
 

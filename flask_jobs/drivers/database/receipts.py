@@ -1,6 +1,7 @@
-"""Identifies reservations in SQL, locks their rows, and records how jobs ended.
+"""Identifies reservations in SQL, locks their rows, and records job outcomes.
 
-Every transaction locks rows in `seq` order. Any other order could cause a deadlock, which the server is slow to detect.
+Every transaction locks rows in `seq` order. A different order could cause a deadlock, which the server is slow to
+detect.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ class RowLocks:
         self._lock_all = cache(lambda size: compile_(_lock_in_order(compile_, _seq_in(size))))
 
     def lock_live(self, transaction: OwnTransaction, holder: str, numbers: Sequence[int]) -> set[int]:
-        """Lock the rows that the pop still holds, and return their `seq` values."""
+        """Lock the rows still reserved under the token `holder`, and return their `seq` values."""
         live: set[int] = set()
         for chunk in chunked(sorted(numbers)):
             rows = {"holder": holder, **padded("seq", chunk)}
@@ -90,7 +91,7 @@ _SETTLEMENT = parameter("settlement", sa.String)
 
 
 class EndedJobs:
-    """Records how jobs and reservations ended, and prunes old rows in small chunks.
+    """Records the outcomes of jobs and reservations, and prunes old rows in small chunks.
 
     An id is remembered for `remember_ids` seconds from its push. A settlement is remembered for at least `retry_after`
     seconds, because a worker may retry a settlement whose reply was lost.
@@ -114,11 +115,11 @@ class EndedJobs:
         self._added = _PRUNE_THRESHOLD
 
     def insert_end(self, *of: sa.ColumnElement[bool]) -> Statement:
-        """Compile a statement that records a job's end. The `settlement` parameter is how it ended."""
+        """Compile a statement that records a finished job. The `settlement` parameter holds the outcome."""
         return self._insert_ends(self._select_ends(_SETTLEMENT, self._id_used_until).where(*of))
 
     def insert_ends(self, size: int, settlement: sa.ColumnElement[str]) -> Statement:
-        """Compile a statement that records the end of several live reservations from one pop."""
+        """Compile a statement that records the outcome of several live reservations from one pop."""
         ends = self._select_ends(settlement, self._id_used_until).where(*all_live(size))
         return self._insert_ends(self._compile.dialect.by_primary_key(ends, jobs))
 
@@ -141,7 +142,7 @@ class EndedJobs:
             self._forget_oldest(transaction, chunk)
 
     def prune(self, transaction: Transaction, added: int, *, always: bool = False) -> None:
-        """About once per hundred new rows, delete up to twice as many expired rows as were added."""
+        """Delete up to twice as many expired rows as were added. Runs about once per hundred new rows."""
         chunk = self._prune_limit(added, always=always)
         if chunk is None:
             return
@@ -152,7 +153,7 @@ class EndedJobs:
         self._forget_oldest(transaction, chunk)
 
     def _forget_oldest(self, transaction: Transaction, chunk: int) -> None:
-        # Delete by key: on InnoDB, a range would wait for a cancellation that the app has not committed yet.
+        # Delete by key. On InnoDB, a range delete would wait for any cancellation that the app has not committed.
         expired = [seq for (seq,) in transaction.rows(self._expired, {"keep": self._keep, "limit": chunk})]
         for numbers in chunked(sorted(expired)):
             rows = padded("seq", numbers)

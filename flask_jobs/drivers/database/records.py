@@ -1,4 +1,4 @@
-"""Job record storage. The table is separate, so that writing a record in an app transaction never locks the job."""
+"""Job record storage. Records have their own table, so writing one in an app transaction never locks the job."""
 
 from __future__ import annotations
 
@@ -36,15 +36,15 @@ from .statements import (
 
 
 class _StaleClaim(Exception):
-    """Rolls back the transaction of a claim."""
+    """Raised to roll back the transaction that claims a record."""
 
 
 class Records(DatabaseBase, WritesRecordsWithin):
-    """Stores job records. Only creating one requires the table, which databases from earlier releases lack."""
+    """Stores job records. Older databases lack the table, so it is only required for creating a record."""
 
     @retry_on_conflict
     def claim_record(self, reservation: Reservation, *, create: bool = True) -> StoredRecord | None:
-        """Lock and restamp the record, then check the reservation, in one transaction."""
+        """Lock the record, replace its fencing token and check the reservation, in one transaction."""
         if create:
             self.require_table(table)
         elif not self.has_records_table():
@@ -59,7 +59,7 @@ class Records(DatabaseBase, WritesRecordsWithin):
             if create:
                 values = {"first": new.first_id, "owner_id": new.owner, "seconds": UNFINISHED_RECORD}
                 transaction.run_later(statements.insert, {**row, **values})
-            # This waits for a checkpoint that is being committed. The lease may expire meanwhile, so check it last.
+            # This waits for any checkpoint being committed. The lease may expire meanwhile, so check the lease last.
             transaction.run_later(statements.restamp, row)
             found, is_live = transaction.rows_of_each(
                 [(statements.by_id, row), (statements.is_live, receipt_parameters(reservation))]
@@ -71,19 +71,19 @@ class Records(DatabaseBase, WritesRecordsWithin):
 
     @retry_on_conflict
     def write_record(self, record: StoredRecord, text: str, seconds: float) -> StoredRecord | None:
-        """Replace the text if the stamp is unchanged."""
+        """Replace the record's text if its fencing token is unchanged."""
         with self.writing() as transaction:
             return self._write_record(transaction, record, text, seconds)
 
     def write_record_within(
         self, connection: sa.Connection, record: StoredRecord, text: str, seconds: float
     ) -> StoredRecord | None:
-        """Replace the text in the app's transaction if the stamp is unchanged."""
+        """Replace the record's text in the app's transaction if its fencing token is unchanged."""
         with self.within(connection) as transaction:
             return self._write_record(transaction, record, text, seconds)
 
     def find_record(self, job_id: str) -> StoredRecord | None:
-        """Return the record with this current or first id."""
+        """Return the record whose current or original job id is `job_id`."""
         if not self.has_records_table():
             return None
         statements, row = self._record_statements, {"record_id": job_id}
@@ -99,7 +99,7 @@ class Records(DatabaseBase, WritesRecordsWithin):
 
     @retry_on_conflict
     def move_record(self, old_id: str, new_id: str) -> None:
-        """Reassign the record to another job, unless that job already has one."""
+        """Reassign the record to a different job, unless that job already has a record."""
         if self.has_records_table():
             with self.writing() as transaction:
                 self.move_records(transaction, {old_id: new_id})
@@ -113,7 +113,7 @@ class Records(DatabaseBase, WritesRecordsWithin):
         due = self.read_autocommit(statements.due, {"limit": min(limit, PORTION)})
         if due:
             with self.writing(durable=False) as transaction:
-                for job_id, stamp, is_needed in sorted(due):  # one lock order for concurrent calls
+                for job_id, stamp, is_needed in sorted(due):  # a consistent lock order for concurrent calls
                     row = {"record_id": job_id, "old_stamp": stamp, "seconds": POSTPONE_RECORD}
                     transaction.run_later(statements.postpone if is_needed else statements.delete, row)
         return len(due)
@@ -194,7 +194,7 @@ class _RecordStatements:
 
 
 def _select_due(compile_: Compiler) -> sa.Select[Any]:
-    """Select due records and whether each is needed. One snapshot sees a job that fails meanwhile in either table."""
+    """Select due records and whether each is still needed. A single snapshot cannot miss a concurrently failing job."""
     open_jobs = batches.c.pending + batches.c.failed + batches.c.callbacks
     is_needed = sa.or_(
         _exists(jobs.c.id == table.c.job_id),

@@ -68,7 +68,7 @@ class JobRow(NamedTuple):
         return Counters(self.attempts, self.errors, self.releases, self.interruptions)
 
     def reservation(self, token: str, now: float) -> Reservation:
-        """Return the reservation of this waiting job by the pop with this token."""
+        """Return a new reservation of this waiting job under `token`."""
         # Positional arguments, because keywords in a constructor call allocate a dict per job.
         return Reservation(
             self.envelope,
@@ -113,7 +113,7 @@ _STATES = {RESERVED: State.RESERVED, WAITING: State.WAITING}
 def job_row(row: Sequence[Any]) -> JobRow:
     """Return the row as a `JobRow`. A corrupt number counts as 0, as in SQL.
 
-    A name that is not text is replaced with its `repr`, which matches no job.
+    A non-text job name is replaced with its `repr`, which matches no job.
     """
     job = JobRow._make(row)
     # One check for all columns, because this runs for each popped job.
@@ -225,8 +225,8 @@ def dump_ties(ties: Ties) -> str:
 def load_ties(text: object, *, job_id: str) -> Ties | None:
     """Deserialize a job's ties.
 
-    Corrupt ties must not prevent the job from running. They are logged and ignored: the job runs standalone, and its
-    chain or batch is not told when it ends.
+    Corrupt ties are logged and ignored, because they must not prevent the job from running. The job runs standalone,
+    and its chain or batch is not notified when it finishes.
     """
     if text is None:
         return None
@@ -239,7 +239,7 @@ def load_ties(text: object, *, job_id: str) -> Ties | None:
 
 
 def dump_waiting_ties(ties: Ties, not_before: object) -> str:
-    """Serialize the ties of a job waiting in a partition, with its due time, for which the row has no column."""
+    """Serialize the ties of a job waiting in a partition. Include its due time, which has no column of its own."""
     return dump_ties(ties) if not_before is None else _dump({**_ties_object(ties), "not_before": not_before})
 
 

@@ -75,7 +75,7 @@ jobs = sa.Table(
     sa.Column("seq", SEQUENCE, primary_key=True, autoincrement=True),
     sa.Column("state", sa.SmallInteger, nullable=False),
     sa.Column("at", sa.Double, nullable=False),
-    # The token of the pop that reserved the job; while the job waits, the token of the push that stored it.
+    # The token of the pop that reserved the job. For a waiting job, the token of the push that stored it.
     sa.Column("token", sa.String(64)),
     sa.Column("alone", sa.Boolean(create_constraint=False), nullable=False, server_default=sa.false()),
     sa.Column("progress", LONG_TEXT),
@@ -101,7 +101,7 @@ failed = sa.Table(
     sa.Column("error_message", LONG_TEXT, nullable=False),
     sa.Column("error_traceback", LONG_TEXT, nullable=False),
     sa.Column("error_causes", LONG_TEXT, nullable=False),
-    # Groups failed jobs that the same fix would resolve. NULL until `group_failed` runs.
+    # Groups failed jobs that share a root cause. NULL until `group_failed` runs.
     sa.Column("cause", sa.String(16)),
     *_job_columns(),
     sa.Index("ix_flask_jobs_failed_id", "id"),
@@ -113,7 +113,7 @@ failed = sa.Table(
     **TABLE_OPTIONS,
 )
 
-# How reservations ended, to detect a retried settlement, and until when an id counts as used.
+# Reservation outcomes, used to detect retried settlements. `until` is how long the job's id counts as used.
 ended = sa.Table(
     "flask_jobs_ended",
     metadata,
@@ -126,7 +126,7 @@ ended = sa.Table(
     **TABLE_OPTIONS,
 )
 
-# An unfinished chain: its current link (from 1), which is waiting, running or failed, and that link's job id.
+# An unfinished chain, with the 1-based position and job id of its current link, which is waiting, running or failed.
 chains = sa.Table(
     "flask_jobs_chains",
     metadata,
@@ -165,8 +165,8 @@ planned = sa.Table(
     **TABLE_OPTIONS,
 )
 
-# The first job of each partition, which is queued, running, or has failed and `stops` the partition. A transaction
-# locks the row when it adds a job to the partition or enqueues the next one.
+# The first job of each partition. That job is queued, running, or has failed and blocks the partition (`stops`). A
+# transaction locks the row when it adds a job to the partition or enqueues the next job.
 partitions = sa.Table(
     "flask_jobs_partitions",
     metadata,
@@ -185,8 +185,8 @@ paused = sa.Table(
     **TABLE_OPTIONS,
 )
 
-# The holders of lock slots. A job holds its slot while its reservation is live; `until` is then when to check whether
-# the slot is abandoned. For any other holder, the slot expires at `until`.
+# The holders of lock slots. A job holds its slot while its reservation is live, and `until` is when to check whether
+# the slot is abandoned. If the holder is not a job, the slot expires at `until`.
 locks = sa.Table(
     "flask_jobs_locks",
     metadata,
@@ -214,7 +214,7 @@ limits = sa.Table(
     **TABLE_OPTIONS,
 )
 
-# How many starts each slice of a quota has used.
+# The number of job starts charged to each time slice of a quota.
 slices = sa.Table(
     "flask_jobs_slices",
     metadata,
@@ -224,7 +224,7 @@ slices = sa.Table(
     **TABLE_OPTIONS,
 )
 
-# Which job booked a slice, and for which limiter. `reopens` is the first slice that a cancellation may free up.
+# The slices that jobs have reserved, per limiter. `reopens` is the first slice that a cancellation may free up.
 bookings = sa.Table(
     "flask_jobs_bookings",
     metadata,
@@ -303,7 +303,7 @@ def create_tables(connection: sa.Connection, missing: Iterable[str]) -> None:
 
 
 def missing_sql(connection: sa.Connection, elsewhere: Mapping[str, str | None] = MappingProxyType({})) -> list[str]:
-    """Return the statements that create what the database lacks: whole tables, or columns and indexes of a table.
+    """Return the statements that create any missing tables, columns and indexes.
 
     `elsewhere` is the result of `Dialect.tables_elsewhere`.
     """

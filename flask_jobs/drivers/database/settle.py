@@ -1,6 +1,6 @@
 """Applies settlements: acks, releases and failures of reserved jobs.
 
-The receipt fences late settlements. Each is applied atomically, and a retried one is detected.
+The receipt fences off late settlements. Each settlement is applied atomically, and duplicates are detected.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from .workflows import Workflows
 
 
 class SettlementWriter:
-    """Applies settlements, and the other changes that need a live reservation."""
+    """Applies settlements and other changes that require a live reservation."""
 
     def __init__(
         self, compile_: Compiler, ended_jobs: EndedJobs, notifier: QueueNotifier, workflows: Workflows
@@ -61,7 +61,8 @@ class SettlementWriter:
     def settle(self, transaction: OwnTransaction, settlements: Sequence[Settlement]) -> Callable[[], Settled]:
         """Apply the settlements of live reservations, and push follow-up jobs.
 
-        Return a function that gives the stale settlements. Call it in the same transaction, after all other statements.
+        The result is a callable that returns the stale settlements. Call it in the same transaction, after all other
+        statements.
         """
         acks = [settlement for settlement in settlements if isinstance(settlement, Ack)]
         plain = [ack for ack in acks if not _is_tied(ack)]
@@ -111,7 +112,7 @@ class SettlementWriter:
         return transaction.run(self._give_back_key, receipt_parameters(reservation)) == 1
 
     def _ack(self, transaction: OwnTransaction, rows: Mapping[str, Sequence[int]]) -> list[Callable[[], int]]:
-        """Acknowledge these rows' live reservations. Return functions that give the affected row counts."""
+        """Acknowledge these rows' live reservations. Return callables that report the affected row counts."""
         counts: list[Callable[[], int]] = []
         for holder, numbers in rows.items():
             for chunk in chunked(sorted(numbers)):
@@ -121,7 +122,7 @@ class SettlementWriter:
         return counts
 
     def end_with_ties(self, transaction: OwnTransaction, acks: Sequence[Ack]) -> Sequence[Ack]:
-        """Acknowledge live reservations of jobs with ties, and return those that were applied."""
+        """Acknowledge live reservations of jobs with ties, and return the acks that were applied."""
         live: set[object] = set()
         for holder, numbers in rows_by_token(acks).items():
             live |= {f"{seq}:{holder}" for seq in self._row_locks.lock_live(transaction, holder, numbers)}
@@ -152,7 +153,7 @@ class SettlementWriter:
             **error_parameters(fail.error, partial(self._charsets.encodable, transaction)),
             **counter_parameters(fail.counters),
             "past": history_after(fail.reservation, fail.entry),
-            # The key from the original push: a retry reacquires it even if the job has released it.
+            # Use the key from the original push, because a retry reacquires it even if the job has released it.
             "key_again": digest_of(fail.reservation.envelope.ties),
         }
         if not transaction.run(self._record_end, row):
@@ -192,7 +193,7 @@ def rows_by_token(acks: Sequence[Ack]) -> dict[str, list[int]]:
 
 
 def _ack_settlement(compile_: Compiler) -> sa.ColumnElement[str]:
-    """Return the SQL expression for the text that `settlement_parameters` gives an ack."""
+    """Return an ack's settlement text as an SQL expression. It must match `settlement_parameters`."""
     ack, colon = sa.literal_column("'ack '", sa.String), sa.literal_column("':'", sa.String)
     return compile_.dialect.concat(ack, jobs.c.seq, colon, jobs.c.token)
 
@@ -252,13 +253,13 @@ class Leases:
         return [one for one, row_count in zip(reservations, renewed, strict=True) if not row_count()]
 
     def recover(self, transaction: OwnTransaction, token: str, keep: Collection[str]) -> int:
-        """Return the pop's jobs, except those in `keep`, to the heads of their queues in their original order."""
+        """Move the jobs reserved under `token`, except `keep`, to the head of their queues, preserving their order."""
         found = transaction.rows(self._held_by, {"holder": token})
         to_free = [(seq, queue) for seq, job_id, queue in found if job_id not in keep]
         # The rows in `keep` are not locked, because another thread may be settling them.
         held = self._row_locks.lock_live(transaction, token, [seq for seq, _ in to_free])
         lost = [(seq, queue) for seq, queue in to_free if seq in held]
-        # In reverse, because each job is inserted ahead of all others.
+        # Iterate in reverse, because each job is inserted at the head of its queue.
         for seq, queue in reversed(lost):
             head = transaction.rows(self._head, {"queue": queue})[0][0]
             transaction.run(self._recover, {"row_seq": seq, "head": head})

@@ -1,7 +1,7 @@
 """Compiles SQLAlchemy Core statements once per server, then runs them as text.
 
-Compiling takes longer than running. A worker runs the same few statements all day, and most processes never run the
-others, so each statement is compiled on first use.
+Compiling a statement takes longer than running it. A worker repeats the same few statements, and most statements are
+never used by a given process, so each is compiled on first use.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _VALUE_CHUNK_SIZE = 512
 def parameter(name: str, type_: sa.types.TypeEngine[Any] | type[sa.types.TypeEngine[Any]]) -> sa.BindParameter[Any]:
     """Return a bind parameter.
 
-    In an UPDATE, its name must differ from every column's. Otherwise Core treats it as that column's new value.
+    In an UPDATE, `name` must not match a column name. Otherwise Core treats the parameter as that column's new value.
     """
     return sa.bindparam(name, type_=type_)
 
@@ -52,7 +52,8 @@ def chunked(values: Sequence[T]) -> Iterator[Sequence[T]]:
 def padded(name: str, values: Sequence[object], *, step: int | None = None) -> dict[str, object]:
     """Return the values as numbered parameters.
 
-    The last value is repeated up to a power of two, or a multiple of `step`, so that a few statements cover all sizes.
+    The list is padded with its last value to a power of two, or a multiple of `step`, so that a few statements cover
+    all sizes.
     """
     size = 1 << (len(values) - 1).bit_length() if step is None else -(-len(values) // step) * step
     return {f"{name}{index}": values[min(index, len(values) - 1)] for index in range(size)}
@@ -64,7 +65,7 @@ def placeholders(name: str, size: int, type_: type[sa.types.TypeEngine[Any]]) ->
 
 
 def limited(select: sa.Select[Any]) -> sa.Select[Any]:
-    """Limit the rows to the parameter `limit`."""
+    """Apply a LIMIT taken from the `limit` parameter."""
     # Without an explicit offset, Core adds an offset parameter with a generated name.
     return select.limit(parameter("limit", sa.Integer)).offset(constant(0))
 
@@ -139,7 +140,7 @@ _NAMED_PARAMETER = re.compile(r"%\((\w+)\)s")
 
 
 def multi_row_insert(insert: Statement, rows: Sequence[Parameters]) -> tuple[Statement, Parameters]:
-    """Turn an insert of one row into an insert of several, for servers with named parameters."""
+    """Turn a single-row insert into a multi-row insert, for servers with named parameters."""
     head, values, row = insert.text.partition(" VALUES ")
     texts: list[str] = []
     parameters: dict[str, object] = {}
@@ -155,10 +156,10 @@ def _renaming(index: int, params: Parameters) -> Callable[[re.Match[str]], str]:
 
 
 class Transaction(Protocol):
-    """Runs statements in one transaction. With a local clock, all of them get the same time as the parameter `now`."""
+    """Runs statements in one transaction. With a local clock, they all share the same value for the `now` parameter."""
 
     partitions: dict[int, str]
-    """The partitions (number: queue) that jobs have joined or left: see `Partitions.advance`."""
+    """Maps the number of each partition that jobs have joined or left to its queue. See `Partitions.advance`."""
 
     def run(self, statement: Statement, parameters: Parameters) -> int:
         """Run the statement, and return how many rows it changed."""
@@ -193,9 +194,9 @@ class OwnTransaction:
         return self._cursor.rowcount
 
     def run_later(self, statement: Statement, parameters: Parameters) -> Callable[[], int]:
-        """Run the statement before the next one or the commit. Return a function that gives the affected row count.
+        """Defer the statement until the next statement or the commit. Return a callable that reports the row count.
 
-        Calling that function early may cost a round trip.
+        Calling it before the statement has been sent may cost a round trip.
         """
         row_count = self.run(statement, parameters)
         return lambda: row_count
@@ -284,7 +285,7 @@ class AppTransaction(ExitStack):
         return _adapt(statement.text, statement.names, self._schema, by_position=self._by_position)
 
 
-# Finds the names of our tables, but not the channel 'flask_jobs' and not longer names that contain a table's name.
+# Matches the job table names, but not the channel 'flask_jobs' or longer names that contain a table name.
 _TABLE = re.compile(rf"(?<![\w.'])({'|'.join(sorted(metadata.tables, key=len, reverse=True))})(?![\w'])")
 
 _SEARCH = re.compile(r"(?:FROM|JOIN|UPDATE) flask_jobs")
@@ -306,7 +307,7 @@ _COMMIT: BoundStatement = ("COMMIT", {})
 
 
 class PipelinedTransaction(OwnTransaction):
-    """Sends deferred statements and the next one in one message. After an error none of them runs."""
+    """Sends deferred statements in one message with the next statement. An error skips the remaining statements."""
 
     def __init__(
         self,

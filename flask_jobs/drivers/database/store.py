@@ -32,7 +32,7 @@ from .schema import tallies
 from .servers.errors import retry_on_conflict
 from .statements import Compiler, OwnTransaction, chunked, limited, padded, parameter, placeholders
 
-# Delete expired rows once per this many bookings or counter updates.
+# Expired rows are deleted once per this many rate limit reservations or counter updates.
 _SWEEP_THRESHOLD = 50
 
 
@@ -58,11 +58,11 @@ class DatabaseStore(InspectableStore):
         return self._locks.extend(stored_key(key), holder, length(seconds, what="seconds"))
 
     def release(self, key: str, holder: Holder) -> bool:
-        """Release this holder's slot, and no other."""
+        """Release only this holder's slot."""
         return self._locks.release(stored_key(key), holder.id)
 
     def book(self, quotas: Sequence[Quota], *, owner: str, name: str, ahead: bool = True) -> Granted | Turn:
-        """Charge the quotas if they all allow a start now. Otherwise return the next turn."""
+        """Charge the quotas if they all allow a job to start now. Otherwise return the next available turn."""
         self._calls += 1
         if self._calls >= _SWEEP_THRESHOLD:
             self._calls = 0
@@ -74,7 +74,7 @@ class DatabaseStore(InspectableStore):
 
     @retry_on_conflict
     def give_back(self, owner: str | None, places: Sequence[Place] = ()) -> bool:
-        """Cancel the owner's bookings, and refund the unused starts in `places`."""
+        """Cancel the owner's reserved slots, and refund the unused capacity in `places`."""
         stored_places = [Place(_with_stored_key(place.quota), place.number) for place in places]
         with self._database.writing(durable=False) as transaction:
             was_booked = owner is not None and self._bookings.release(transaction, owner)
@@ -90,7 +90,7 @@ class DatabaseStore(InspectableStore):
         return self._locks.release(hold.key, hold.holder)
 
     def turns(self, *, limit: int = 50) -> list[BookedTurn]:
-        """Return the unexpired booked turns, earliest expiry first."""
+        """Return the unexpired reserved turns, earliest expiry first."""
         with self._database.reading() as transaction:
             return self._bookings.turns(transaction, limit)
 
@@ -101,7 +101,7 @@ class DatabaseStore(InspectableStore):
         return self._counts.add(stored_key(key), add, length(seconds, what="seconds"))
 
     def counts(self, keys: Collection[str]) -> Mapping[str, int]:
-        """Read several counters. Expired ones are 0."""
+        """Read several counters. An expired counter reads as 0."""
         found = self._counts.read_many([stored_key(key) for key in keys])
         return {key: found.get(stored_key(key), 0) for key in keys}
 

@@ -22,7 +22,7 @@ from .statements import Compiler, Transaction
 
 
 class WorkflowOperations(DatabaseBase, HoldsKeys, RunsChains, RunsBatches, RunsPartitions):
-    """The operations on unique keys, chains and batches, each in one transaction."""
+    """Operations on unique keys, chains and batches. Each runs in one transaction."""
 
     keys: UniqueKeys
     workflows: Workflows
@@ -42,7 +42,7 @@ class WorkflowOperations(DatabaseBase, HoldsKeys, RunsChains, RunsBatches, RunsP
             return self.workflows.chains.push(transaction, chain)
 
     def chain(self, chain_id: str) -> StoredChain | None:
-        """Return the chain, or None if it has ended."""
+        """Return the chain, or None if it has finished."""
         if not self.has_tables():
             return None
         with self.reading() as transaction:
@@ -85,7 +85,7 @@ class WorkflowOperations(DatabaseBase, HoldsKeys, RunsChains, RunsBatches, RunsP
 
     @retry_on_conflict
     def cancel_batch(self, batch_id: str) -> bool:
-        """Skip the batch's remaining members. Return False if the batch has ended or is unknown."""
+        """Skip the batch's remaining members. Return False if the batch has finished or is unknown."""
         with self.writing() as transaction:
             return self.workflows.batches.cancel(transaction, batch_id)
 
@@ -103,11 +103,11 @@ class WorkflowOperations(DatabaseBase, HoldsKeys, RunsChains, RunsBatches, RunsP
 
 
 class _BatchFinished(Exception):
-    """Rolls back the transaction in which members of a finished batch were stored."""
+    """Raised to roll back a transaction that added members to a finished batch."""
 
 
 class Workflows:
-    """Pushes chains and batches, and continues them in the transaction that ends one of their jobs."""
+    """Pushes chains and batches, and advances them in the transaction that finishes one of their jobs."""
 
     def __init__(self, compile_: Compiler, inserter: JobInserter, partitions: Partitions) -> None:
         self._inserter = inserter
@@ -132,7 +132,7 @@ class Workflows:
         return results
 
     def handle_ends(self, transaction: Transaction, job_ends: Sequence[JobEnd]) -> list[Followed]:
-        """Continue the chains and batches of ended jobs, and return what was pushed or dropped.
+        """Advance the chains and batches of finished jobs, and return what was pushed or dropped.
 
         All transactions lock rows in the same order to avoid deadlocks: jobs, chains by id, batches by id, partitions
         by number.

@@ -68,7 +68,7 @@ class AppConnections:
         return creator
 
     def extra_arguments(self) -> Arguments | None:
-        """Return the arguments that are not in the URL; None if the app's `creator` or listener connects."""
+        """Return the arguments that are not in the URL, or None if the app connects via a `creator` or listener."""
         with self._context(), _changing(_capture):
             try:
                 self._engine.pool._invoke_creator(None).close()  # type: ignore[arg-type]  # not opened for a pool
@@ -96,7 +96,7 @@ class AppConnections:
             entry.dbapi_connection = connection  # SQLAlchemy's own listener looks for the connection there
             with limit(connection):
                 pool.dispatch.connect(connection, entry)
-                # A listener may have begun a transaction. A rollback would undo its settings.
+                # A listener may have begun a transaction. A rollback would undo the listener's settings.
                 connection.commit()
         except BaseException:
             entry.dbapi_connection = None
@@ -126,7 +126,7 @@ def _changing(change: Change) -> Iterator[None]:
 def _connect(
     dialect: sa.Dialect, entry: ConnectionPoolEntry, positional: list[Any], arguments: dict[str, Any]
 ) -> DBAPIConnection | None:
-    """Connect with changed arguments for the library, or let SQLAlchemy connect for the app."""
+    """Open a library connection with the overridden arguments. Leave app connections to SQLAlchemy."""
     change = _change.get()
     if change is None:
         return None

@@ -40,7 +40,7 @@ class Charsets:
         return escaped(history.storable(escaped(text, names)), names)
 
     def _names(self, transaction: Transaction) -> list[str]:
-        """Return the character sets that text is converted through on its way into a table."""
+        """Return the character sets that text is converted through before it is stored."""
         assert self._query is not None
         if isinstance(transaction, OwnTransaction) and self._own is not None:
             return self._own
@@ -74,7 +74,7 @@ def _escape(found: re.Match[str]) -> str:
 
 @cache
 def _is_encodable(codec: str, character: str) -> bool:
-    """Whether a character is certainly in a server's character set, as far as Python knows the set."""
+    """Whether the character is known to be in a server's character set, judging by Python's codec."""
     try:
         encoded = character.encode(codec)
     except (LookupError, UnicodeError):

@@ -12,10 +12,10 @@ from sqlalchemy.pool import ConnectionPoolEntry, Pool, PoolProxiedConnection, Qu
 from .... import clock
 
 POOL_SIZE, MAX_CONNECTIONS = 5, 15
-"""Connections per process and server: the number kept open, and the maximum."""
+"""The number of connections kept open and the maximum number, per process and server."""
 
 MAX_CONNECTION_AGE = 300.0
-"""Maximum connection age in seconds. After a failover, the address may point to another server."""
+"""Maximum connection age in seconds. After a failover, the address may point to a different server."""
 
 IsUsable = Callable[[], bool]
 """Checks whether a connection is still usable."""
@@ -24,7 +24,7 @@ _IS_USABLE = "flask_jobs.is_usable"
 
 
 class ConnectionOrigin:
-    """When a connection was detached from its engine, and which pool the engine had then."""
+    """Records when a connection was detached from its engine, and the engine's pool at that time."""
 
     def __init__(self, engine: sa.Engine) -> None:
         self._engine = engine
@@ -32,7 +32,7 @@ class ConnectionOrigin:
         self._opened_at = clock.monotonic()
 
     def is_outdated(self) -> bool:
-        """Whether a new connection might reach another server: this one is old, or the engine was disposed."""
+        """Whether the connection is old or its engine was disposed, so a new one might reach a different server."""
         return self._engine.pool is not self._pool or clock.monotonic() - self._opened_at > MAX_CONNECTION_AGE
 
 
@@ -47,7 +47,7 @@ def check_on_checkout(engine: sa.Engine, create_check: Callable[[Any, Connection
 
 
 class ConnectionCache:
-    """Checks out an engine's connections, and caches one if its usability can be checked."""
+    """Checks out an engine's connections. Caches one connection, provided that its health can be checked."""
 
     def __init__(self, engine: sa.Engine) -> None:
         self._engine = engine

@@ -51,7 +51,7 @@ class Watch(Protocol):
 
 
 class Dialect(ABC):
-    """One kind of database server."""
+    """Base class for the behavior that differs between database servers."""
 
     knows_subquery_bounds: ClassVar[bool] = True
     """Whether the server computes a bound from a subquery before it plans the query."""
@@ -63,27 +63,27 @@ class Dialect(ABC):
     """Whether missing tables are created on first use. Otherwise only `flask jobs init-db` creates them."""
 
     charsets: ClassVar[Statement | None] = None
-    """Selects the character sets that stored text is converted through. None if any text can be stored."""
+    """Selects the character sets that stored text is converted through. None means that any text can be stored."""
 
     has_schemas: ClassVar[bool] = True
     """Whether the same table name may resolve differently on different connections."""
 
     refresh_statistics: ClassVar[Statement | None] = None
-    """What to run before a statement whose plan depends on statistics."""
+    """A statement to run before any query whose plan depends on statistics."""
 
     server_time: ClassVar[sa.ColumnElement[float]]
     """The server's time in epoch seconds, as an expression that is constant within a statement."""
 
     @abstractmethod
     def check_engine(self, engine: sa.Engine) -> None:
-        """Raise `ConfigurationError` if the engine alone shows that this database cannot store jobs."""
+        """Raise `ConfigurationError` if the engine's configuration shows that the database cannot store jobs."""
 
     def as_double(self, timestamp: sa.BindParameter[float]) -> sa.ColumnElement[float]:
         """Return the parameter as a double precision number."""
         return timestamp
 
     def tables_ahead_of_sequence(self, connection: sa.Connection) -> list[str]:
-        """Return the tables whose sequence is behind their rows. SQLite and InnoDB keep their counters ahead."""
+        """Return the tables whose sequence lags behind their rows. This cannot happen on SQLite or InnoDB."""
         return []
 
     def advance_sequences(self, engine: sa.Engine) -> None:
@@ -102,7 +102,7 @@ class Dialect(ABC):
 
     @abstractmethod
     def begin(self, connection: PoolProxiedConnection, *, durable: bool = True) -> None:
-        """Begin a read-write transaction that is protected from writes between its reads and its writes.
+        """Begin a read-write transaction in which concurrent writes cannot invalidate what it has read.
 
         Unless `durable` is set, the commit may skip the disk flush, and be lost in a power failure.
         """
@@ -155,14 +155,14 @@ class Dialect(ABC):
         return found
 
     def by_primary_key(self, select: Select, table: sa.Table) -> Select:
-        """Make a locking read of several keys examine only their rows, if the server locks every row it examines.
+        """Restrict a locking read to the rows with the given keys, on servers that lock every row they examine.
 
-        The statement must use a column outside the key. Otherwise InnoDB may still scan it as a covering index.
+        The statement must use a column outside the key. Otherwise InnoDB may still scan the key as a covering index.
         """
         return select
 
     def delete_by_primary_key(self, table: sa.Table) -> sa.Delete:
-        """Start a DELETE of several keys that examines only their rows; see `by_primary_key`."""
+        """Build a DELETE that examines only the rows with the given keys. See `by_primary_key`."""
         return sa.delete(table)
 
     def follows(
@@ -172,7 +172,7 @@ class Dialect(ABC):
         *,
         backwards: bool = False,
     ) -> sa.ColumnElement[bool]:
-        """Return the keyset pagination condition: rows after `values`, in the order of the indexed `columns`."""
+        """Return the keyset pagination condition for rows after `values`, ordered by the indexed `columns`."""
         row, last = sa.tuple_(*columns), sa.tuple_(*values)
         return row < last if backwards else row > last
 
@@ -188,20 +188,20 @@ class Dialect(ABC):
         return NO_OP
 
     def restart_timeout(self, connection: PoolProxiedConnection) -> None:
-        """Restart the response timeout, because the server has responded."""
+        """Restart the response timeout after the server has responded."""
 
     @contextmanager
     def creating_tables(self, engine: sa.Engine) -> Iterator[sa.Connection]:
-        """Open a connection for creating tables, exclusive across processes if the server requires it."""
+        """Open a connection for creating tables. Take a cross-process lock if the server requires one."""
         with engine.begin() as connection:
             yield connection
 
     def tables_elsewhere(self, connection: sa.Connection) -> dict[str, str | None]:
-        """Return the tables that are only found in another schema, each with the statement that moves it, if any."""
+        """Return the tables that exist only in a different schema, each with a statement to move it, if any."""
         return {}
 
     def schema_of(self, connection: sa.Connection, table: str) -> str | None:
-        """Return the schema in which the connection finds or creates this table; None without `has_schemas`."""
+        """Return the schema in which the connection finds or creates this table, or None unless `has_schemas`."""
         return None
 
     def schema_within(self, connection: PoolProxiedConnection, *, is_pooled: bool) -> tuple[str, int | None] | None:
@@ -224,7 +224,7 @@ class Dialect(ABC):
         """Ensure that the app's connection is in a transaction, so that table creation is part of it."""
 
     def overriding_settings(self, connection: sa.Connection) -> AbstractContextManager[None]:
-        """Within the block, give the app's transaction the settings that the driver's queries depend on."""
+        """Within the block, apply the settings that the driver's queries depend on to the app's transaction."""
         return NO_OP
 
     def skip_locked(self, select: Select) -> Select:
@@ -232,7 +232,7 @@ class Dialect(ABC):
         return select.with_for_update(skip_locked=True)
 
     def for_update(self, select: Select) -> Select:
-        """Lock the selected rows until the transaction ends, after waiting for other transactions."""
+        """Lock the selected rows until the transaction ends, waiting for other transactions if necessary."""
         return select.with_for_update()
 
     def latest_committed(self, select: Select) -> Select:
@@ -248,7 +248,7 @@ class Dialect(ABC):
 
     @abstractmethod
     def insert_new(self, table: sa.Table, names: Sequence[str], rows: Select, *, unique: Unique) -> sa.Insert:
-        """Insert the rows whose `unique` value, or values, are not in the table yet."""
+        """Insert the rows whose values in the `unique` columns are not in the table yet."""
 
     @abstractmethod
     def insert_or_replace(self, table: sa.Table, row: Mapping[str, sa.ColumnElement[Any]]) -> sa.Insert:
@@ -266,7 +266,7 @@ class Dialect(ABC):
         return False
 
     def configure_database(self, connection: sa.Connection, *, wal: bool) -> None:
-        """Change settings that the database itself stores."""
+        """Apply the settings that are persisted in the database itself."""
 
     @abstractmethod
     def watch(self, engine: sa.Engine, *, notify: bool) -> Watch:
@@ -274,17 +274,17 @@ class Dialect(ABC):
 
     @abstractmethod
     def translate(self, error: BaseException, engine: sa.Engine, stored: Stored) -> JobsError | None:
-        """Translate a database error into a library error. Return None for any other error.
+        """Translate a database error into a library error. Return None if it is not a database error.
 
-        `stored` is whether the changes were committed, in case the error is a lost connection.
+        If the connection was lost, `stored` indicates whether the changes were committed.
         """
 
 
 class OnConflictDialect(Dialect):
-    """A server with INSERT … ON CONFLICT."""
+    """A dialect for servers that support INSERT … ON CONFLICT."""
 
     insert: ClassVar[type[postgresql.Insert | sqlite.Insert]]
-    """SQLAlchemy's class for such an insert on this server."""
+    """SQLAlchemy's dialect-specific `Insert` class."""
 
     def insert_new(self, table: sa.Table, names: Sequence[str], rows: Select, *, unique: Unique) -> sa.Insert:
         insert = self.insert(table).from_select(list(names), rows)
@@ -309,7 +309,7 @@ NOW = "now"
 
 
 class Statement:
-    """A compiled statement. `names` are its parameters in order, or None if the parameters are named in the text."""
+    """A compiled statement. `names` lists its positional parameters, or is None if it uses named parameters."""
 
     def __init__(self, text: str, names: tuple[str, ...] | None) -> None:
         self.text = text
@@ -350,7 +350,7 @@ class SingleStatement:
 
 @fast_dataclass
 class StatementResult:
-    """How many rows a statement has changed or found, and the rows that it returned."""
+    """The number of rows that a statement changed or found, and the rows that it returned."""
 
     row_count: int
     rows: Sequence[tuple[Any, ...]] = ()

@@ -55,7 +55,7 @@ def engine_beside(
     server, dialect = app_engine.url.get_backend_name(), app_engine.dialect
     url = (direct_url or app_engine.url).set(drivername=server if dialect.is_async else f"{server}+{dialect.driver}")
     app = AppConnections(app_engine, context, direct_url)
-    # Neither a `creator` nor another DBAPI driver's arguments can be redirected to a different address.
+    # A `creator`, or the arguments of a different DBAPI driver, cannot be redirected to a new address.
     is_usable = direct_url is None or (app.driver in SUPPORTED_DRIVERS and app.extra_arguments() is not None)
     return _open(url, app if is_usable else None, durable=durable, answer_within=answer_within)
 
@@ -69,7 +69,7 @@ def _open(url: sa.URL, app: AppConnections | None, *, durable: bool, answer_with
         case "mysql" | "mariadb":
             return _open_mysql(url, app, answer_within=answer_within)
         case other:
-            _dialect_named(other)  # raises before SQLAlchemy asks for a DBAPI driver that would not help
+            _dialect_named(other)  # fail early, before SQLAlchemy asks for a DBAPI driver that would not help
             return sa.create_engine(url)
 
 
@@ -94,7 +94,7 @@ def _open_sqlite(url: sa.URL, app: AppConnections | None, *, durable: bool, answ
 
 
 def _readable(stored: bytes) -> str:
-    """Escape undecodable bytes, so that one corrupt row does not make the others unreadable."""
+    """Escape undecodable bytes, so that one corrupt row does not make other rows unreadable."""
     return stored.decode("utf-8", "backslashreplace")
 
 
@@ -105,7 +105,7 @@ class _SqliteSettings:
         self._synchronous = "FULL" if durable else "NORMAL"
 
     def apply(self, connection: DBAPIConnection, _entry: ConnectionPoolEntry) -> None:
-        # The driver begins transactions itself. The sqlite3 module would begin a different kind.
+        # The driver begins transactions itself, because the sqlite3 module would use the wrong transaction type.
         use_explicit_transactions(connection)
         connection.isolation_level = None
         connection.text_factory = _readable
@@ -148,7 +148,7 @@ SUPPORTED_DRIVERS = frozenset({*_POSTGRESQL, *_MYSQL})
 
 
 def _with_driver(url: sa.URL, known: Mapping[str, str]) -> sa.URL:
-    """Return the URL with a supported, installed DBAPI driver: the one it names, or else the preferred one."""
+    """Return the URL with an installed DBAPI driver. Keep the URL's driver if supported, or use the preferred one."""
     named = url.drivername.partition("+")[2]
     candidates = {named: known[named]} if named in known else known
     for driver in candidates:
@@ -196,7 +196,7 @@ def _open_postgresql(
 
 
 def _limit_initialization(dialect: sa.Dialect, limit: Limit) -> None:
-    """Apply the timeout to SQLAlchemy's queries on an engine's first connection, which no event wraps."""
+    """Apply the timeout to SQLAlchemy's queries on an engine's first connection. No event hook covers them."""
     initialize = dialect.initialize
 
     def initialize_with_timeout(connection: sa.Connection) -> None:
@@ -250,7 +250,7 @@ def _open_mysql(url: sa.URL, app: AppConnections | None = None, *, answer_within
 _MYSQL_SETTINGS = {
     "sql_mode": "'STRICT_TRANS_TABLES,NO_ENGINE_SUBSTITUTION'",
     "innodb_lock_wait_timeout": RESPONSE_TIMEOUT // 2,
-    # For DDL, which waits for every transaction that has used the table, and blocks all others meanwhile.
+    # For DDL, which waits for every transaction that has used the table and blocks new ones meanwhile.
     "lock_wait_timeout": RESPONSE_TIMEOUT // 2,
 }
 
@@ -287,7 +287,7 @@ def _set_statement_timeout(seconds: float, connection: Any, _entry: ConnectionPo
 
 
 class _MysqlSession:
-    """Pings idle connections if `should_ping`, otherwise replaces them: a ping may block as long as a statement."""
+    """Pings or replaces idle connections, depending on `should_ping`. A ping may block as long as a statement."""
 
     def __init__(self, connection: Any, *, should_ping: bool) -> None:
         self._should_ping = should_ping
@@ -319,7 +319,7 @@ def _has_no_input(socket: Any) -> bool:
         return False
 
 
-# A new server needs a `Dialect` in this package and a line here.
+# To support a new server, add a `Dialect` to this package and register it here.
 
 
 _DIALECTS: dict[str, type[Dialect]] = {"sqlite": Sqlite, "postgresql": Postgresql, "mysql": Mysql, "mariadb": Mysql}

@@ -39,7 +39,7 @@ class NotAllowed(StoreRefused):
 
 
 class AccessDenied(ConfigurationError, StoreRefused):
-    """The server rejected the connection: the user, password or database is wrong.
+    """The server rejected the connection because the user, password or database is wrong.
 
     A command that is starting up exits with this error. A running worker retries, because the password may be rotated
     on the server before the worker is restarted with the new one.
@@ -52,7 +52,7 @@ class ReadOnly(StoreRefused):
 
 @dataclass(frozen=True, slots=True)
 class ErrorCodes(Generic[C]):
-    """The error codes of a server, grouped by their meaning, with advice for some."""
+    """A server's error codes, grouped by meaning. Some codes have advice for the user."""
 
     conflicts: Collection[C]
     no_tables: Collection[C]
@@ -62,7 +62,7 @@ class ErrorCodes(Generic[C]):
     advice: Mapping[C, str]
 
     def error_for(self, code: C, message: str, where: str) -> JobsError | None:
-        """Return the library's error for the code, with the server's message; None for an unknown code."""
+        """Return the library error for the code, including the server's message. Return None for an unknown code."""
         if code in self.conflicts:
             why = self.advice.get(code, message)
             return TransactionConflict(
@@ -120,7 +120,7 @@ def lost_connection(message: str, where: str, stored: Stored) -> ConnectionLost:
 
 
 def pool_timeout(error: BaseException, where: str) -> ConnectionLost | None:
-    """Return the error for a pool without a free connection; None for any other error."""
+    """Return the library error for an exhausted connection pool, or None if `error` has a different cause."""
     if not isinstance(error, sa.exc.TimeoutError):
         return None
     return ConnectionLost(f"No connection to {where} became free in time; nothing was sent.", stored=Stored.NO)
@@ -139,7 +139,7 @@ _MAX_ATTEMPTS = 12
 
 _FIRST_BACKOFF, _MAX_BACKOFF = 0.002, 0.25
 
-# Stop retrying after this many seconds, because each attempt may wait as long again for a lock.
+# Stop retrying after this many seconds, because a single attempt may itself wait this long for a lock.
 _RETRY_TIMEOUT = 5.0
 
 

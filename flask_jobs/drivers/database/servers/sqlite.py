@@ -1,4 +1,4 @@
-"""Stores jobs in an SQLite file, to which one process writes at a time."""
+"""Stores jobs in an SQLite file. Only one process can write at a time."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ _WAL_TIMEOUT = 3.0
 
 
 class Sqlite(OnConflictDialect):
-    """The dialect for SQLite: a single writer, tables created on first use, and a file to watch."""
+    """The dialect for SQLite. It has a single writer, creates tables on first use, and watches the file for changes."""
 
     has_one_writer = True
 
@@ -52,7 +52,7 @@ class Sqlite(OnConflictDialect):
         return column + sa.literal_column("0.0", sa.Double)
 
     def check_engine(self, engine: sa.Engine) -> None:
-        """Reject an in-memory database, because only one connection sees it and no worker would find its jobs."""
+        """Reject an in-memory database. It is private to one connection, so no worker would find its jobs."""
         url = engine.url
         file = url.database or ""
         if file in ("", ":memory:") or "mode=memory" in file or ":memory:" in file or url.query.get("mode") == "memory":
@@ -63,7 +63,7 @@ class Sqlite(OnConflictDialect):
             )
 
     def check_writable(self, connection: sa.Connection, table: sa.Table) -> None:
-        """Inspect the file instead, because even an empty write would wait for the write lock."""
+        """Check that the file is writable. Even an empty write would wait for the write lock."""
         url = connection.engine.url
         file = Path((url.database or "").removeprefix("file:"))
         if not file.is_file():
@@ -114,8 +114,8 @@ class Sqlite(OnConflictDialect):
     def ensure_app_transaction(self, connection: sa.Connection) -> None:
         raw = connection.connection.driver_connection
         assert isinstance(raw, sqlite3.Connection)
-        # The sqlite3 module begins a transaction before INSERT, but not before CREATE TABLE. With the connection's
-        # `autocommit`, nothing would end a transaction, so none is begun.
+        # The sqlite3 module begins a transaction before INSERT, but not before CREATE TABLE. Do not begin one if the
+        # connection uses `autocommit`, because nothing would end it.
         if _has_explicit_transactions(raw) and not raw.in_transaction:
             connection.exec_driver_sql("BEGIN IMMEDIATE")
 
@@ -191,7 +191,7 @@ def translate(error: sqlite3.Error, file: str) -> JobsError | None:
 
 
 def _code(error: sqlite3.Error) -> int:
-    """Return the primary result code. Errors raised by the sqlite3 module itself have none."""
+    """Return the primary result code. Errors raised by the sqlite3 module itself have no code."""
     return int(getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR)) & 0xFF
 
 
@@ -255,7 +255,7 @@ def explicit_transactions(raw: Any) -> Iterator[None]:
 
 @dataclass(frozen=True, slots=True)
 class OpenFile:
-    """The file behind a connection: its path, device and inode. An in-memory database has no path."""
+    """Identifies a connection's database file by path, device and inode. An in-memory database has no path."""
 
     path: str
     identity: tuple[int, int] | None
@@ -279,7 +279,7 @@ _STEPS = 10_000
 
 
 class FileWithDeadline:
-    """The file behind a connection that may be used for `seconds` per checkout."""
+    """The database file of a connection that has a time limit of `seconds` per checkout."""
 
     def __init__(self, connection: Any, seconds: float) -> None:
         self._file = OpenFile.of(connection)
@@ -301,7 +301,7 @@ def _identity(path: str) -> tuple[int, int] | None:
     return found.st_dev, found.st_ino
 
 
-# Seconds between polls of the counter without inotify: a trade-off between latency and CPU use.
+# Seconds between polls of the counter without inotify. This trades latency against CPU use.
 _POLL_INTERVAL = 0.012
 
 # Seconds between polls with inotify, to cover file systems that do not report writes, and to notice a stop request.
@@ -326,7 +326,7 @@ class FileWatch:
         pooled.detach()
         # The counter does not change within a transaction.
         use_explicit_transactions(raw)
-        # A locked file is being written to, and the next poll follows soon.
+        # Do not wait for a lock. It means that a write is in progress, and the next poll follows soon.
         raw.execute("PRAGMA busy_timeout = 0")
         self._pooled = pooled
         self._file = OpenFile.of(pooled)

@@ -33,7 +33,7 @@ CONFIGURED = "flask_jobs"
 READ_COMMITTED = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED"
 
 SEE_ALL = Statement("SET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED", None)
-"""Lets the next transaction see uncommitted changes of other transactions."""
+"""Makes uncommitted changes of other transactions visible to the next transaction."""
 
 # Shorter than the response timeout on the driver's connections.
 _LOCK_SECONDS = 8
@@ -63,7 +63,7 @@ class Mysql(Dialect):
     )
 
     def check_engine(self, engine: sa.Engine) -> None:
-        """Do nothing, because only `check_server` can tell."""
+        """Do nothing. The checks need a connection, so they are in `check_server`."""
 
     def check_server(self, connection: sa.Connection) -> None:
         """Reject a server without SKIP LOCKED, where workers would either get the same job or block each other."""
@@ -218,7 +218,7 @@ _NO_PERMISSION = {1142}
 # Shutdown, killed, aborted, too many connections. Client-side codes start at 2000.
 _CONNECTION_LOST = {1040, 1053, 1077, 1079, 1080, 1152, 1184, 1203, 1226, 1927, 4031}
 
-# A read-only server, and a transaction that may not write because of that.
+# The server is read-only, or the transaction is read-only as a result.
 _READ_ONLY = {1290, 1792, 1836}
 
 _ADVICE = {
@@ -297,12 +297,12 @@ def _send_pipelined(connection: PoolProxiedConnection, steps: Sequence[BoundStat
 
 
 def _with_values(raw: Any, text: str, values: Any) -> str:
-    # Same as PyMySQL's interpolation, but faster for integers, which most values are.
+    # Same as PyMySQL's interpolation, but faster for integers, which are the most common values.
     return text % {name: value if type(value) is int else raw.escape(value) for name, value in values.items()}
 
 
 def _messages(texts: Sequence[str]) -> Iterator[str]:
-    """Join the statements into messages of limited size. An oversized statement is sent by itself."""
+    """Join the statements into messages of limited size. An oversized statement gets its own message."""
     together: list[str] = []
     size = 0
     for text in texts:

@@ -38,12 +38,12 @@ class MysqlJobReserver(JobReserver):
         ),
         *(jobs.c[name] for name in ("id", "retried_from", "history", "ties", "body")),
     ]
-    """A job's columns. The first concatenates all numbers, the queue and the name; `row` splits it again."""
+    """A job's columns. The first column concatenates all numbers, the queue and the name, and `row` splits it."""
 
     def __init__(self, compile_: Compiler, *, retry_after: float) -> None:
         super().__init__(compile_, retry_after=retry_after)
         self._due_by_now = compile_(_due_by_now(compile_))
-        # Reading rows briefly locks them, so read only as many as the previous pop suggests are needed.
+        # Reading rows briefly locks them, so limit the read-ahead based on the previous pop.
         self._read_ahead = 1
         self._reserve_all = cache(lambda size: compile_(_reserve(size)))
 

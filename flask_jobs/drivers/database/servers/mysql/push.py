@@ -30,12 +30,12 @@ from .dialect import SEE_ALL, Mysql
 # Bytes of job data per statement, well below the smallest max_allowed_packet in use.
 _STATEMENT_BYTES = 1_000_000
 
-# Bytes of a statement other than the job's body.
+# Bytes reserved for the parts of a statement other than the job's body.
 _STATEMENT_OVERHEAD = 10_000
 
 
 class MysqlJobInserter(JobInserter):
-    """Inserts jobs first, then deletes those with used ids, so that no other transaction can use an id in between."""
+    """Inserts jobs first, then deletes any whose id was already used. This order prevents a race on the id."""
 
     def __init__(self, database: DatabaseBase, ended_jobs: EndedJobs) -> None:
         super().__init__(database, ended_jobs)
@@ -53,7 +53,7 @@ class MysqlJobInserter(JobInserter):
         self._remove_if_used = compile_(_remove_if_used(compile_))
 
     def store_in_one_statement(self, pushes: Sequence[Push]) -> list[Pushed] | None:
-        """Store one job without ties, and remove it before the commit if its id is used."""
+        """Store one job without ties. If its id was already used, remove the job again before the commit."""
         envelope = pushes[0].envelope
         if len(pushes) > 1 or pushes[0].front or envelope.ties is not None:
             return None
@@ -88,9 +88,9 @@ class MysqlJobInserter(JobInserter):
         return [Pushed(one.id, stored=False) if one.id in used_ids else one for one in results]
 
     def lock_keys(self, transaction: Transaction, pushes: Sequence[Push]) -> None:
-        """Wait until no other transaction is about to take several unique keys."""
-        # InnoDB waits at the key itself, so two transactions with the same keys in different orders would deadlock. It
-        # has no named lock that a commit releases. So the transaction locks a row that always exists and never changes.
+        """Serialize transactions that acquire several unique keys."""
+        # InnoDB waits on each key, so two transactions that take the same keys in different orders would deadlock.
+        # InnoDB has no named lock that a commit releases, so lock a row that always exists and never changes.
         if len(key_digests(pushes)) > 1:
             transaction.rows(self._lock_version_row, {})
 
@@ -120,10 +120,10 @@ class MysqlJobInserter(JobInserter):
         return self._insert_all(transaction, [row])
 
     def _insert_part(self, transaction: Transaction, rows: Sequence[Parameters]) -> list[Pushed]:
-        """Insert those of the rows that are new."""
+        """Insert the rows that are new."""
         if self._insert_all(transaction, rows):
             return [Pushed(str(row["id"])) for row in rows]
-        # One by one, to store the new rows and find out why each of the others conflicts.
+        # Insert one by one, to store the new rows and find out why each remaining row conflicts.
         return [self._store_if_new(transaction, row) for row in rows]
 
     def _store_if_new(self, transaction: Transaction, row: Parameters) -> Pushed:
@@ -137,7 +137,7 @@ class MysqlJobInserter(JobInserter):
         return self.keys.insert(transaction, statement, parameters)
 
     def _remove_used(self, transaction: Transaction, ids: Sequence[str], push_token: str) -> set[str]:
-        """Remove the jobs whose ids have failed or are remembered, and return these ids."""
+        """Remove the jobs whose id belongs to a failed job or is still remembered, and return their ids."""
         used_ids = self.find_used_ids(transaction, ids)
         if used_ids:
             transaction.run_many(self._remove_pushed, [{"id": id_, "push": push_token} for id_ in used_ids])
@@ -191,7 +191,7 @@ class Snapshots:
     def __init__(self, database: DatabaseBase) -> None:
         self._database = database
         job_id = parameter("job_id", sa.String)
-        # Each renewed lease, new reservation or new delay changes one of these columns.
+        # Renewing a lease, reserving the job or delaying it always changes one of these columns.
         self._job = database.compile(
             sa.select(jobs.c.state, jobs.c.at, jobs.c.token, jobs.c.ties).where(jobs.c.id == job_id)
         )
@@ -208,6 +208,6 @@ class Snapshots:
             latest.run_later(SEE_ALL, {})
             found = [tuple(job) for job in latest.rows(self._job, row)]
             is_booked = bool(latest.rows(self._booked, row))
-        # Other jobs change the rows of batches, chains and rate limits.
+        # The rows of batches, chains and rate limits may be changed by other jobs.
         is_independent = bool(found) and found[0][-1] is None and not is_booked
         return is_independent and found == [tuple(job) for job in transaction.rows(self._job, row)]

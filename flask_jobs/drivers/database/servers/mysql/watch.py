@@ -41,9 +41,9 @@ _STATES = range(3)
 class PollingWatch:
     """Polls the state of the queues, and compares each response with the previous one.
 
-    Most responses are byte-identical to the last. Comparing raw bytes avoids PyMySQL's parsing, which takes longer than
-    everything else, but relies on its private attributes. Without them, or on a pool that is not `marked` as the
-    driver's own, every poll counts as a change.
+    Most responses are byte-identical to the last. Comparing raw bytes avoids PyMySQL's parsing, which dominates the
+    cost, but relies on PyMySQL's private attributes. If they are missing, or the pool is not `marked` as the driver's
+    own, every poll counts as a change.
     """
 
     def __init__(self, engine: sa.Engine, *, marked: str) -> None:
@@ -62,7 +62,7 @@ class PollingWatch:
         return True
 
     def count(self, queues: Sequence[str]) -> int | None:
-        """Return the number of polls whose response was different or missing."""
+        """Return the number of polls whose response had changed or was missing."""
         with self._lock:
             if self._has_changed(_state_query(tuple(queues))):
                 self._changes += 1

@@ -31,12 +31,12 @@ from .sessions import (
 from .watch import NotificationWatch
 
 CHANNEL = "flask_jobs"
-"""The notification channel for the names of queues that have new jobs."""
+"""The notification channel. Each payload is the name of a queue that has new jobs."""
 
 # One process at a time creates tables. The key is arbitrary, but must differ from other advisory locks.
 _LOCK_FOR_TABLES = "SELECT pg_advisory_xact_lock(7102514736281951)"
 
-# DDL waits for every transaction that has used the table, and blocks all others meanwhile.
+# DDL waits for every transaction that has used the table, and blocks new ones meanwhile.
 _SET_LOCK_TIMEOUT = "SET LOCAL lock_timeout = '4s'"
 
 # The schema in which the table exists, or would be created.
@@ -53,11 +53,11 @@ SELECT relnamespace::regnamespace::text,
     (SELECT setting = reset_val FROM pg_settings WHERE name = 'search_path') AND current_user = session_user
 FROM pg_class WHERE relname = 'flask_jobs_schema'"""
 
-# New tables are created in the first schema of the search path, and belong beside the existing ones.
+# New tables are created in the first schema of the search path, so put the schema with the existing tables first.
 _PREFER_OWN_SCHEMA = f"""
 SELECT set_config('search_path', concat_ws(', ', ({_SCHEMA_OF}), nullif(current_setting('search_path'), '')), true)"""
 
-# A table is moved unless its schema has a complete set of tables of its own.
+# A table is moved unless its schema contains a separate, complete set of job tables.
 _TABLES_ELSEWHERE = """
 SELECT c.relname, CASE WHEN NOT EXISTS (
     SELECT FROM pg_class WHERE relname = own.relname AND relnamespace = c.relnamespace
@@ -110,7 +110,7 @@ class Postgresql(OnConflictDialect):
         self._prepared = PreparedStatements()
 
     def check_engine(self, engine: sa.Engine) -> None:
-        """Do nothing, because every PostgreSQL that SQLAlchemy supports can store jobs."""
+        """Do nothing, because every PostgreSQL version that SQLAlchemy supports can store jobs."""
 
     def as_double(self, timestamp: sa.BindParameter[float]) -> sa.ColumnElement[float]:
         # A bare number would have type numeric.
@@ -186,7 +186,7 @@ class Postgresql(OnConflictDialect):
             tables = self.tables_ahead_of_sequence(connection)
         for table in tables:
             with self.creating_tables(engine) as connection:
-                # Otherwise a concurrent insert could get a higher value than the one being set.
+                # Otherwise a concurrent insert could draw a value above the sequence's new value.
                 connection.exec_driver_sql(f"LOCK TABLE {table} IN SHARE MODE")
                 if connection.exec_driver_sql(_ADVANCE_SEQUENCE.format(table=table)).scalar() is None:
                     raise NotAllowed(describe_lagging_sequence(table, engine))
@@ -223,12 +223,12 @@ class Postgresql(OnConflictDialect):
 
     @contextmanager
     def overriding_settings(self, connection: sa.Connection) -> Iterator[None]:
-        # The settings are local, so they never outlive the transaction, whichever session a pooler has given it.
+        # The settings are transaction-local, so they never leak into a session that a pooler shares.
         old = dict(zip(QUERY_SETTINGS, connection.exec_driver_sql(_OVERRIDE_SETTINGS).one(), strict=False))
         try:
             yield
         except BaseException:
-            with suppress(sa.exc.SQLAlchemyError):  # the transaction is aborted, and its rollback restores them
+            with suppress(sa.exc.SQLAlchemyError):  # the transaction is aborted, and its rollback restores the settings
                 connection.execute(_RESTORE_SETTINGS, old).close()
             raise
         connection.execute(_RESTORE_SETTINGS, old).close()

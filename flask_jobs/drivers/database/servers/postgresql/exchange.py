@@ -60,9 +60,9 @@ class SingleRoundTrip:
     def exchange(
         self, settlements: Sequence[Settlement], queues: Sequence[str], token: str, room: Room
     ) -> tuple[Settled, Popped | None]:
-        """Return the stale settlements and the popped jobs, or None instead of the jobs if a lease has expired.
+        """Return the stale settlements and the popped jobs. The jobs are None if a lease has expired.
 
-        The caller must then pop in a transaction that also returns expired jobs to their queues.
+        In that case, the caller must pop in a transaction that also returns expired jobs to their queues.
         """
         acks = cast("Sequence[Ack]", settlements)
         parameters = {
@@ -90,9 +90,9 @@ class SingleRoundTrip:
         return settled, Popped(tuple([row.reservation(token, now) for row in taken]), now)
 
     def advance(self, changed: Mapping[int, str]) -> None:
-        """Enqueue the next job of each of these partitions whose first job is gone.
+        """Enqueue the next job of each given partition that has no first job.
 
-        The commit does not wait for the disk: if a crash undoes it, workers find the stalled partitions.
+        The commit does not wait for the disk. If a crash undoes it, workers find the stalled partitions.
         """
         partitions = self._partitions
         params = partitions.prepare_advance(changed)
@@ -141,7 +141,7 @@ class PostgresqlSettlementWriter(SettlementWriter):
         self._end_each = text_statement(sql.ACK_EACH, local_clock=compile_.local_clock)
 
     def end_with_ties(self, transaction: OwnTransaction, acks: Sequence[Ack]) -> Sequence[Ack]:
-        """Acknowledge live reservations of jobs with ties, and return those that were applied."""
+        """Acknowledge live reservations of jobs with ties, and return the acks that were applied."""
         params = {"acks": json.dumps(rows_by_token(acks)), "remember_ids": self._remember_ids}
         ended = {settlement for (settlement,) in transaction.rows(self._end_each, params)}
         return [ack for ack in acks if settlement_parameters("ack", ack.reservation)["settlement"] in ended]

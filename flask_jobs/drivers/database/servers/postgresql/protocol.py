@@ -56,7 +56,7 @@ NAME_TAKEN = "42P05"
 """The session already has a prepared statement of this name."""
 
 PREPARED_INVALID = {"26000", "0A000"}
-"""The session has no prepared statement of this name, or the table has changed since."""
+"""The session has no prepared statement of this name, or the table has changed since it was prepared."""
 
 _ADVICE = {
     "57014": "a statement timed out. Check for long-held locks or an overloaded server",
@@ -111,7 +111,7 @@ def _refused(code: str, cause: BaseException, where: str) -> JobsError | None:
             "Run `flask jobs init-db` to advance it."
         )
     # Insufficient resources (53), operator intervention (57), internal errors (58, XX), and limit, data, constraint and
-    # transaction state errors. Any other code is a bug in this driver.
+    # transaction state errors. Any other code indicates a bug in this driver.
     if code[:2] in ("53", "57", "58", "XX", "54", "22", "23", "25"):
         return refused_statement(_message(cause), where)
     return None
@@ -183,9 +183,9 @@ def _send_by_cursor(raw: Any, text: str, parameters: Any, module: Any) -> Statem
 
 
 def _connection_parts(connection: PoolProxiedConnection, module: Any) -> tuple[Any, Any]:
-    """Return the raw connection and psycopg's `Transformer`, or None instead if a cursor must be used.
+    """Return the raw connection and psycopg's `Transformer`. The transformer is None if a cursor must be used.
 
-    A cursor repeats its setup for each result, which takes longer than everything else.
+    A cursor repeats its setup for each result, and that setup dominates the cost.
     """
     raw, info = connection.driver_connection, connection.info
     if _CONVERTER not in info:
@@ -224,18 +224,18 @@ class PreparedStatements:
     """Prepares each statement once per session, then executes it by name with the same plan.
 
     Only the driver's own connections are used. A pooler may give each transaction a different session, in which the
-    name is unknown. After the first such error, all statements are sent as text.
+    name is unknown. Once that has caused an error, all statements are sent as text.
     """
 
     def __init__(self) -> None:
         self._is_supported = True
 
     def session(self, connection: PoolProxiedConnection) -> Session | None:
-        """Return the session of the connection; None if a pooler may change the session."""
+        """Return the connection's session, or None if a pooler may switch sessions."""
         return session_of(connection) if self._is_supported else None
 
     def run(self, connection: PoolProxiedConnection, single: SingleStatement, module: Any) -> StatementResult:
-        """Run the statement and those before it in one round trip, and prepare them first if needed."""
+        """Run the statement and its `before` statements in one round trip, preparing them first if needed."""
         session = self.session(connection)
         settings = transaction_settings(session, durable=single.durable)
         texts = [each.text for each in (*single.before, single.statement)]
@@ -253,7 +253,7 @@ class PreparedStatements:
         except Exception as error:  # a DBAPI error; nothing was written
             code = _code_of(error)
             if code == NAME_TAKEN and (taken := {name for name in new if name in _message(error)}):
-                # It was prepared in a transaction that failed later.
+                # The statement was prepared in a transaction that later failed.
                 session.prepared |= taken
             elif code in PREPARED_INVALID:
                 self._is_supported = False

@@ -21,7 +21,7 @@ _STRIPES = 64
 
 
 class PostgresqlJobInserter(JobInserter):
-    """Stores a chunk of jobs in one round trip. If a unique key is held, finding its holder takes another."""
+    """Stores a chunk of jobs in one round trip. Finding the holder of a conflicting unique key takes a second one."""
 
     def __init__(self, database: DatabaseBase, ended_jobs: EndedJobs) -> None:
         super().__init__(database, ended_jobs)
@@ -39,7 +39,7 @@ class PostgresqlJobInserter(JobInserter):
             return None
         tied = have_ties(pushes)
         keys = _keys(pushes) if tied else {}
-        if keys and len(pushes) > 1:  # if a skipped row turns out to be an error, the others must be rolled back
+        if keys and len(pushes) > 1:  # if a skipped row turns out to be an error, the other rows must be rolled back
             return None
         self._ended_jobs.prune_in_own_transaction(self._database, len(pushes))
         # Only the single-job statement needs all columns. Omitting them saves time with many jobs.
@@ -79,7 +79,7 @@ class PostgresqlJobInserter(JobInserter):
         return self._resolve_conflicts(transaction, results, rows) if keys else results
 
     def lock_keys(self, transaction: Transaction, pushes: Sequence[Push]) -> None:
-        """Wait for other transactions that acquire any of the same unique keys. All lock in the same order."""
+        """Wait for other transactions that acquire any of the same unique keys. Locks are taken in a fixed order."""
         if stripes := _stripes(pushes):
             transaction.rows(self._lock_keys, stripes)
 
@@ -90,7 +90,7 @@ class PostgresqlJobInserter(JobInserter):
     def _insert_returning_skipped(
         self, transaction: Transaction, rows: Sequence[Parameters], *, are_new: bool = False
     ) -> Sequence[Row]:
-        """Store these rows, and return the ids of those that were skipped."""
+        """Store the rows, and return the ids of the skipped rows."""
         store = (self._store_all_new if are_new else self._store)[any(row.get("unique_key") for row in rows)]
         return transaction.rows(store, _row_parameters(rows, within=not isinstance(transaction, OwnTransaction)))
 
@@ -127,7 +127,7 @@ def _keys(pushes: Sequence[Push]) -> dict[str, object]:
 
 
 def _stripes(pushes: Sequence[Push]) -> dict[str, object]:
-    """Return the unique keys' sorted lock stripes, or nothing for a single key, which cannot deadlock."""
+    """Return the unique keys' sorted lock stripes. A single key cannot deadlock, so it needs no stripe."""
     digests = key_digests(pushes)
     if len(digests) < 2:
         return {}

@@ -30,12 +30,12 @@ QUERY_SETTINGS: Mapping[str, str] = {
     # Every statement has a suitable index. Missing or stale statistics must not change the plan.
     "enable_seqscan": "off",
     "enable_bitmapscan": "off",
-    # The estimated cost of a pop grows with the backlog, and compiling it takes a hundred times longer than running it.
+    # A pop's estimated cost grows with the backlog, and JIT compilation takes a hundred times longer than the query.
     "jit": "off",
     # Times and partition numbers are read and sent back as keys, so they must not be rounded.
     "extra_float_digits": "3",
 }
-"""What every query of the job tables needs, in the app's transactions too."""
+"""The settings that every query of the job tables needs, including queries in the app's transactions."""
 
 _SETTINGS: Mapping[str, str] = {
     "statement_timeout": "{milliseconds:.0f}",
@@ -51,7 +51,7 @@ _FOR_A_TRANSACTION = "; ".join(
     ]
 )
 
-# The server's idle session timeout in seconds, if it has that setting; 0 means none.
+# The server's idle session timeout in seconds, if it has that setting. 0 means no timeout.
 _IDLE_LIMIT = "extract(epoch FROM current_setting('idle_session_timeout', true)::interval)::float8"
 
 _CONFIGURE_SESSION = "SELECT {}, {} WHERE pg_backend_pid() = {{pid}}".format(
@@ -91,7 +91,7 @@ class Session:
 
     @property
     def milliseconds(self) -> float:
-        """The statement timeout."""
+        """The statement timeout in milliseconds."""
         return 1_000 * (self.answer_within or STATEMENT_SECONDS)
 
     def use(self) -> bool:
@@ -186,7 +186,7 @@ class ResponseTimeout:
 
     @contextlib.contextmanager
     def enforce(self, raw: Any, session: Session | None) -> Iterator[None]:
-        """Apply the timeout to a connection within the block. If a pooler may have caused it, the error says so."""
+        """Apply the timeout to a connection within the block. Add a note to the error if a pooler may be the cause."""
         token = self._begin(raw.fileno(), None if session is None else session.answer_within)
         try:
             yield
@@ -208,7 +208,7 @@ class ResponseTimeout:
         return token
 
     def renew(self, descriptor: int) -> None:
-        """Restart the timeout, because the server has responded."""
+        """Restart the timeout after the server has responded."""
         with self._lock:
             for token, (_, watched, seconds) in self._deadlines.items():
                 if watched == descriptor:

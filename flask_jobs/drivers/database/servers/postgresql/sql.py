@@ -48,7 +48,7 @@ stored AS (
 SELECT g.id FROM given g WHERE NOT EXISTS (SELECT FROM stored s WHERE s.id = g.id)"""
 
 STORE = _STORE.replace("{where}", _IS_UNUSED)
-"""Stores new jobs, and returns the ids of those skipped because their id is used or their unique key is held.
+"""Stores new jobs, and returns the ids of jobs skipped because their id is used or their unique key is held.
 
 `within` is true in an app transaction, which may have any isolation level. `(SELECT {now})` is computed once instead of
 per row.
@@ -58,14 +58,14 @@ STORE_ALL_NEW = _STORE.replace("{where}", "")
 """Like `STORE`, for newly generated ids in the app's transaction. It searches no table."""
 
 CONFLICT_TARGETS = {False: "(id)", True: ""}
-"""The `{target}` of the `STORE` statements, by whether any job has a unique key.
+"""The `{target}` of the `STORE` statements, keyed by whether any job has a unique key.
 
-A target names a single index, so statements with keys have none. They also skip a row whose `seq` is taken, and the
-caller must find the reason for every skipped row.
+A conflict target covers a single index, so statements with unique keys omit it. They then also skip a row whose `seq`
+is taken, so the caller must find out why each row was skipped.
 """
 
 ZERO_IS_SIGNIFICANT = frozenset({"id", "name", "body", "retry_amount", "key_amount"})
-"""The columns whose 0 or empty string must be sent to `STORE`. For all others, it is the default."""
+"""The columns for which 0 or an empty string must be sent to `STORE`. Other columns default to these values."""
 
 STORE_ONE = """
 INSERT INTO flask_jobs AS j (
@@ -120,11 +120,11 @@ ON CONFLICT (job_id) DO UPDATE
 SET stamp = %(new_stamp)s::text, until = {now} + %(seconds)s::float8, text = %(new_text)s::text
 WHERE r.stamp = excluded.stamp
 RETURNING r.stamp"""
-"""Replaces the text of a record in the app's transaction if the stamp is unchanged, and returns the new stamp.
+"""Replaces a record's text in the app's transaction if its fencing token is unchanged, and returns the new token.
 
 `ON CONFLICT` finds the row without a plan and without a predicate lock. An UPDATE would lock at least a page of the
-index, and serializable transactions that write other records on that page would abort each other. If the record is
-gone, the statement inserts a placeholder with the old stamp, which the caller must delete.
+index, and serializable transactions that write other records on that page would abort each other. If the record was
+deleted, the statement inserts a placeholder with the old token. The caller must delete the placeholder.
 """
 
 # Deletes the live reservations in `acks` and records their settlements. Sorted, because renewals lock in that order.
@@ -231,7 +231,7 @@ SELECT a.queue, {{now}},
 FROM named a
 WHERE a.place = 1 OR a.queue IN (SELECT queue FROM flask_jobs_paused WHERE queue > '') OR {_HAS_JOBS}
 ORDER BY a.place"""
-"""Returns the arguments of `pop.queue_state` for the first queue, and for each one that has jobs or is paused."""
+"""Returns the arguments of `pop.queue_state` for the first queue, and for each queue that has jobs or is paused."""
 
 # Finds the queues' next jobs. Each queue has index ranges in pop order, and a range is only read as far as needed, so
 # that no unneeded row is locked. If the very next job must be popped alone (see `Room`), only that one is read. If a
@@ -286,12 +286,12 @@ chosen AS (
     WHERE nth = 1 OR (nth <= %(limit)s AND seconds <= %(box)s AND used - seconds < %(box)s)
 )"""
 
-# At most one job was found, so there is no choice.
+# At most one job was found, so there is nothing to choose from.
 _CHOOSE_ONE = "chosen AS (SELECT spot, kind, at, 1 AS nth, 1 AS together FROM found)"
 
-# Reserves the chosen jobs, and returns each as it was before, in the order of `JobRow`. The rows are locked, so each is
-# still at its `ctid`. This needs no index, whose choice would depend on statistics. A row that another transaction has
-# changed since the statement began is not found, and stays for the next pop.
+# Reserves the chosen jobs, and returns their previous values in `JobRow` column order. The rows are locked, so each is
+# still at its `ctid`. Using the `ctid` avoids an index choice that would depend on statistics. A row that another
+# transaction has changed since the statement began is not found, and is left for the next pop.
 _RESERVE = """
 taken AS (
     UPDATE flask_jobs j SET state = 2, at = {now} + %(retry_after)s + (c.nth - 1) * 1e-6, token = %(token)s,

@@ -17,7 +17,7 @@ from ...store import DatabaseStore
 from ..errors import retry_on_conflict
 from .dialect import text_statement
 
-# Inserts the lowest slot that has no row. The primary key decides between concurrent inserts.
+# Inserts the lowest slot that has no row. The primary key resolves races between concurrent inserts.
 _TAKE_UNUSED = """
 WITH used AS MATERIALIZED (SELECT place, holder FROM flask_jobs_locks WHERE key = %(lock_key)s::text)
 INSERT INTO flask_jobs_locks (key, place, holder, job_id, seq, token, until)
@@ -41,8 +41,8 @@ SELECT q.key, q.amount, 0, 0, {now} FROM json_to_recordset(%(quotas)s::json) AS 
 ON CONFLICT (key) DO UPDATE SET amount = excluded.amount WHERE false"""
 
 # A separate statement, so that it sees what was committed during the wait for the locks. It charges all quotas or none.
-# Without turns booked after the current slice, only the window that ends with that slice can be full.
-# `{now}` predates the wait, so the slice must not have ended meanwhile.
+# If no turn is reserved after the current slice, only the window that ends with that slice can be full. `{now}`
+# predates the wait, so the slice must not have ended meanwhile.
 _CHARGE = """
 WITH checked AS MATERIALIZED (
     SELECT q.*, n.number,
@@ -110,7 +110,7 @@ class PostgresqlLocks(Locks):
 
 
 class PostgresqlStore(DatabaseStore):
-    """Grants a start in one round trip if all quotas have capacity and no later turn is booked."""
+    """Admits a job in one round trip if all quotas have capacity and no later turn is reserved."""
 
     locks_class = PostgresqlLocks
 

@@ -27,7 +27,7 @@ _FALLBACK_POLL_INTERVAL = 0.05
 # Seconds between polls while listening, because notifications may be lost or held back by a proxy.
 _POLL_INTERVAL = 0.25
 
-# A job stored right after a notification does not trigger another. This must be more than `notifier.NOTIFY_INTERVAL`.
+# A job stored right after a notification triggers no new notification. Must exceed `notifier.NOTIFY_INTERVAL`.
 _RECHECK_DELAY = 0.005
 
 # Seconds before reconnecting after a failed connection attempt.
@@ -96,8 +96,8 @@ class NotificationWatch:
             self._connection.autocommit = True
             self._connection.cursor().execute(f"LISTEN {self._channel}")
         except (sa.exc.SQLAlchemyError, self._engine.dialect.loaded_dbapi.Error) as error:
-            # The next read of the queues tells the worker that the server is down. Without notifications, jobs only
-            # start later.
+            # The next read of the queues tells the worker that the server is down. Missing notifications only delay
+            # jobs.
             logger.debug("Cannot listen for notifications right now; falling back to polling: %s", error)
             self._disconnect()
             self._reconnect_at = clock.monotonic() + _RECONNECT_DELAY
