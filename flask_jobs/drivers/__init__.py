@@ -1,4 +1,4 @@
-"""Driver lookup: built-in drivers, and those registered by the application or by other packages."""
+"""Looks up built-in drivers, and drivers registered by the application or by other packages."""
 
 from __future__ import annotations
 
@@ -43,12 +43,12 @@ class Surroundings:
     - `run` runs one attempt of a reserved job in this thread, and returns the settlement result and the job's error.
     - `testing` is the app's TESTING setting.
     - `context` opens an app context, which the driver needs to call application code.
-    - `connection` returns the settings and surroundings of another connection.
+    - `connection` returns the settings and surroundings of a different connection.
     - `queues` returns the queue names declared by job classes.
-    - `used_queues` contains the connection's queues to which this process has dispatched jobs.
+    - `used_queues` lists the connection's queues that this process has dispatched jobs to.
     - `consumer` returns a queue's consumer, which converts an external message into a job with a given id, or None.
     - `answer_within` is a read timeout in seconds, enforced by the store if possible. When it is set, the driver is
-      used only to read data for a page.
+      used only for dashboard queries.
     """
 
     app_engine: Callable[[], sa.Engine | None]
@@ -77,9 +77,9 @@ class DriverFactory(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class BuiltIn:
-    """Creates a built-in driver. Imports its module on first use.
+    """Creates a built-in driver, importing its module on first use.
 
-    `requires` is the module's optional dependency, and `extra` is the extra that installs it.
+    `requires` is the module's optional dependency, and `extra` is the package extra that installs it.
     """
 
     module: str
@@ -132,7 +132,7 @@ def factory(driver: str, extended: Mapping[str, DriverFactory]) -> DriverFactory
 
 
 def checked(driver: str, found: DriverFactory) -> DriverFactory:
-    """Return the factory, or raise `ConfigurationError` if it is not a valid one."""
+    """Return the factory, or raise `ConfigurationError` if it is invalid."""
     if callable(found) and isinstance(getattr(found, "keys", None), Set):
         return found
     raise ConfigurationError(

@@ -16,14 +16,14 @@ READ_TIMEOUT = 2.0
 """The timeout of each dashboard query, in seconds."""
 
 Subject = str | Collection[type[Job]]
-"""What a driver is needed for: jobs of these classes, or the stored job, chain or batch with this id."""
+"""What a driver is needed for: a collection of job classes, or the id of a stored job, chain or batch."""
 
 Replacement = Callable[[ConnectionSettings, Subject], Driver | None]
 """Returns the driver that overrides the connection's driver for this subject, or None."""
 
 
 class Connections:
-    """Finds the driver of a connection by name. Creates each driver on first use.
+    """Looks up a connection's driver by name, creating the driver on first use.
 
     A forked process creates its own drivers, because two processes must not share a socket or file handle. The built-in
     drivers are closed when their app is garbage collected.
@@ -55,7 +55,7 @@ class Connections:
         return self.driver_of(self.settings(name), subject)
 
     def driver_of(self, settings: ConnectionSettings, subject: Subject = ()) -> Driver:
-        """Return the driver of the connection with these settings. A fake may replace it for some subjects only."""
+        """Return the driver for these connection settings. A fake may override it, depending on `subject`."""
         if self._replacements and (replacement := self._replacement(settings, subject)) is not None:
             return replacement
         found = self._drivers.get(settings.name)
@@ -74,13 +74,13 @@ class Connections:
         return self._open(settings, READ_TIMEOUT)
 
     def stores(self, name: str | None, subject: Subject) -> bool:
-        """Whether the named or default connection currently stores such jobs. `sync` and fakes do not."""
+        """Whether the connection currently stores the jobs that `subject` describes. False for `sync` and fakes."""
         settings = self.settings(name)
         return settings.driver not in WITHOUT_STORE and self._replacement(settings, subject) is None
 
     @contextmanager
     def diverted(self, to: Replacement) -> Iterator[None]:
-        """Within the block, use the drivers that `to` returns. In nested blocks, the innermost takes precedence."""
+        """Override drivers with the result of `to` inside the block. The innermost override takes precedence."""
         self._replacements.append(to)
         try:
             yield
@@ -88,7 +88,7 @@ class Connections:
             self._replacements.remove(to)
 
     def close(self) -> None:
-        """Close all drivers of this process. The next use of a connection creates its driver again."""
+        """Close all of this process's drivers. Each driver is recreated the next time its connection is used."""
         with self._lock, ExitStack() as closing:
             if self._process != os.getpid():
                 return  # the parent process closes its own drivers
@@ -99,7 +99,7 @@ class Connections:
                 self._finalizers.pop().detach()
 
     def close_idle(self) -> None:
-        """Close the connections that no thread is using. Safe while a worker runs in this process."""
+        """Close idle connections. Safe to call while a worker is running in this process."""
         for driver in list(self._drivers.values()) if self._process == os.getpid() else ():
             driver.close_idle()
 
@@ -118,7 +118,8 @@ class Connections:
                 self._process = os.getpid()
             if key not in self._drivers:
                 self._drivers[key] = self._create_driver(settings, answer_within)
-                # Built-in drivers only: a finalizer keeps its driver alive, and other drivers may refer to the app.
+                # Only built-in drivers get a finalizer. It keeps its driver alive, and other drivers may refer to the
+                # app.
                 if self._supports_timeout(settings):
                     self._finalizers.append(weakref.finalize(self, _close, self._drivers[key], self._process))
                     self._finalizers[-1].atexit = False

@@ -21,7 +21,7 @@ logger = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class Recorded:
-    """A pushed package and its timestamp. For a dropped duplicate, `holder` is the job that held the unique key."""
+    """A recorded push and its timestamp. For a dropped duplicate, `holder` is the job that held the unique key."""
 
     connection: str
     package: Package
@@ -30,7 +30,7 @@ class Recorded:
 
 
 class Recording:
-    """The ordered log of pushes to one or more fake drivers, which share its clock."""
+    """An ordered log of the pushes to one or more fake drivers. The drivers share the recording's clock."""
 
     def __init__(self) -> None:
         self.drivers: dict[str, FakeDriver] = {}
@@ -72,7 +72,7 @@ class Recording:
 
 
 class FakeDriver(MemoryDriver):
-    """Keeps jobs in memory until `FakeQueue.drain` runs them, and records new, dropped and cancelled ones."""
+    """Keeps jobs in memory until `FakeQueue.drain` runs them. Records pushed, dropped and cancelled jobs."""
 
     def __init__(self, settings: ConnectionSettings, recording: Recording) -> None:
         self.recording = recording
@@ -118,7 +118,7 @@ class FakeDriver(MemoryDriver):
         return results
 
     def add_to_batch(self, batch_id: str, members: Sequence[Push], *, by: str | None = None) -> list[Pushed] | None:
-        """Store more members, and record them as jobs."""
+        """Add members to the batch, and record each one as a pushed job."""
         results = super().add_to_batch(batch_id, members, by=by)
         self._record_stored(members, results or ())
         return results
@@ -135,7 +135,7 @@ class FakeDriver(MemoryDriver):
         return is_gone
 
     def settle(self, settlements: Sequence[Settlement]) -> Settled:
-        """Settle, and record the links and callbacks that the settlements push."""
+        """Settle the jobs, and record any chain links and callbacks that are pushed as a result."""
         settled = super().settle(settlements)
         for one in settled.followed:
             if one.holder is None:

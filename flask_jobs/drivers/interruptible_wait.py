@@ -1,4 +1,4 @@
-"""A wait for socket data that signals can interrupt."""
+"""Waits for data on a socket in a way that signals can interrupt."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ from typing import Any
 from .._internal.portability import can_poll, wait_readable
 
 MAX_INTERRUPTIBLE_WAIT, MAX_FALLBACK_WAIT = 0.5, 0.1
-"""The maximum wait in seconds, when signals can and cannot interrupt it."""
+"""The maximum wait in seconds. The shorter fallback applies when signals cannot interrupt the wait."""
 
 
 class InterruptibleWait:
-    """Lets signals interrupt a wait for a socket. Use as a context manager.
+    """A context manager for waiting on a socket until it has data or a signal arrives.
 
-    Works in the main thread, for signals with a handler. In other threads, without `select.poll`, or if other code has
-    set a wakeup file descriptor, each wait lasts at most `MAX_FALLBACK_WAIT` seconds.
+    Signals interrupt the wait only in the main thread, and only if they have a handler. Each wait is limited to
+    `MAX_FALLBACK_WAIT` seconds in other threads, without `select.poll`, or if a wakeup fd is already set.
     """
 
     def __init__(self) -> None:
@@ -46,7 +46,7 @@ class InterruptibleWait:
         if self._pipe is not None:
             descriptors.append(self._pipe[0])
         longest = MAX_FALLBACK_WAIT if self._pipe is None else MAX_INTERRUPTIBLE_WAIT
-        # At least a millisecond, because a limit of 0 would make the caller a busy loop.
+        # Wait at least a millisecond, because a limit of 0 would put the caller in a busy loop.
         woken = wait_readable(descriptors, max(0.001, min(limit, longest)))
         if self._pipe is not None and self._pipe[0] in woken:
             os.read(self._pipe[0], 4_096)

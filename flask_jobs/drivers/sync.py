@@ -1,4 +1,4 @@
-"""The sync driver: runs each job during its dispatch."""
+"""The sync driver, which runs each job as soon as it is dispatched."""
 
 from __future__ import annotations
 
@@ -28,10 +28,10 @@ AttemptResult = tuple[Settled, Exception | None]
 
 
 class SyncDriver(RunsInline, HoldsKeys, RunsChains, RunsBatches, RunsPartitions):
-    """Runs jobs synchronously, and raises their errors from the dispatch.
+    """Runs jobs synchronously, and propagates their errors to the code that dispatched them.
 
-    Ignores delays and never retries: a released job is dropped, along with its chain. Jobs that are pushed together all
-    run, even if some fail. A job dispatched by a job of the same partition runs after that job.
+    Delays are ignored and jobs are never retried. A released job is dropped along with its chain. Jobs pushed together
+    all run, even if some fail. If a job dispatches a job to its own partition, the new job runs afterwards.
     """
 
     durable: ClassVar[bool] = False
@@ -59,9 +59,9 @@ class SyncDriver(RunsInline, HoldsKeys, RunsChains, RunsBatches, RunsPartitions)
         return self._jobs.push_batch(batch)
 
     def run(self, ids: Sequence[str]) -> Collection[str]:
-        """Run the jobs in order, then their follow-up jobs, then raise the first error.
+        """Run the jobs in order, followed by their follow-up jobs. If any failed, raise the first error at the end.
 
-        Returns the ids of the jobs that were released. They are dropped, because nothing would run them again.
+        Returns the ids of released jobs. Those jobs are dropped, because nothing would run them again.
         """
         errors: list[Exception] = []
         dropped: set[str] = set()
@@ -116,7 +116,7 @@ class SyncDriver(RunsInline, HoldsKeys, RunsChains, RunsBatches, RunsPartitions)
         return self._jobs.batches(before=before, limit=limit)
 
     def cancel_batch(self, batch_id: str) -> bool:
-        """Cancel a batch: its remaining members are skipped."""
+        """Cancel a batch, so that its remaining members are skipped."""
         return self._jobs.cancel_batch(batch_id)
 
     def prune_batches(self, *, older_than: float, limit: int = PORTION) -> int:
@@ -157,21 +157,21 @@ class _InlineStore(MemoryDriver):
         self._recent: dict[str, tuple[float, FailedJob | None]] = {}
 
     def ended_at(self, job_id: str) -> float | None:
-        """Return when a recent job finished."""
+        """Return the time at which a recent job finished."""
         return self._recent.get(job_id, (None, None))[0]
 
     def find_failed(self, job_id: str) -> FailedJob | None:
-        """Return a recent job that failed."""
+        """Return the recently failed job with this id, or None."""
         return super().find_failed(job_id) or self._recent.get(job_id, (None, None))[1]
 
     def first_of_partition(self, envelope: Envelope) -> list[str]:
-        """Return the id of the job that now heads this finished job's partition, if any."""
+        """Return the id of the next job in the finished job's partition, if there is one."""
         with self.lock:
             partition = envelope.partition
             return [] if partition is None else [id_ for id_ in [self.first.get(partition.number)] if id_ is not None]
 
     def reserve(self, job_id: str) -> Reservation | None:
-        """Reserve this job, due or not. Returns None if it is not stored, is reserved, or waits in its partition."""
+        """Reserve the job even if it is not due. Returns None if it is missing, reserved or waiting in a partition."""
         with self.lock:
             job = self.table.jobs.get(job_id)
             is_free = job is not None and job.state not in (State.RESERVED, State.WAITING)

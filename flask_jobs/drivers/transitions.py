@@ -19,7 +19,7 @@ RECLAIMED_AT_ONCE = 100
 
 
 class Placed(Protocol):
-    """A ready or delayed job. Ready jobs at the front of the queue have `at` below 0."""
+    """A ready or delayed job. `at` is negative for a ready job at the front of the queue."""
 
     @property
     def at(self) -> float: ...
@@ -52,8 +52,8 @@ def in_turn(ready: Iterator[R], due: Iterator[R], *, due_first: bool) -> Iterato
 def taken_in(counters: Counters, *, alone: bool, now: float) -> tuple[Counters, Entry]:
     """Return the updated counters and the history entry for a job whose lease has expired.
 
-    A job that was popped alone may have crashed its worker: the attempt counts. A job that was popped with other jobs
-    may not have started: the attempt does not count, and from now on the job is popped alone.
+    A job that was popped alone may have crashed its worker, so the attempt counts. A job that was popped with other
+    jobs may not have started, so the attempt does not count, but from now on the job is popped alone.
     """
     attempt = counters.attempts
     if alone:
@@ -68,7 +68,7 @@ def retried(job_id: str, counters: Counters, now: float) -> Entry:
 
 
 def key_held(job: Envelope, holder: str) -> KeyHeld:
-    """Return the error for a retry whose unique key is held by another job."""
+    """Return the error to raise when a job cannot be retried because a different job holds its unique key."""
     said = "" if job.ties is None or job.ties.key is None else f" {job.ties.key.said!r}"
     return KeyHeld(
         f"The failed job {job.id} ({job.name}) is not retried: its unique key{said} is held by the job {holder}. "
@@ -78,7 +78,7 @@ def key_held(job: Envelope, holder: str) -> KeyHeld:
 
 
 def storable(error: ErrorRecord) -> ErrorRecord:
-    """Return the error without characters that a store may reject."""
+    """Return a copy of the error, sanitized of characters that a store may reject."""
     return ErrorRecord(
         type=history.storable(error.type),
         message=history.storable(error.message),
@@ -88,14 +88,14 @@ def storable(error: ErrorRecord) -> ErrorRecord:
 
 
 def moved_deadline(retry_until: float | None, *, pushed_at: float, now: float) -> float | None:
-    """Return the deadline of a retried job, which gets the same time window as the original, starting now."""
+    """Return the deadline of a retried job. The job gets its original time window again, starting now."""
     return None if retry_until is None else now + (retry_until - pushed_at)
 
 
 class End(Enum):
-    """The outcome of a job, as its chain and batch see it.
+    """The outcome of a job, as reported to its chain and batch.
 
-    `REMOVED`: the job was deleted (cancel, clear, forget). `SKIPPED`: the job never ran, or skipped itself.
+    `REMOVED` means the job was cancelled, cleared or forgotten. `SKIPPED` means it never ran, or skipped itself.
     """
 
     DONE = "done"
@@ -112,12 +112,12 @@ class End(Enum):
 
 
 def has_failed_before(member: Envelope) -> bool:
-    """Whether this member is a retry, which the batch has already counted as failed."""
+    """Whether this member is a retry of a job that the batch has already counted as failed."""
     return member.retried_from is not None
 
 
 def counted(batch: StoredBatch, end: End, *, again: bool, now: float) -> StoredBatch:
-    """Return the batch with one member's outcome counted. `again`: the member is already counted as failed."""
+    """Return the batch updated with a member's outcome. `again` means the member was already counted as failed."""
     if again and end is End.FAILED:
         return batch
     moved = replace(batch, failed=batch.failed - 1) if again else replace(batch, pending=batch.pending - 1)
@@ -132,7 +132,7 @@ def counted(batch: StoredBatch, end: End, *, again: bool, now: float) -> StoredB
 
 
 def callbacks_due(batch: StoredBatch) -> tuple[Role, ...]:
-    """Return the callbacks that the batch's current state calls for, including those that have already run."""
+    """Return the callbacks that are due in the batch's current state, including any that have already run."""
     roles: list[Role] = []
     if batch.failed:
         roles.append(Role.CATCH)

@@ -1,7 +1,7 @@
 """Drivers that put a message broker in front of a store: RabbitMQ and Amazon SQS.
 
-Jobs are sent to the broker. A worker writes each one to the store, and only then acknowledges the message. From then on
-it is an ordinary stored job.
+Jobs are sent to the broker. A worker writes each job to the store before acknowledging its message. From then on, the
+job is handled like any other stored job.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from .transport import Transport
 
 @dataclass(frozen=True, slots=True)
 class QueueNames:
-    """Maps job queues to broker queues: by an entry in `names`, or else by adding `prefix`."""
+    """Maps job queue names to broker queue names. A queue that is not listed in `names` gets `prefix` prepended."""
 
     prefix: str
     names: Mapping[str, str]
@@ -56,7 +56,7 @@ def create(settings: ConnectionSettings, surroundings: Surroundings, transport: 
                 'only be stored by the drivers "database" and "redis".'
             )
     assert isinstance(driver, BrokerDriver)
-    declared_queues = surroundings.queues  # a reference to all of `surroundings` would keep the app alive
+    declared_queues = surroundings.queues  # capturing `surroundings` itself would keep the app alive
     driver.use_broker(
         transport,
         queues=lambda: {settings.queue, *declared_queues()},

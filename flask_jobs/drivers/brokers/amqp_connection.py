@@ -1,4 +1,4 @@
-"""A connection to RabbitMQ that opens lazily, and reopens when the broker may have closed it."""
+"""A RabbitMQ connection that opens lazily, and reconnects if the broker may have closed it."""
 
 from __future__ import annotations
 
@@ -22,9 +22,9 @@ HEARTBEAT = 60
 """The heartbeat timeout in seconds, after which the broker closes a silent connection."""
 
 DELIVERY_LIMIT = 2**31 - 1
-"""The delivery limit of new quorum queues. -1 means unlimited on RabbitMQ 4, but makes 3.10 drop messages."""
+"""The delivery limit for new quorum queues. RabbitMQ 4 treats -1 as unlimited, but 3.10 would drop messages."""
 
-# Timeouts in seconds: for connecting, for a reply, and for a graceful close.
+# The connect, reply and graceful close timeouts, in seconds.
 _CONNECT_TIMEOUT, _REPLY_TIMEOUT, _CLOSE_TIMEOUT = 5.0, 10.0, 1.0
 
 # For this many seconds after its last use, a connection is assumed to be open.
@@ -53,7 +53,7 @@ class Address:
 
     @classmethod
     def of(cls, url: object, where: str) -> Address:
-        """Parse a URL like ``amqp://user:password@host:5672/virtual-host``. `where` names the setting in errors."""
+        """Parse a URL like ``amqp://user:password@host:5672/virtual-host``. `where` is the setting name for errors."""
         if isinstance(url, str) and has_unescaped_password(url):
             raise ConfigurationError(f"{where} is not a valid URL: {ENCODE_PASSWORD}.")
         try:
@@ -65,7 +65,7 @@ class Address:
             if options.keys() - _TLS_OPTIONS.keys() and "@" in parts.query + parts.fragment:
                 raise ValueError
             port = parts.port
-        except ValueError:  # the URL may contain a password, so it is not quoted
+        except ValueError:  # keep the URL out of the error, because it may contain a password
             raise ConfigurationError(
                 f"{where} must be a URL like 'amqp://user:password@host:5672/virtual-host', or amqps:// with the "
                 f"options {', '.join(_TLS_OPTIONS)}."
@@ -116,10 +116,10 @@ def _tls_options(options: Mapping[str, str], where: str, *, is_tls: bool) -> dic
 
 
 class AmqpConnection:
-    """One connection with a `channel` for publishing, one for inspecting queues, and one per consumed queue.
+    """A connection with separate channels for publishing (`channel`), inspecting queues, and each consumed queue.
 
-    RabbitMQ closes a channel that refers to a missing queue, aborting everything in flight on it. Not thread-safe.
-    `deliver` is called with each received message.
+    RabbitMQ closes a channel that refers to a missing queue, aborting everything in flight on it. This class is not
+    thread-safe. `deliver` is called with each received message.
     """
 
     def __init__(
@@ -161,7 +161,7 @@ class AmqpConnection:
         self._is_blocked = False
 
     def _is_still_blocked(self) -> bool:
-        """Read pending frames. A broker that has stopped sending heartbeats will never unblock the connection."""
+        """Read pending frames to see if the block has been lifted. It never will be once heartbeats have stopped."""
         before = self.connection.bytes_recv
         try:
             while self.read(0):
@@ -173,7 +173,7 @@ class AmqpConnection:
         return self._is_blocked and clock.monotonic() - self._used_at < 2 * HEARTBEAT
 
     def channel_for(self, queue: str) -> Any:
-        """Return the channel that consumes this queue. An error on it requeues no message of another queue."""
+        """Return the queue's own consumer channel, so that a channel error does not requeue other queues' messages."""
         if queue not in self._consuming:
             self._consuming[queue] = self.connection.channel()
         return self._consuming[queue]
@@ -189,7 +189,7 @@ class AmqpConnection:
         return True
 
     def read(self, seconds: float) -> bool:
-        """Wait up to `seconds` for an event, and handle it. Return whether there was one."""
+        """Wait up to `seconds` for an event, and handle it. Returns whether an event arrived."""
         try:
             self.connection.drain_events(timeout=seconds)
         except TimeoutError:
@@ -205,17 +205,17 @@ class AmqpConnection:
             return None
 
     def require(self, queues: Collection[str]) -> None:
-        """Create missing queues. Existing queues of any type work without the permission to create them."""
+        """Create any missing queues. An existing queue of any type can be used without permission to create queues."""
         for queue in queues:
             if queue not in self._known_queues and self.depth(queue) is None:
-                with suppress(PreconditionFailed):  # another process has just created it with other arguments
+                with suppress(PreconditionFailed):  # another process just created it with different arguments
                     self._declare(queue, self._queue_type)
             self._known_queues.add(queue)
 
     def may_limit_deliveries(self, queue: str) -> bool:
         """Whether the queue exists and may be a quorum queue that was declared without `DELIVERY_LIMIT`.
 
-        AMQP cannot read a queue's arguments. Redeclaring it changes nothing, and reports the first mismatch.
+        AMQP cannot read a queue's arguments, so this redeclares the queue, which only reports the first mismatch.
         """
         if self.depth(queue) is None:
             return False
@@ -234,7 +234,7 @@ class AmqpConnection:
         )
 
     def forget(self, queue: str) -> None:
-        """Check again that the queue exists before its next use."""
+        """Forget that the queue exists, so that it is checked again before its next use."""
         self._known_queues.discard(queue)
 
     def close(self) -> None:
@@ -256,7 +256,7 @@ class AmqpConnection:
         """Close the connection if the block raises, because the state of its channels is then unknown."""
         try:
             yield
-        except Blocked:  # stays open to learn when the alarm ends; a new connection would be blocked too
+        except Blocked:  # keep it open to see when the alarm clears; a new connection would be blocked too
             raise
         except BaseException:
             self.close()

@@ -27,7 +27,7 @@ _READ = 131_072
 
 _METHOD, _HEADER, _BODY, _END = 1, 2, 3, 0xCE
 
-# Class and method of `basic.deliver`, and what precedes the routing key of `basic.publish`.
+# The class and method ids of `basic.deliver`, and the bytes that precede the routing key in `basic.publish`.
 _DELIVER = b"\x00\x3c\x00\x3c"
 _PUBLISH = b"\x00\x3c\x00\x28\x00\x00\x00"
 
@@ -37,11 +37,11 @@ _MANDATORY = b"\x01"
 _PROPERTIES = 0x9080
 _PERSISTENT_JSON = b"\x10application/json\x02"
 
-# The flags of the properties up to the message id, in wire order. The unnamed ones are short strings.
+# The property flags in wire order, up to the message id. The unnamed flags stand for short string properties.
 _HEADERS, _DELIVERY_MODE, _PRIORITY, _MESSAGE_ID = 0x2000, 0x1000, 0x0800, 0x0080
 _FLAGS = (0x8000, 0x4000, _HEADERS, _DELIVERY_MODE, _PRIORITY, 0x0400, 0x0200, 0x0100, _MESSAGE_ID)
 
-# Bytes in a header value, by type. Values of other types begin with their length.
+# The size in bytes of each header value type. Values of all other types are length-prefixed.
 _VALUE_SIZES = {
     kind: size
     for kinds, size in {b"V": 0, b"tbB": 1, b"suU": 2, b"fiI": 4, b"D": 5, b"lLdT": 8}.items()
@@ -49,7 +49,7 @@ _VALUE_SIZES = {
 }
 
 Frame = tuple[int, int, bytes]
-"""The type of a frame, its channel and its payload."""
+"""A frame's type, channel and payload."""
 
 _frame = Struct(">BHI")
 _header = Struct(">HHQH")
@@ -63,7 +63,7 @@ def _publish_frame(channel: int, queue: str) -> bytes:
 
 
 def publishing(channel: int, queue: str, message_id: str, body: bytes, *, frame_max: int) -> bytes:
-    """Return the frames that publish a persistent message. The broker returns it if the queue is missing."""
+    """Return the frames for publishing a persistent message. The broker bounces it if the queue is missing."""
     properties = b"%b%c%b" % (_PERSISTENT_JSON, len(message_id), message_id.encode())
     header = _framed(_HEADER, channel, _header.pack(60, 0, len(body), _PROPERTIES) + properties)
     max_body_size = frame_max - _frame.size - 1
@@ -90,7 +90,7 @@ class Delivery:
 
     @property
     def queue(self) -> str:
-        """The queue of the subscription."""
+        """The queue that the message was consumed from."""
         return self.subscription.partition("/")[0]
 
 
@@ -145,14 +145,14 @@ def _read_header(delivery: Delivery, payload: bytes) -> None:
 
 
 def _read_prefixed(data: bytes, offset: int, width: int) -> tuple[bytes, int]:
-    """Return the value that follows a length of `width` bytes, and the offset of its end."""
+    """Read a value with a length prefix of `width` bytes. Returns the value and its end offset."""
     start = offset + width
     end = start + int.from_bytes(data[offset:start])
     return data[start:end], end
 
 
 def _read_table(table: bytes) -> dict[str, str]:
-    """Return the headers as text. A value that Python cannot represent is kept as its bytes."""
+    """Return the headers as text. A value that Python cannot represent is kept as raw bytes."""
     headers, offset = {}, 0
     while offset < len(table):
         name, start = _read_prefixed(table, offset, 1)

@@ -19,7 +19,7 @@ T = TypeVar("T")
 RoutedMessage = tuple[str, BrokerMessage]
 """The name of a RabbitMQ queue, and a message for it."""
 
-# How many messages are written together, and how many may be unconfirmed before writing more.
+# The number of messages per write, and how many may be unconfirmed before writing pauses.
 _CHUNK_SIZE, _WINDOW = 50, 500
 
 # How long to wait for other threads to add their messages, in seconds.
@@ -35,7 +35,7 @@ def reason(error: BaseException) -> str:
 
 
 class _Dispatch:
-    """The messages that one thread sends, and the outcome."""
+    """The messages submitted by one thread, and the outcome of sending them."""
 
     def __init__(self, messages: Sequence[RoutedMessage]) -> None:
         self.messages = messages
@@ -49,8 +49,8 @@ class _Dispatch:
 class Publisher:
     """Publishes on a channel in confirm mode. Any error closes the connection.
 
-    Thread-safe. Confirming many messages takes about as long as confirming one, so messages that other threads submit
-    while one thread waits for its confirm are sent together in the next round.
+    Thread-safe. Confirming many messages takes about as long as confirming one. While one thread waits for its confirm,
+    messages from other threads are therefore collected, and sent together in the next round.
     """
 
     def __init__(self, connection: AmqpConnection, spare: AmqpConnection) -> None:
@@ -97,7 +97,7 @@ class Publisher:
             self._connection.require(queues)
 
     def _gather(self) -> Sequence[_Dispatch]:
-        """Take the pending dispatches, waiting briefly for as many threads as the last round had."""
+        """Take the pending dispatches, after waiting briefly for as many threads to join as in the last round."""
         self._is_sending = True
         if self._last_size > 1:
             timeout = min(_MAX_LINGER, self._last_duration / 5)
@@ -154,7 +154,7 @@ class Publisher:
                 raise OSError("RabbitMQ has no queue for the messages")
 
     def inspect(self, query: Callable[[AmqpConnection], T]) -> T:
-        """Run a query about queues, using the spare connection while the publishing one is blocked."""
+        """Run a query about queues. Uses the spare connection while the publishing connection is blocked."""
         with self._connection_lock:
             with suppress(Blocked), self._connection.closing_after_errors():
                 self.open(())

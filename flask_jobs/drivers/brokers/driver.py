@@ -40,13 +40,13 @@ else:
 
 logger = logging.getLogger(__name__)
 
-# How long a pop waits for the broker, in seconds: if the store may have jobs, and if it is empty.
+# How many seconds a pop waits for the broker. The longer timeout applies when the store is empty.
 _FETCH_TIMEOUT, _IDLE_FETCH_TIMEOUT = 1.0, 5.0
 
 # An unconfirmed message is resent only if the first attempt failed within this many seconds.
 _RESEND_WINDOW = 5.0
 
-# The maximum backoff between attempts to send, in seconds. Each attempt may block a request of the app.
+# The maximum backoff between send attempts, in seconds. Each attempt may block one of the app's requests.
 _MAX_SEND_BACKOFF = 30.0
 
 # The delay of a probe job, in seconds. Long enough that it never becomes due.
@@ -59,14 +59,14 @@ _PROBE_SIZE, _MAX_PROBE_SIZE = 262_144, 1_048_576
 _PROBE_QUEUE = "flask_jobs.probe"
 
 SENT_AND_STORED = "sent-and-stored"
-"""The kind of note that marks a job as stored directly while the broker may also have a copy."""
+"""The note kind that marks a job as having been stored directly, although the broker may also have a copy."""
 
 
 class BrokerDriver(StoreDriver):
     """Sends plain jobs through a broker, and prefetches them into the store shortly before workers need them.
 
-    Other jobs go directly to the store: those with a unique key, a caller-supplied id or `keep_result`, members of
-    chains and batches, delayed jobs, and jobs for the front of a queue.
+    A job goes directly to the store if it has a unique key, a caller-supplied id or `keep_result`, belongs to a chain
+    or batch, is delayed, or is pushed to the front of its queue.
     """
 
     _transport: Transport
@@ -99,7 +99,7 @@ class BrokerDriver(StoreDriver):
     # Dispatch
 
     def push(self, pushes: Sequence[Push]) -> list[Pushed]:
-        """Send the jobs to the broker if it is available and all of them are eligible; otherwise store them."""
+        """Send the jobs to the broker if it is available and every job is eligible. Otherwise, store them directly."""
         for push in pushes:
             queue_name(push.envelope.queue)
         if not pushes or self._sending.is_backing_off or not all(map(self._is_eligible, pushes)):
@@ -144,7 +144,7 @@ class BrokerDriver(StoreDriver):
     def _store_sent(self, pushes: Sequence[Push]) -> list[Pushed]:
         """Store jobs that the broker may also have, and mark them as stored for the broker's retention period.
 
-        The store forgets the ids of finished jobs sooner than that, and would then run a copy as a new job.
+        The store forgets a finished job's id sooner, so without the mark the broker's copy would run as a new job.
         """
         results: list[Pushed] = []
         steps = [
@@ -157,7 +157,7 @@ class BrokerDriver(StoreDriver):
                     result if isinstance(result, Pushed) else Pushed(push.envelope.id, stored=False)
                     for push, result in zip(pushes[start:], self.advance(steps[start : start + PORTION]), strict=False)
                 ]
-        except SchemaMissing:  # tables of an earlier release have no notes; the ids are remembered as usual
+        except SchemaMissing:  # an older schema has no notes table; the ids are still remembered as usual
             return super().push(pushes)
         except StoreError as error:
             raise ConnectionLost(
@@ -169,18 +169,18 @@ class BrokerDriver(StoreDriver):
     # Fetching
 
     def pop(self, queues: Sequence[str], token: str, room: Room) -> Popped:
-        """Reserve due jobs from the store, prefetching first if it is running low."""
+        """Reserve due jobs from the store, prefetching first if the store is running low."""
         seen = self._prefetch(queues, room.limit)
         return self._retry_if_empty(super().pop(queues, token, room), seen, queues, token, room)
 
     def exchange(self, settlements: Sequence[Settlement], queues: Sequence[str], token: str, room: Room) -> Exchange:
-        """Settle, then behave like `pop`."""
+        """Settle finished jobs, then reserve new jobs as `pop` does."""
         seen = self._prefetch(queues, room.limit)
         exchange = super().exchange(settlements, queues, token, room)
         return replace(exchange, popped=self._retry_if_empty(exchange.popped, seen, queues, token, room))
 
     def wait(self, queues: Sequence[str], *, timeout: float, stopping: Callable[[], bool]) -> None:
-        """Wait for work in the store. Jobs that arrive from the broker meanwhile are stored, which ends the wait."""
+        """Wait for work in the store. A job that arrives from the broker is stored, which also ends the wait."""
         with self._receiver.listening(queues):
             super().wait(queues, timeout=timeout, stopping=stopping)
 
@@ -196,7 +196,7 @@ class BrokerDriver(StoreDriver):
     def _retry_if_empty(
         self, popped: Popped, seen: tuple[int, bool], queues: Sequence[str], token: str, room: Room
     ) -> Popped:
-        """Return the popped jobs. If there are none, prefetch, and pop again if any have arrived."""
+        """Return the popped jobs. If the pop was empty, prefetch from the broker and pop again if jobs arrived."""
         if not popped.reservations:
             total, is_empty = seen
             max_jobs = max(self._prefetcher.chunk_size, room.limit)
@@ -268,7 +268,7 @@ class BrokerDriver(StoreDriver):
             return []
 
     def _job_of(self, message: BrokerMessage) -> tuple[Push, float]:
-        """Convert a message to a job. Also returns when it was sent."""
+        """Convert a message to a job. Returns the job and the time it was sent."""
         build = self._consumer_of(message.queue)
         if build is None:
             return unpack(message)
@@ -285,7 +285,7 @@ class BrokerDriver(StoreDriver):
             return unreadable(message), clock.now()
 
     def _was_stored(self, push: Push, sent: float) -> bool:
-        """Whether this is a copy of a job that was stored at dispatch, and whose id may have expired since."""
+        """Whether the job was already stored at dispatch, so long ago that the store may have forgotten its id."""
         # Halved to allow for clock skew.
         if clock.now() - sent <= self._remember_ids / 2:
             return False
@@ -301,7 +301,7 @@ class BrokerDriver(StoreDriver):
         return replace(stored, ready=stored.ready + waiting, in_broker=waiting)
 
     def levels_of(self, queues: Collection[str], *, upto: int) -> Mapping[str, Levels]:
-        """Count each queue's jobs in the store (up to `upto`) and in the broker, which does not report their age."""
+        """Count each queue's jobs in the store (up to `upto`) and in the broker. The broker does not report job age."""
         levels = {}
         for queue, found in super().levels_of(queues, upto=upto).items():
             waiting = self._depth(queue)
@@ -310,13 +310,13 @@ class BrokerDriver(StoreDriver):
         return levels
 
     def queues(self) -> list[str]:
-        """Return the queues that hold a job or are paused. The broker is checked for known queues only."""
+        """Return the queues that are non-empty or paused. Only known queues are looked up in the broker."""
         stored = super().queues()
         candidates = {*self._declared_queues(), *self._used_queues}.difference(stored)
         return sorted([*stored, *(queue for queue in candidates if self._depth(queue))])
 
     def _depth(self, queue: str) -> int:
-        """Return the number of jobs in the broker, or 0 if it is unavailable (which `problems` reports)."""
+        """Return the number of jobs in the broker, or 0 if it is unavailable. `problems` reports the outage."""
         try:
             return self._transport.depth(queue)
         except BrokerUnavailable:
@@ -325,13 +325,13 @@ class BrokerDriver(StoreDriver):
     def jobs(
         self, queue: str, *, state: State | None = None, after: str | None = None, limit: int = 50
     ) -> list[StoredJob]:
-        """Return a page of the queue's stored jobs, prefetching first if there are few."""
+        """Return a page of the queue's stored jobs, prefetching first if only a few are stored."""
         if after is None:
             self._prefetch_for_listing([queue])
         return super().jobs(queue, state=state, after=after, limit=limit)
 
     def all_jobs(self, *, after: str | None = None, limit: int = 50) -> list[StoredJob]:
-        """Like `jobs`, but for all queues. Requires support by the store."""
+        """Like `jobs`, but for all queues. The store must support this query."""
         if after is None:
             self._prefetch_for_listing(self.queues())
         return cast("ListsAllJobs", super()).all_jobs(after=after, limit=limit)
@@ -345,7 +345,7 @@ class BrokerDriver(StoreDriver):
         limit: int = 50,
         backwards: bool = False,
     ) -> list[tuple[str, StoredJob]]:
-        """Return a page of stored jobs in queue order, prefetching first if there are few."""
+        """Return a page of stored jobs in queue order, prefetching first if only a few are stored."""
         if not after:
             self._prefetch_for_listing(self.queues() if queue is None else [queue])
         listing = cast("ListsInOrder", super())
@@ -388,7 +388,7 @@ class BrokerDriver(StoreDriver):
         return super().clear(queue, limit=limit)
 
     def _clear_full_store(self, queue: str, limit: int) -> int:
-        """Remove the stored jobs first, which may make room for those in the broker."""
+        """Clear the stored jobs first, which may make room for the jobs still in the broker."""
         if removed := super().clear(queue, limit=limit):
             self._probing.reset()
             return removed
@@ -401,9 +401,9 @@ class BrokerDriver(StoreDriver):
         )
 
     def _prefetch_for_listing(self, queues: Collection[str]) -> bool:
-        """Prefetch jobs for the queues that have few in the store. Return whether there were any.
+        """Prefetch jobs for queues that have only a few in the store. Returns whether any jobs were fetched.
 
-        This lets operators see the next jobs, while reloading a page does not drain the broker.
+        This lets operators see the next jobs without each page reload draining the broker.
         """
         size = super().size
         short = [queue for queue in dict.fromkeys(queues) if size(queue).ready < MIN_CHUNK_SIZE and self._depth(queue)]
@@ -414,7 +414,7 @@ class BrokerDriver(StoreDriver):
         return any(taken)
 
     def problems(self) -> list[str]:
-        """Return the problems of the store and of the broker."""
+        """Return any problems with the store or the broker."""
         return [*super().problems(), *self._transport.problems()]
 
     def warnings(self) -> list[str]:
@@ -431,7 +431,7 @@ class BrokerDriver(StoreDriver):
         super().close()
 
     def close_idle(self) -> None:
-        """Close the connections to the broker and to the store that no thread is using."""
+        """Close idle broker and store connections."""
         self._receiver.close_idle()
         self._transport.close_idle()
         super().close_idle()

@@ -17,7 +17,7 @@ from .transport import BrokerMessage
 VERSION = 1
 
 UNREADABLE = "unreadable-message"
-"""The job name for an unreadable message. No class has this name, so the job fails, which preserves the text."""
+"""The job name for an unreadable message. It matches no class, so the job fails and the message text is preserved."""
 
 # Characters that brokers or stores reject. `json.dumps` already escapes those below U+0020.
 _REJECTED_CHARACTERS = re.compile("[\x00\ud800-\udfff\ufffe\uffff]")
@@ -44,7 +44,7 @@ def pack(push: Push) -> BrokerMessage:
 
 
 def unpack(message: BrokerMessage) -> tuple[Push, float]:
-    """Return the job of a received message, and when it was sent. The job's queue is the one the message was in.
+    """Return the job in a received message and the time it was sent. The job takes its queue from the message.
 
     An unreadable message becomes a job that fails, so that its text is preserved and it blocks no other message.
     """
@@ -63,7 +63,7 @@ def unpack(message: BrokerMessage) -> tuple[Push, float]:
 
 
 def unreadable(message: BrokerMessage) -> Push:
-    """Return a job that will fail, with the message text as its body (JSON-encoded if a store may reject it)."""
+    """Return a job that will fail. Its body is the message text, JSON-encoded if a store might reject it."""
     body = json.dumps(message.text) if _REJECTED_CHARACTERS.search(message.text) else message.text
     return Push(Envelope(id_of(message), UNREADABLE, message.queue, body))
 

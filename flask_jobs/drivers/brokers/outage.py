@@ -14,7 +14,7 @@ RECEIVE_BACKOFF = 5.0
 
 
 def track_outages(what: str, *, max_delay: float, subject: str = "The broker") -> OutageTracker:
-    """Return a tracker that logs `what` as the consequence of an outage of `subject`."""
+    """Return a tracker for outages of `subject`. `what` describes the effect of an outage in the log."""
     return OutageTracker(logger, subject=subject, warning=f"{what}; trying again", max_delay=max_delay)
 
 
@@ -34,5 +34,5 @@ class QueueOutages:
         return self._outages[queue]
 
     def due(self, queues: Sequence[str]) -> list[str]:
-        """Return the queues that may be tried now."""
+        """Return the queues that are not currently backing off."""
         return [queue for queue in queues if not self.of(queue).is_backing_off]

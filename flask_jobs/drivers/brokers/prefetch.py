@@ -11,8 +11,8 @@ from .receiver import MIN_CHUNK_SIZE
 MAX_CHUNK_SIZE = 500
 """The maximum number of messages in one chunk."""
 
-# The chunk size grows if workers consume a chunk faster than the first value, and shrinks if they take longer than the
-# second. In seconds.
+# Thresholds in seconds. The chunk size grows if workers consume a chunk in less than `_GROW_BELOW`, and shrinks if they
+# take longer than `_SHRINK_ABOVE`.
 _GROW_BELOW, _SHRINK_ABOVE = 0.5, 2.0
 
 # Chunks of this size are consumed so quickly that the next one is prefetched before the store is empty.
@@ -28,8 +28,8 @@ _EMPTY_POLL_INTERVAL = 0.05
 class Prefetcher:
     """Keeps slightly more jobs in the store than this process's workers consume.
 
-    The rest stay in the broker, where metrics and scaling rules see them. `total` counts all prefetched jobs. Threads
-    may share an instance, because its counts need not be exact.
+    The remaining jobs stay in the broker, where metrics and autoscalers can see them. `total` counts all prefetched
+    jobs. Threads may share an instance, because its counts need not be exact.
     """
 
     def __init__(self) -> None:
@@ -65,7 +65,7 @@ class Prefetcher:
         return True
 
     def record_fetched(self, count: int, *, is_full: bool) -> None:
-        """Record prefetched jobs. `is_full`: the request was filled completely, so the broker may have more."""
+        """Record prefetched jobs. `is_full` means the request reached its limit, so the broker may have more."""
         now = clock.monotonic()
         seconds = now - self._taken_at
         if not is_full or seconds > _SHRINK_ABOVE:

@@ -63,7 +63,7 @@ class RabbitMq(Transport):
         self._waker: socket.socket | None = None
 
     def send(self, messages: Sequence[BrokerMessage]) -> None:
-        """Publish persistent messages, and return when the broker has confirmed all."""
+        """Publish persistent messages, and block until the broker has confirmed all of them."""
         self._publisher.send([(self._names.of(message.queue), message) for message in messages])
 
     def depth(self, queue: str) -> int:
@@ -96,9 +96,9 @@ class RabbitMq(Transport):
         return [*warnings, _policy_advice(limited, self._virtual_host)] if limited else warnings
 
     def receive(self, queues: Sequence[str], limit: int) -> list[BrokerMessage]:
-        """Subscribe for the available messages, and cancel the subscription once they have arrived."""
+        """Subscribe to receive the available messages, and cancel the subscription once they have arrived."""
         with self._receiving():
-            # Count first, so that a queue that breaks the connection does so before any message is delivered.
+            # Count the messages first, so that a queue that breaks the connection does so before any delivery.
             depths: dict[str, int] = {}
             for queue in self._open_queues(queues):
                 with self._isolating(queue):
@@ -119,7 +119,7 @@ class RabbitMq(Transport):
     def listen(self, queues: Sequence[str], limit: int, stopping: Callable[[], bool]) -> list[BrokerMessage]:
         """Subscribe to all queues until a message arrives. Heartbeats keep the connection alive meanwhile."""
         with self._receiving(), self._waking() as waker:
-            # With one queue, prefetch one message: no other can then be in flight, so the cancel need not block.
+            # With one queue, prefetch a single message. Nothing else is then in flight, so cancelling need not block.
             is_single = len(queues) == 1
             for queue in self._open_queues(queues):
                 self._subscribe(queue, 1 if is_single else limit)
@@ -147,7 +147,7 @@ class RabbitMq(Transport):
                 waker.send(b"!")
 
     def done(self, messages: Sequence[BrokerMessage]) -> None:
-        """Acknowledge the messages, with a single frame per queue if none of its messages remain held."""
+        """Acknowledge the messages. A single frame covers a whole queue if none of its messages are still held."""
         with _translating(), self._receiver.closing_after_errors():
             for queue in {message.queue for message in messages}:
                 tags = {each.receipt for each in messages if each.queue == queue and isinstance(each.receipt, int)}
@@ -184,7 +184,7 @@ class RabbitMq(Transport):
 
     @contextmanager
     def _isolating(self, queue: str) -> Iterator[None]:
-        """Turn a channel error into an outage of this queue alone."""
+        """Treat a channel error as an outage of this queue only."""
         try:
             yield
         except ChannelError as error:
@@ -192,7 +192,7 @@ class RabbitMq(Transport):
             self.outages.of(queue).back_off(error)
 
     def _open_queues(self, queues: Sequence[str]) -> list[str]:
-        """Create missing queues, and return those that are available."""
+        """Create any missing queues, and return the queues that are available."""
         available = []
         for queue in self.outages.due(queues):
             with self._isolating(queue):
@@ -229,7 +229,7 @@ class RabbitMq(Transport):
             channel.cancel_callbacks.pop(subscription, None)
 
     def _read_until(self, amount: int) -> None:
-        """Read until `amount` messages have arrived, or a read times out because other consumers took them."""
+        """Read until `amount` messages have arrived. Stops at a timeout, since other consumers may have taken them."""
         while len(self._received) < amount and self._receiver.read(_READ_TIMEOUT):
             pass
 

@@ -26,8 +26,8 @@ MIN_CHUNK_SIZE = 10
 # The delay before listening again, in seconds, unless the broker's backoff applies.
 _LISTEN_DELAY = 1.0
 
-# How long to hold messages that cannot be stored, in seconds. A full store is full for all workers, so hold them for
-# almost RabbitMQ's acknowledgement timeout. After other errors, another worker may succeed.
+# How long to hold messages that cannot be stored, in seconds. A full store affects every worker, so the hold lasts
+# almost until RabbitMQ's acknowledgement timeout. After other errors, a different worker may succeed.
 _HOLD_WHILE_FULL, _HOLD = 1_500.0, 30.0
 
 # How long `close` waits for the thread, in seconds.
@@ -63,11 +63,12 @@ class Receiver:
     """Receives messages, stores them, and only then acknowledges them.
 
     `paused` queries the store for the paused queues. It is called before each receive, so that nothing is received
-    while the store is unavailable: brokers count deliveries, and eventually drop the message. `store` stores the jobs
-    and returns the messages that it stored; its second argument is whether the request was filled completely. If it
-    raises, the messages are held and retried, because each redelivery would count.
+    while the store is unavailable. This matters because brokers count deliveries and eventually drop a message.
 
-    Only this thread blocks on the broker, so a worker that has found jobs in the store never does.
+    `store` stores the jobs and returns the stored messages. Its second argument is whether the request reached its
+    limit. If it raises, the messages are held and retried instead of requeued, because each redelivery would count.
+
+    Only the receiver's thread blocks on the broker, so a worker that has found jobs in the store is never held up.
     """
 
     def __init__(
@@ -94,14 +95,14 @@ class Receiver:
         self._is_closing = False
 
     def take(self, queues: Sequence[str], limit: int, *, timeout: float, include_paused: bool = False) -> int | None:
-        """Ingest up to `limit` messages that are available now, and return their number.
+        """Ingest up to `limit` messages that are available now, and return the number ingested.
 
         Returns None if the broker is unavailable, or does not respond within `timeout` seconds.
         """
         return self._await(_Request(queues, limit, include_paused), timeout)
 
     def recheck(self, queues: Sequence[str], *, timeout: float, include_paused: bool = False) -> int | None:
-        """Ingest messages that an empty `take` may have missed. Returns the same as `take`."""
+        """Ingest messages that an empty `take` may have missed. Has the same return value as `take`."""
         if not self._transport.may_miss_messages:
             return 0
         return self._await(_Request(queues, MIN_CHUNK_SIZE, include_paused, _Mode.RECHECK), timeout)
@@ -150,7 +151,7 @@ class Receiver:
         self._overdue = None
 
     def close_idle(self) -> None:
-        """Let the thread close its connection, unless a worker is waiting for messages."""
+        """Ask the thread to close its connection, unless a worker is waiting for messages."""
         with self._changed:
             if self._thread is not None and not self._listeners:
                 self._requeue_at = 0.0
@@ -244,7 +245,7 @@ class Receiver:
         return self._transport.receive(queues, request.limit)
 
     def _settle(self, request: _Request, messages: Sequence[BrokerMessage]) -> int:
-        """Store and acknowledge the messages. Those that the store rejects are held, so they do not block others."""
+        """Store and acknowledge the messages. Rejected messages are held, so that they do not block the rest."""
         if messages:
             stored = self._store_with_retries(request, messages)
             self._transport.done(stored)
@@ -272,7 +273,7 @@ class Receiver:
             self._storing.reset()
 
     def _pause(self, seconds: float) -> bool:
-        """Sleep. Returns False as soon as the receiver is closed."""
+        """Sleep for `seconds`. Returns False early if the receiver is closed."""
         with self._changed:
             return not self._changed.wait_for(lambda: self._is_closing, seconds)
 

@@ -33,7 +33,7 @@ MAX_POLL_SECONDS = 20
 # The visibility timeout in seconds. A received message is stored and deleted within this time.
 _VISIBILITY_TIMEOUT = 30
 
-# How long `receive` waits for a long poll in progress, in seconds. That poll gets new messages immediately.
+# How many seconds `receive` waits for a long poll in progress. A long poll returns as soon as messages arrive.
 _FETCH_TIMEOUT = 0.1
 
 # The shortest long poll, in seconds. A short poll samples only some SQS servers.
@@ -55,7 +55,7 @@ def _text(settings: ConnectionSettings, key: str) -> str | None:
 
 
 def _read_endpoint(settings: ConnectionSettings) -> str | None:
-    """Return the endpoint without user and password, which boto3 does not send but quotes in its errors."""
+    """Return the endpoint URL without credentials. boto3 does not send them, but includes them in its errors."""
     if (url := _text(settings, "endpoint")) is None:
         return None
     with suppress(ValueError):  # an invalid host or port
@@ -69,7 +69,7 @@ def _read_endpoint(settings: ConnectionSettings) -> str | None:
 
 
 class Sqs(Transport):
-    """Uses existing queues, and boto3's default credentials.
+    """The SQS transport. It uses boto3's default credentials, and does not create queues.
 
     A long poll cannot be cancelled. It continues in its own thread after `listen` has returned, and its messages are
     buffered for `collect`, because returning them to SQS would count against `maxReceiveCount`.
@@ -86,7 +86,7 @@ class Sqs(Transport):
         self._poll = poll
         self._client = SqsClient(names, region=region, endpoint=endpoint, read_timeout=poll + 10)
         self._changed = threading.Condition()
-        # For each queue with a poll in progress: the time after which no response means that the queue is empty.
+        # Maps each queue being polled to a deadline. If the poll has not returned by then, the queue is empty.
         self._polls: dict[str, float] = {}
         self._arrived: list[BrokerMessage] = []
         self._is_closed = False
@@ -105,11 +105,11 @@ class Sqs(Transport):
         return self._client.problems()
 
     def warnings(self, queues: Collection[str]) -> list[str]:
-        """Report missing queues. They may be meant for another connection."""
+        """Warn about missing queues, which may belong to a different connection."""
         return self._client.check_queues(queues)
 
     def receive(self, queues: Sequence[str], limit: int) -> list[BrokerMessage]:
-        """Request ten messages at a time, until the queue is empty or the first ones are due to be stored."""
+        """Request ten messages at a time. Stops early enough to store them within the visibility timeout."""
         self._is_closed = False
         found: list[BrokerMessage] = []
         ends = clock.monotonic() + _VISIBILITY_TIMEOUT / 3
@@ -118,7 +118,7 @@ class Sqs(Transport):
                 while queue not in self._polls and len(found) < limit and clock.monotonic() < ends:
                     more = self._request(queue, min(BATCH_SIZE, limit - len(found)), seconds=0)
                     found += more
-                    # A FIFO group delivers its next messages only after these are deleted.
+                    # A FIFO group delivers no more messages until the received ones are deleted.
                     if not more or self._client.is_fifo(queue):
                         break
             except ERRORS as error:
@@ -133,7 +133,7 @@ class Sqs(Transport):
         return _by_priority(queues, found + self.collect())
 
     def recheck(self, queues: Sequence[str]) -> list[BrokerMessage]:
-        """Wait until a long poll on each queue has found nothing for a second, or one has found messages."""
+        """Long-poll the queues until a message arrives, or until every queue has been empty for a second."""
         self._start_polls(queues, _MIN_POLL_SECONDS, conclusive_at=math.inf)
         with self._changed:
             while not self._arrived:
@@ -155,7 +155,7 @@ class Sqs(Transport):
         return _by_priority(queues, self.collect())
 
     def collect(self) -> list[BrokerMessage]:
-        """Return what long polls have received."""
+        """Return the messages that long polls have received."""
         with self._changed:
             found, self._arrived = self._arrived, []
         self._held += found
@@ -171,7 +171,7 @@ class Sqs(Transport):
             self._changed.notify_all()
 
     def done(self, messages: Sequence[BrokerMessage]) -> None:
-        """Delete the messages. One that cannot be deleted is redelivered, and then recognized as a duplicate."""
+        """Delete the messages. A message that cannot be deleted is redelivered and then recognized as a duplicate."""
         for url, entries in _receipts(messages):
             try:
                 self._client.call_batch(self._client.api.delete_message_batch, url, entries)
@@ -213,7 +213,7 @@ class Sqs(Transport):
         return [_to_message(queue, found.url, raw) for raw in response.get("Messages", ())]
 
     def _start_polls(self, queues: Sequence[str], seconds: int, *, conclusive_at: float) -> set[str]:
-        """Start a long poll on each available queue that has none. Return the queues that have one."""
+        """Start a long poll on each available queue that is not being polled. Returns all queues being polled."""
         with self._changed:
             self._is_closed = False
             for queue in self.outages.due(queues):

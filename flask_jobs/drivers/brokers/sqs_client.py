@@ -75,7 +75,7 @@ class SqsClient:
         self._missing: dict[str, float] = {}
 
     def send(self, messages: Sequence[BrokerMessage]) -> None:
-        """Send in batches, in order. In a FIFO queue, the job id is the deduplication id and the queue is the group."""
+        """Send the messages in order, in batches. FIFO queues deduplicate by job id and group by queue name."""
         batches = [
             batch
             for queue in dict.fromkeys(message.queue for message in messages)
@@ -90,9 +90,9 @@ class SqsClient:
                 raise
 
     def call_batch(self, action: Callable[..., Any], url: str, entries: Sequence[dict[str, str]]) -> None:
-        """Run a batch action, and retry entries that were throttled or failed in SQS.
+        """Run a batch action, and retry entries that were throttled or failed on the SQS side.
 
-        Raises `NotSent` if no entry can have taken effect, and `SendUnconfirmed` after any other failure.
+        Raises `NotSent` if it is certain that no entry took effect, and `SendUnconfirmed` after any other failure.
         """
         for attempt, pause in enumerate((*_RETRY_PAUSES, None)):
             try:
@@ -141,7 +141,7 @@ class SqsClient:
         return problems
 
     def is_missing(self, queue: str) -> bool:
-        """Whether a recent lookup found no such queue."""
+        """Whether a recent lookup found that the queue does not exist."""
         return clock.monotonic() < self._missing.get(queue, 0.0)
 
     def is_fifo(self, queue: str) -> bool:
@@ -149,7 +149,7 @@ class SqsClient:
         return self._names.of(queue).endswith(".fifo")
 
     def _batches(self, queue: str, messages: Sequence[BrokerMessage]) -> Iterator[tuple[str, list[dict[str, str]]]]:
-        """Yield the queue's messages in batches that fit the limits of SQS."""
+        """Yield the queue's messages in batches that fit within the SQS limits."""
         if not _NAME.fullmatch(self._names.of(queue)):
             raise InvalidArgument(
                 f"SQS has no queue named {self._names.of(queue)!r}: it allows letters, digits, dashes and underscores. "

@@ -1,4 +1,4 @@
-"""The interface of a message broker, which accepts messages and delivers them until they are acknowledged."""
+"""The interface to a message broker, which accepts messages and redelivers them until they are acknowledged."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ class NotSent(BrokerUnavailable):
 
 
 class NotAccepted(NotSent):
-    """The broker is available, but rejected these messages: they are too large, or their queue does not exist."""
+    """The broker is available, but rejected the messages because they are too large or their queue does not exist."""
 
 
 class SendUnconfirmed(BrokerUnavailable):
@@ -50,8 +50,8 @@ def decode_losslessly(data: bytes) -> str:
 class Transport(ABC):
     """Connects to a broker. `send`, `depth` and `problems` are thread-safe.
 
-    One thread at a time receives and settles messages. Every method may raise `BrokerUnavailable`, but an error in
-    receiving from a single queue is recorded in `outages` instead. `on_late_arrival` is called when `collect` has
+    Only one thread at a time may receive and settle messages. Any method may raise `BrokerUnavailable`, but a receive
+    error that affects a single queue is recorded in `outages` instead. `on_late_arrival` is called when `collect` has
     messages. Connections open on first use, and reopen after an error or `close`.
     """
 
@@ -80,15 +80,15 @@ class Transport(ABC):
     def listen(self, queues: Sequence[str], limit: int, stopping: Callable[[], bool]) -> list[BrokerMessage]:
         """Wait for messages, and return them as `receive` does.
 
-        May time out and return an empty list, and does so soon after `stopping()` becomes true.
+        Returns an empty list if the wait times out, or soon after `stopping()` becomes true.
         """
 
     def recheck(self, queues: Sequence[str]) -> list[BrokerMessage]:
-        """Return messages that `receive` has missed. Slower, but an empty result is reliable."""
+        """Return messages that `receive` missed. This is slower than `receive`, but an empty result is reliable."""
         return []
 
     def collect(self) -> list[BrokerMessage]:
-        """Return the messages that arrived after the call that requested them had returned."""
+        """Return messages that arrived late, after the call that requested them had returned."""
         return []
 
     @abstractmethod
@@ -96,7 +96,7 @@ class Transport(ABC):
         """Prevent redelivery of unacknowledged messages. Called every few seconds while they cannot be stored."""
 
     def interrupt(self) -> None:
-        """Make `listen` check `stopping` now. Called from other threads, even if nothing listens. Never raises."""
+        """Make `listen` check `stopping` now. Called from other threads, even outside `listen`. Must not raise."""
 
     @abstractmethod
     def done(self, messages: Sequence[BrokerMessage]) -> None:

@@ -1,1 +1,1 @@
-"""The driver that keeps jobs in the memory of the process."""
+"""The memory driver, which keeps jobs in the current process."""

@@ -43,7 +43,7 @@ class MemoryAdminQueries(Workflows, MeasuresQueues, RemembersEnds, Promotable, C
             return sorted(self.table.queues() | set(self.pauses(self.now())))
 
     def levels(self, queue: str, *, upto: int) -> Levels:
-        """Count the jobs of a queue, and find the oldest due one."""
+        """Count the jobs in a queue, and find its oldest due job."""
         with self.lock:
             now = self.now()
             ready = [job.pushed_at for job in self.table.in_state(queue, State.READY)]
@@ -53,7 +53,7 @@ class MemoryAdminQueries(Workflows, MeasuresQueues, RemembersEnds, Promotable, C
     def jobs(
         self, queue: str, *, state: State | None = None, after: str | None = None, limit: int = 50
     ) -> list[StoredJob]:
-        """Return a page of a queue's jobs by id. `after` is the last id of the previous page."""
+        """Return a page of a queue's jobs, ordered by id. `after` is the last id of the previous page."""
         queue_name(queue)
         with self.lock:
             now = self.now()
@@ -68,7 +68,7 @@ class MemoryAdminQueries(Workflows, MeasuresQueues, RemembersEnds, Promotable, C
             return None if job is None else replace(job.to_stored(self.now()), line=self.partition_position(job))
 
     def cancel(self, job_id: str) -> bool:
-        """Delete a waiting job, and return whether there was one. Reserved jobs are not deleted."""
+        """Delete a waiting job, and return whether it existed. Reserved jobs are not deleted."""
         with self.lock:
             job = self.table.jobs.get(job_id)
             now = self.now()
@@ -85,7 +85,7 @@ class MemoryAdminQueries(Workflows, MeasuresQueues, RemembersEnds, Promotable, C
             return self.end_times[job_id] if self.ended.get(job_id, 0.0) > self.now() else None
 
     def was_cancelled(self, job_id: str) -> bool:
-        """Whether the id is remembered as belonging to a cancelled or cleared job."""
+        """Whether the job was cancelled or cleared, provided that its id is still remembered."""
         with self.lock:
             return job_id in self.cancelled and self.is_known(job_id, self.now())
 
@@ -99,12 +99,12 @@ class MemoryAdminQueries(Workflows, MeasuresQueues, RemembersEnds, Promotable, C
             return is_delayed
 
     def clear(self, queue: str, *, limit: int = PORTION) -> int:
-        """Delete up to `limit` waiting jobs. Returns how many."""
+        """Delete up to `limit` waiting jobs, and return the number deleted."""
         queue_name(queue)
         with self.lock:
             now = self.now()
             waiting = chain(
-                # These go first, so that deleting a partition's head does not promote one of them.
+                # Delete jobs waiting in partitions first, so that deleting a partition's head does not promote them.
                 self.table.in_state(queue, State.WAITING),
                 self.table.in_state(queue, State.READY),
                 self.table.in_state(queue, State.DELAYED),
@@ -118,14 +118,14 @@ class MemoryAdminQueries(Workflows, MeasuresQueues, RemembersEnds, Promotable, C
             return len(selected)
 
     def pause(self, queue: str, *, seconds: float | None = None) -> None:
-        """Pause the queue for `seconds`, or until `resume`: workers get no jobs from it."""
+        """Stop handing out jobs from the queue for `seconds`, or until `resume` is called."""
         queue_name(queue)
         length = None if seconds is None else validation.seconds(seconds, what="seconds")
         with self.lock:
             self.paused_until[queue] = None if length is None else self.now() + length
 
     def resume(self, queue: str) -> bool:
-        """End the pause and wake waiting workers. Returns whether the queue was paused."""
+        """Resume the queue and wake waiting workers. Returns whether the queue was paused."""
         queue_name(queue)
         with self.lock:
             was_paused = queue in self.pauses(self.now())
@@ -134,13 +134,13 @@ class MemoryAdminQueries(Workflows, MeasuresQueues, RemembersEnds, Promotable, C
             return was_paused
 
     def paused(self) -> Mapping[str, float | None]:
-        """Return the paused queues, each with the time when its pause ends, or None."""
+        """Map each paused queue to the time its pause ends, or to None if it is paused indefinitely."""
         with self.lock:
             return dict(self.pauses(self.now()))
 
 
 class MemoryDriver(MemoryAdminQueries, FailedJobs, Notes, Renewable, TracksProgress):
-    """Keeps jobs in the memory of this process. They are lost when the process ends."""
+    """Keeps jobs in memory. The jobs are lost when the process exits."""
 
     durable: ClassVar[bool] = False
 
@@ -200,20 +200,20 @@ class MemoryDriver(MemoryAdminQueries, FailedJobs, Notes, Renewable, TracksProgr
         """Return the jobs reserved with this token to the front of their queues, without counting an attempt."""
         with self.lock:
             lost = [job for job in self._held_by(token) if job.envelope.id not in keep]
-            # In reverse, because each job goes to the front.
+            # Iterate in reverse, because each job is inserted at the front.
             for job in reversed(lost):
                 job.counters = job.counters.plus(attempts=-1)
                 self.requeue(job, State.READY, self.front(job.envelope.queue))
             return len(lost)
 
     def held(self, token: str) -> list[Reservation]:
-        """Return the jobs still reserved with this token, in the order in which they were popped or last renewed."""
+        """Return the jobs still reserved with this token, ordered by when they were popped or last renewed."""
         with self.lock:
             now = self.now()
             return [_reservation(job, now) for job in self._held_by(token)]
 
     def wait(self, queues: Sequence[str], *, timeout: float, stopping: Callable[[], bool]) -> None:
-        """Return when a queue has work, after `timeout` seconds, or soon after `stopping()` is true."""
+        """Block until a queue has work or `timeout` expires. Returns soon after `stopping()` becomes true."""
         names = [queue_name(queue) for queue in queues]
         deadline = clock.monotonic() + timeout
         with self.lock:
@@ -222,7 +222,7 @@ class MemoryDriver(MemoryAdminQueries, FailedJobs, Notes, Renewable, TracksProgr
                 self.lock.wait(min(left, 0.01))
 
     def size(self, queue: str) -> Sizes:
-        """Count the queue's jobs by their state."""
+        """Count the queue's jobs by state."""
         queue_name(queue)
         with self.lock:
             now = self.now()
@@ -235,7 +235,7 @@ class MemoryDriver(MemoryAdminQueries, FailedJobs, Notes, Renewable, TracksProgr
             )
 
     def renew(self, reservations: Sequence[Reservation]) -> list[Reservation]:
-        """Extend live leases to `retry_after` seconds from now. Returns the reservations that are lost."""
+        """Extend live leases to `retry_after` seconds from now. Returns the reservations that were lost."""
         with self.lock:
             now = self.now()
             return [reservation for reservation in reservations if not self._renew(reservation, now)]
@@ -330,7 +330,7 @@ class MemoryDriver(MemoryAdminQueries, FailedJobs, Notes, Renewable, TracksProgr
         return True
 
     def _forget_settled(self, now: float) -> None:
-        # Oldest first. No worker repeats a settlement after its lease has expired.
+        # Evict the oldest entries first. No worker repeats a settlement after its lease has expired.
         while self._settled and (oldest := next(iter(self._settled.items())))[1] < now - self.retry_after:
             del self._settled[oldest[0]]
 
@@ -343,7 +343,7 @@ class MemoryDriver(MemoryAdminQueries, FailedJobs, Notes, Renewable, TracksProgr
 
 
 def _reservation(job: JobRecord, now: float) -> Reservation:
-    # Positional arguments, because keywords would allocate a dictionary for each job.
+    # Pass the arguments positionally, because keywords would allocate a dictionary for each job.
     return Reservation(
         job.envelope, job.counters, job.receipt, now, job.pushed_at, job.retry_until, job.history, job.due
     )

@@ -54,7 +54,7 @@ class FailedJobs(Records, GroupsFailedJobs, RetriesInPlace, SpreadsRetries, Find
             return sum(1 for _ in self._matching(queue, name, cause))
 
     def group_failed(self, *, limit: int = PORTION) -> int:
-        """Assign a cause to failed jobs that have none, and return how many."""
+        """Assign a cause to failed jobs that do not have one yet. Returns the number of jobs updated."""
         with self.lock:
             new = [failure for failure in self.failures.values() if failure.cause is None][: min(limit, PORTION)]
             for failure in new:
@@ -72,7 +72,7 @@ class FailedJobs(Records, GroupsFailedJobs, RetriesInPlace, SpreadsRetries, Find
             return [_failure_cause(key, failures) for key, failures in latest_first[:limit]]
 
     def newest_failed(self) -> int:
-        """Return the `position` of the newest failed job, 0 if there is none."""
+        """Return the `position` of the newest failed job, or 0 if there is none."""
         with self.lock:
             return max((failure.position for failure in self.failures.values()), default=0)
 
@@ -103,7 +103,7 @@ class FailedJobs(Records, GroupsFailedJobs, RetriesInPlace, SpreadsRetries, Find
         with self.lock:
             now = self.now()
             retried_ids: list[tuple[str, str]] = []
-            for failure in list(self._matching(queue, name, cause)):  # a copy, because a retry deletes the failed job
+            for failure in list(self._matching(queue, name, cause)):  # iterate over a copy, because retrying deletes
                 if len(retried_ids) >= min(limit, PORTION) or failure.position > upto:
                     break
                 due = now + delay + every * len(retried_ids) if delay or every else None
@@ -112,7 +112,7 @@ class FailedJobs(Records, GroupsFailedJobs, RetriesInPlace, SpreadsRetries, Find
             return retried_ids
 
     def forget(self, job_id: str) -> bool:
-        """Delete the failed job. Returns whether there was one."""
+        """Delete the failed job. Returns whether it existed."""
         return self._delete_failed(job_id, is_flushed=False)
 
     def flush_job(self, job_id: str) -> bool:
@@ -127,7 +127,7 @@ class FailedJobs(Records, GroupsFailedJobs, RetriesInPlace, SpreadsRetries, Find
         cause: str | None = None,
         limit: int = PORTION,
     ) -> int:
-        """Delete up to `limit` failed jobs that failed at least `older_than` seconds ago. Returns how many."""
+        """Delete up to `limit` jobs that failed at least `older_than` seconds ago. Returns the number deleted."""
         age = 0.0 if older_than is None else validation.seconds(older_than, what="older_than")
         with self.lock:
             now = self.now()
@@ -157,7 +157,7 @@ class FailedJobs(Records, GroupsFailedJobs, RetriesInPlace, SpreadsRetries, Find
         return states
 
     def stopped_partitions(self) -> list[StoppedPartition]:
-        """Return the stopped partitions that have waiting jobs."""
+        """Return the partitions in which jobs are blocked behind a failed job."""
         with self.lock:
             return [
                 StoppedPartition(job.id, job.name, job.queue, failure.failed_at, waiting)
@@ -167,7 +167,7 @@ class FailedJobs(Records, GroupsFailedJobs, RetriesInPlace, SpreadsRetries, Find
             ]
 
     def waiting_behind(self, envelope: Envelope) -> int:
-        """Count the jobs behind the first job of a partition."""
+        """Count the jobs waiting behind a partition's head job."""
         with self.lock:
             if (partition := envelope.partition) is None or self.first.get(partition.number) != envelope.id:
                 return 0
@@ -185,7 +185,7 @@ class FailedJobs(Records, GroupsFailedJobs, RetriesInPlace, SpreadsRetries, Find
     def _retry(
         self, failure: FailedRecord, new_id: str, due: float | None = None, *, body: str | None = None
     ) -> str | None:
-        """Retry the job now or at `due`. If another job holds its unique key, return that job's id instead."""
+        """Retry the job now or at `due`. If a different job holds the unique key, return the holder's id instead."""
         old, now = failure.job, self.now()
         envelope = replace(old.envelope, id=new_id, body=body or old.envelope.body, retried_from=old.envelope.id)
         holder = self.take_key(envelope, now)

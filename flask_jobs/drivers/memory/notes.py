@@ -50,13 +50,13 @@ class Notes(MemoryBase, KeepsSchedules):
             return next((note for note in self._newest(kind) if note.key == key), None)
 
     def delete_notes(self, kind: str, keys: Collection[str]) -> int:
-        """Delete the notes with these keys, and return how many there were."""
+        """Delete the notes with these keys, and return the number deleted."""
         with self.lock:
             of_kind = self.notes_of.get(kind, {})
             return sum(of_kind.pop(key, None) is not None for key in set(keys))
 
     def advance(self, steps: Sequence[ScheduleStep]) -> list[Pushed | bool]:
-        """Apply the schedule steps whose notes are unchanged."""
+        """Apply each schedule step, unless its note has changed since it was read."""
         for step in steps:
             if step.push is not None:
                 queue_name(step.push.envelope.queue)

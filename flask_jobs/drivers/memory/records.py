@@ -21,7 +21,7 @@ class Records(Workflows, KeepsRecords):
         self._records: dict[str, tuple[StoredRecord, float]] = {}
 
     def claim_record(self, reservation: Reservation, *, create: bool = True) -> StoredRecord | None:
-        """Give the record a new stamp and return it, if the reservation is live."""
+        """Claim the record with a new fencing token and return it. Returns None if the reservation is stale."""
         envelope = reservation.envelope
         with self.lock:
             if self.reserved_job(reservation) is None:
@@ -33,34 +33,34 @@ class Records(Workflows, KeepsRecords):
             return self._restamp(StoredRecord.new(envelope, ""), self.now() + UNFINISHED_RECORD) if create else None
 
     def write_record(self, record: StoredRecord, text: str, seconds: float) -> StoredRecord | None:
-        """Replace the text if the stamp is unchanged."""
+        """Replace the record's text, unless its fencing token has changed."""
         with self.lock:
             if record.job_id not in self._records or self._records[record.job_id][0].stamp != record.stamp:
                 return None
             return self._restamp(replace(record, text=text), self.now() + seconds)
 
     def find_record(self, job_id: str) -> StoredRecord | None:
-        """Return the record with this current or first id."""
+        """Look up a record by its job's current or original id."""
         with self.lock:
             if job_id in self._records:
                 return self._records[job_id][0]
             return next((record for record, _ in reversed(self._records.values()) if record.first_id == job_id), None)
 
     def records(self, owner: str, *, after: str | None = None, limit: int = 50) -> list[StoredRecord]:
-        """Return a page of the records of a chain or batch."""
+        """Return a page of the records that belong to a chain or batch."""
         with self.lock:
             found = [one for one, _ in self._records.values() if one.owner == owner and one.first_id > (after or "")]
             return nsmallest(min(limit, PORTION), found, key=lambda record: record.first_id)
 
     def move_record(self, old_id: str, new_id: str) -> None:
-        """Reassign the record to another job, unless that job has one."""
+        """Reassign the record to the job `new_id`, unless that job already has a record."""
         with self.lock:
             if old_id in self._records and new_id not in self._records:
                 record, until = self._records.pop(old_id)
                 self._restamp(replace(record, job_id=new_id), until)
 
     def delete_old_records(self, limit: int = PORTION) -> int:
-        """Delete expired records, or extend those still in use. Return how many had expired."""
+        """Delete expired records, but extend any that are still in use. Returns the number that had expired."""
         with self.lock:
             now = self.now()
             due = [record for record, until in self._records.values() if until <= now][: min(limit, PORTION)]

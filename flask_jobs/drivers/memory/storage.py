@@ -1,4 +1,4 @@
-"""Stored jobs in memory, with the lock, the clock, used ids, unique keys and partitions."""
+"""The memory driver's core state: jobs, used ids, unique keys and partitions, plus the lock and the clock."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class _KeyHold:
 
 
 class MemoryBase(KeepsLocks, RunsPartitions):
-    """Holds the stored jobs. Every access needs `lock`, which also wakes waiting workers."""
+    """Holds the stored jobs. Callers must hold `lock`, a condition that is also used to wake waiting workers."""
 
     def __init__(self, now: Callable[[], float], *, remember_ids: float) -> None:
         self.now = now
@@ -57,7 +57,7 @@ class MemoryBase(KeepsLocks, RunsPartitions):
 
     @property
     def store(self) -> MemoryStore:
-        """Return the store for locks, rate limits and counts."""
+        """Return the store for locks, rate limits and counters."""
         return self._store
 
     def reserved_job(self, reservation: Reservation) -> JobRecord | None:
@@ -67,7 +67,7 @@ class MemoryBase(KeepsLocks, RunsPartitions):
         return job if is_held else None
 
     def is_known(self, job_id: str, now: float) -> bool:
-        """Whether the id is in use or remembered."""
+        """Whether the id belongs to an existing job or a recently finished one."""
         return job_id in self.table.jobs or job_id in self.failures or self.ended.get(job_id, now) > now
 
     def store_push(self, push: Push, front: float | None = None) -> Pushed:
@@ -100,7 +100,7 @@ class MemoryBase(KeepsLocks, RunsPartitions):
         self.end_times[job.envelope.id] = now
 
     def requeue(self, job: JobRecord, state: State, at: float) -> None:
-        """Queue the job in this state, without a reservation, and wake workers."""
+        """Put the job in its queue with this state, clear its reservation, and wake workers."""
         job.token, job.progress = None, None
         self.table.put(job, state, at)
         self.lock.notify_all()
@@ -111,7 +111,7 @@ class MemoryBase(KeepsLocks, RunsPartitions):
         self.advance_partition(partition)
 
     def advance_partition(self, partition: Partition) -> None:
-        """Queue the partition's next job if its head job is gone."""
+        """Enqueue the partition's next job, unless the head job is still stored or has failed and blocks it."""
         first = self.first.get(partition.number, "")
         failure = self.failures.get(first)
         failed_in = None if failure is None else failure.job.envelope.partition
@@ -125,14 +125,14 @@ class MemoryBase(KeepsLocks, RunsPartitions):
             self.requeue(following, State.DELAYED, max(self.now(), following.due or 0.0))
 
     def replace_partition_head(self, partition: Partition, old_id: str, job: JobRecord) -> bool:
-        """Make the job its partition's head if the failed job `old_id` still was. Returns whether it did."""
+        """Make `job` the partition's head if the failed job `old_id` is the head. Returns whether it was replaced."""
         is_first = self.first.get(partition.number) == old_id
         if is_first:
             self.first[partition.number] = job.envelope.id
         return is_first
 
     def partition_position(self, job: JobRecord) -> PlaceInLine | None:
-        """Return a waiting job's position in its partition, or None for any other job."""
+        """Return the job's position in its partition, or None if it is not waiting in a partition."""
         partition = job.envelope.partition
         if job.state is not State.WAITING or partition is None:
             return None
@@ -141,7 +141,7 @@ class MemoryBase(KeepsLocks, RunsPartitions):
         return PlaceInLine(first, before + 2, first in self.failures)
 
     def front(self, queue: str) -> float:
-        """Return the position before all ready jobs of the queue."""
+        """Return a position ahead of every ready job in the queue."""
         return (self.table.first(queue, State.READY) or 0.0) - 1.0
 
     def key_holder(self, digest: str, now: float) -> str | None:
@@ -150,7 +150,7 @@ class MemoryBase(KeepsLocks, RunsPartitions):
         return hold.job_id if hold is not None and hold.until > now else None
 
     def take_key(self, envelope: Envelope, now: float) -> str | None:
-        """Acquire the job's unique key, if any. Returns the id of another job that holds it, or None."""
+        """Acquire the job's unique key, if any. Returns the holder's id if a different job holds it, otherwise None."""
         key = None if envelope.ties is None else envelope.ties.key
         if key is None:
             return None
@@ -167,7 +167,7 @@ class MemoryBase(KeepsLocks, RunsPartitions):
             del self._keys[key.digest]
 
     def pauses(self, now: float) -> Mapping[str, float | None]:
-        """Return the currently paused queues, each with the time when its pause ends."""
+        """Map each currently paused queue to the time its pause ends."""
         return {queue: until for queue, until in self.paused_until.items() if until is None or until > now}
 
     def unpaused(self, queues: Sequence[str]) -> list[str]:
@@ -186,7 +186,7 @@ class MemoryBase(KeepsLocks, RunsPartitions):
 
 
 class Position(NamedTuple):
-    """The position of a job among the jobs of its queue in the same state.
+    """A job's position among the jobs with the same queue and state.
 
     `at` is 0 for a ready job (negative at the front of the queue), the due time for a delayed job, the lease expiry for
     a reserved job, and the partition number for a waiting job.
@@ -221,15 +221,15 @@ class JobRecord:
 
     @property
     def position(self) -> Position:
-        """The position among the jobs of the queue in the same state."""
+        """The job's position among the jobs with the same queue and state."""
         return Position(self.at, self.seq, self.envelope.id)
 
     def is_free(self, now: float) -> bool:
-        """Whether the job is ready, its delay is over, or its lease has expired."""
+        """Whether the job can be popped because it is ready, its delay has elapsed, or its lease has expired."""
         return self.at <= now
 
     def to_stored(self, now: float) -> StoredJob:
-        """Return the job as operators see it."""
+        """Return the public view of the job, as shown to operators."""
         return StoredJob(
             envelope=self.envelope,
             state=State.READY if self.is_free(now) else self.state,
@@ -255,7 +255,7 @@ class FailedRecord:
     cause: str | None = None
 
     def to_failed_job(self) -> FailedJob:
-        """Return the failed job as operators see it."""
+        """Return the public view of the failed job, as shown to operators."""
         return FailedJob(
             envelope=self.job.envelope,
             error=self.error,
@@ -289,14 +289,14 @@ class JobTable:
             del positions[bisect_left(positions, job.position)]
 
     def in_state(self, queue: str, state: State, *, upto: float = float("inf")) -> Iterator[JobRecord]:
-        """Yield the queue's jobs in this state, in order, up to `upto`. Do not change the table meanwhile."""
+        """Yield the queue's jobs in this state in order, up to `upto`. Do not modify the table while iterating."""
         for position in self._positions.get((queue, state), ()):
             if position.at > upto:
                 return
             yield self.jobs[position.id]
 
     def first(self, queue: str, state: State) -> float | None:
-        """Return the first position of the queue's jobs in this state, or None if there are none."""
+        """Return the position of the queue's first job in this state, or None if there is no such job."""
         positions = self._positions.get((queue, state))
         return positions[0].at if positions else None
 
@@ -307,7 +307,7 @@ class JobTable:
         return self.jobs[positions[index].id] if index < len(positions) and positions[index].at == at else None
 
     def count_before(self, job: JobRecord) -> int:
-        """Count the jobs before this one with the same queue, state and `at`."""
+        """Count the jobs ahead of `job` that have the same queue, state and `at`."""
         positions = self._positions[job.envelope.queue, job.state]
         return bisect_left(positions, job.position) - bisect_left(positions, Position(job.at, 0, ""))
 
@@ -316,5 +316,5 @@ class JobTable:
         return bisect_left(self._positions.get((queue, state), []), Position(upto, 1 << 62, ""))
 
     def queues(self) -> set[str]:
-        """Return the queues that hold a job."""
+        """Return the non-empty queues."""
         return {queue for (queue, _), positions in self._positions.items() if positions}

@@ -56,7 +56,7 @@ class MemoryStore(InspectableStore):
         self._until_sweep = _CALLS_PER_SWEEP
 
     def acquire(self, key: str, holder: Holder, *, places: int = 1, seconds: float) -> Held | Taken:
-        """Acquire one of the lock's slots, or return the holder whose slot expires first."""
+        """Acquire one of the lock's slots. If all are taken, return the holder whose slot expires first."""
         key, until = stored_key(key), self._now() + length(seconds, what="seconds")
         with self._lock:
             self._sweep()
@@ -79,11 +79,11 @@ class MemoryStore(InspectableStore):
             return False
 
     def release(self, key: str, holder: Holder) -> bool:
-        """Release the holder's slot. Returns whether it had one."""
+        """Release the holder's slot. Returns whether a slot was held."""
         return self.free(Hold(stored_key(key), 0, holder.id, holder.job_id, 0.0))
 
     def book(self, quotas: Sequence[Quota], *, owner: str, name: str, ahead: bool = True) -> Granted | Turn:
-        """Count one start against every quota, or against none if any is exhausted."""
+        """Charge one job start to every quota. If any quota is exhausted, nothing is charged."""
         with self._lock:
             self._sweep()
             now = self._now()
@@ -99,7 +99,7 @@ class MemoryStore(InspectableStore):
             return self._book_new_turn(quotas, now, owner=owner, name=name, ahead=ahead)
 
     def give_back(self, owner: str | None, places: Sequence[Place] = ()) -> bool:
-        """Refund the owner's bookings, and the unused starts in `places`."""
+        """Refund the owner's reserved rate limit slots, and the unused slots listed in `places`."""
         with self._lock:
             booked = {} if owner is None else self._bookings.pop(owner, {})
             self._refund_starts(places)
@@ -139,7 +139,7 @@ class MemoryStore(InspectableStore):
             return sorted(found, key=lambda hold: (hold.key, hold.place))[:limit]
 
     def free(self, hold: Hold) -> bool:
-        """Release the slot on behalf of its holder. Returns false if that holder has none."""
+        """Release the slot on behalf of its holder. Returns false if the holder has no slot."""
         with self._lock:
             live = self._live(hold.key)
             kept = [held for held in live if held.holder.id != hold.holder]
@@ -149,7 +149,7 @@ class MemoryStore(InspectableStore):
             return len(kept) < len(live)
 
     def turns(self, *, limit: int = 50) -> list[BookedTurn]:
-        """Return the unexpired rate limit bookings, earliest expiry first."""
+        """Return the unexpired rate limit reservations, ordered by expiry."""
         with self._lock:
             now = self._now()
             booked = [
@@ -216,7 +216,7 @@ class MemoryStore(InspectableStore):
 
 @dataclass(slots=True)
 class _Hold:
-    """One held slot of a lock."""
+    """A lock slot that is currently held."""
 
     holder: Holder
     until: float
@@ -224,7 +224,7 @@ class _Hold:
 
 @dataclass(slots=True)
 class _RateLimit:
-    """The starts counted against one quota."""
+    """The job starts that have been charged to one quota."""
 
     quota: Quota | None = None
     frontier: int | None = None

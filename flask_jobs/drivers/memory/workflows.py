@@ -38,7 +38,7 @@ class _Chain:
 
 @dataclass(slots=True)
 class _Batch:
-    """A batch, and the callbacks that have not been pushed."""
+    """A batch and the callbacks that it has not pushed yet."""
 
     stored: StoredBatch
     callbacks: dict[Role, Push]
@@ -88,7 +88,7 @@ class Workflows(MemoryBase, HoldsKeys, RunsChains, RunsBatches):
             return results
 
     def add_to_batch(self, batch_id: str, members: Sequence[Push], *, by: str | None = None) -> list[Pushed] | None:
-        """Push more members, unless the batch has finished."""
+        """Add members to the batch, unless it has finished."""
         for push in members:
             queue_name(push.envelope.queue)
         with self.lock:
@@ -104,13 +104,13 @@ class Workflows(MemoryBase, HoldsKeys, RunsChains, RunsBatches):
             return None if batch is None else batch.stored
 
     def batches(self, *, before: str | None = None, limit: int = 50) -> list[StoredBatch]:
-        """Return a page of batches by id, newest first."""
+        """Return a page of batches ordered by id, newest first."""
         with self.lock:
             ids = sorted((id_ for id_ in self._batches if before is None or id_ < before), reverse=True)
             return [self._batches[id_].stored for id_ in ids[:limit]]
 
     def cancel_batch(self, batch_id: str) -> bool:
-        """Cancel a batch: its remaining members are skipped."""
+        """Cancel a batch, so that its remaining members are skipped."""
         with self.lock:
             batch = self._batches.get(batch_id)
             if batch is None or batch.stored.cancelled_at is not None or batch.stored.finished_at is not None:
@@ -119,7 +119,7 @@ class Workflows(MemoryBase, HoldsKeys, RunsChains, RunsBatches):
             return True
 
     def prune_batches(self, *, older_than: float, limit: int = PORTION) -> int:
-        """Delete batches that finished `older_than` seconds ago and have no callback or failed member left."""
+        """Delete batches that finished over `older_than` seconds ago and have no callbacks or failed members left."""
         age = validation.seconds(older_than, what="older_than")
         with self.lock:
             latest = self.now() - age

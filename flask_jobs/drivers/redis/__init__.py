@@ -1,6 +1,6 @@
-"""Stores jobs in Redis 6.2 or newer, or Valkey: a single server, a primary behind Sentinel, or a Cluster.
+"""Stores jobs in Redis 6.2 or newer, or Valkey. Supports a single server, Sentinel and Cluster.
 
-Imports redis-py only when a driver is created, so that other applications do not need redis-py.
+redis-py is imported only when a driver is created, so that applications without Redis do not need it.
 """
 
 from __future__ import annotations

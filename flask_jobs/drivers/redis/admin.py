@@ -65,11 +65,11 @@ class RedisAdminQueries(
         return sorted(used)
 
     def levels(self, queue: str, *, upto: int) -> Levels:
-        """Count the jobs of a queue, which is cheap at any size, and find the oldest due one."""
+        """Count the jobs in a queue, and find its oldest due job. Counting is cheap at any queue size."""
         return self.levels_of([queue], upto=upto)[queue]
 
     def levels_of(self, queues: Collection[str], *, upto: int) -> Mapping[str, Levels]:
-        """Like `levels` for several queues, with one script per chunk."""
+        """Like `levels`, but for several queues. Runs one script per chunk of queues."""
         names, levels = [*map(queue_name, queues)], dict[str, Levels]()
         for start in range(0, len(names), PORTION):
             chunk = names[start : start + PORTION]
@@ -85,13 +85,13 @@ class RedisAdminQueries(
         return float(found) if found else None
 
     def was_cancelled(self, job_id: str) -> bool:
-        """Whether the id is remembered as belonging to a cancelled or cleared job."""
+        """Whether the job was cancelled or cleared, provided that its id is still remembered."""
         return bool(self._scripts.run("was_cancelled", job_id))
 
     def jobs(
         self, queue: str, *, state: State | None = None, after: str | None = None, limit: int = 50
     ) -> list[StoredJob]:
-        """Return a page of a queue's jobs by id. Reads all ids of the queue, because Redis has no index by id."""
+        """Return a page of a queue's jobs, ordered by id. Reads every id in the queue, because there is no id index."""
         queue_name(queue)
         page: list[str] = []
         for ids in self._ids(queue, state):
@@ -132,7 +132,7 @@ class RedisAdminQueries(
         return states
 
     def stopped_partitions(self) -> list[StoppedPartition]:
-        """Return the stopped partitions that have waiting jobs. Scans in chunks, so that workers are not blocked."""
+        """Return the partitions in which jobs wait behind a failed job. Scans in chunks to avoid blocking workers."""
         stopped, cursor = list[StoppedPartition](), ["", "0"]
         while cursor:
             rows, *cursor = self._scripts.run("stopped_partitions", *cursor, PORTION)
@@ -143,7 +143,7 @@ class RedisAdminQueries(
         return stopped
 
     def waiting_behind(self, envelope: Envelope) -> int:
-        """Count the jobs behind the first job of a partition."""
+        """Count the jobs waiting behind a partition's head job."""
         if (partition := envelope.partition) is None:
             return 0
         return int(self._scripts.run("waiting_behind", envelope.id, partition.queue, partition.number))
@@ -165,20 +165,20 @@ class RedisAdminQueries(
         return bool(self._scripts.run("promote", job_id))
 
     def clear(self, queue: str, *, limit: int = PORTION) -> int:
-        """Delete up to `limit` waiting jobs. Returns how many."""
+        """Delete up to `limit` waiting jobs, and return the number deleted."""
         return int(self._scripts.run("clear", queue_name(queue), min(limit, PORTION)))
 
     def pause(self, queue: str, *, seconds: float | None = None) -> None:
-        """Pause the queue: workers get no jobs from it."""
+        """Pause the queue, so that workers receive no jobs from it."""
         until = "" if seconds is None else f"+{length(seconds, what='seconds')!r}"
         self._scripts.run("pause", queue_name(queue), until)
 
     def resume(self, queue: str) -> bool:
-        """End the pause and wake waiting workers. Returns whether the queue was paused."""
+        """Resume the queue and wake waiting workers. Returns whether the queue was paused."""
         return bool(self._scripts.run("resume", queue_name(queue)))
 
     def paused(self) -> Mapping[str, float | None]:
-        """Return the paused queues, each with the time when its pause ends, or None."""
+        """Map each paused queue to the time its pause ends, or to None if it is paused indefinitely."""
         pauses = self._scripts.run("paused")
         pairs = zip(pauses[::2], pauses[1::2], strict=True)
         return {decoded(queue): float(till) if till else None for queue, till in pairs}
@@ -187,7 +187,7 @@ class RedisAdminQueries(
         return [decoded(name) for name in self._scan("SSCAN", self._keys.key("queues"))]
 
     def _ids(self, queue: str, state: State | None) -> Iterator[Iterable[str]]:
-        """Yield the ids of the queue's jobs in chunks. A job that changes state meanwhile may appear twice."""
+        """Yield the queue's job ids in chunks. A job that changes state during the scan may appear twice."""
         now = self._scripts.now()
         # Reserved and delayed jobs count as ready once their lease or delay has expired.
         yield self._sorted_set_ids("reserved", queue, state, State.RESERVED, now)
@@ -203,7 +203,7 @@ class RedisAdminQueries(
             yield self._sorted_set_ids("reserved", queue, state, State.RESERVED, now)
 
     def _sorted_set_ids(self, kind: str, queue: str, state: State | None, before: State, now: float) -> list[str]:
-        """Return the ids in a sorted set whose state is `state`. It is `before` until their score, then ready."""
+        """Return a sorted set's ids in `state`. A job is in state `before` until its score passes, then ready."""
         if state not in (before, State.READY, None):
             return []
         found = self._scan("ZSCAN", self._keys.queue_key(kind, queue))
@@ -214,7 +214,7 @@ class RedisAdminQueries(
         ]
 
     def _listed_ids(self, key: str) -> Iterator[list[str]]:
-        """Yield the ids of a list from its tail, so that pops at its head do not shift the chunks."""
+        """Yield a list's ids starting from the tail, so that pops at the head do not shift the chunks."""
         end = -1
         while ids := self._server.run("LRANGE", key, end - PORTION + 1, end):
             yield [decoded(job_id) for job_id in ids]

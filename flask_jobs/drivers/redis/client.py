@@ -1,7 +1,7 @@
-"""Sends commands to Redis, and translates redis-py's errors into this library's.
+"""Sends commands to Redis, and translates redis-py's errors into this library's exceptions.
 
-Commands use the client's connections, but bypass redis-py's retries. It is therefore known whether the server may have
-executed a command, and no pop runs twice.
+Commands use the client's connections, but bypass redis-py's retries. This way the driver knows whether the server may
+have executed a command, and a pop never runs twice.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ _EXPLANATIONS = {
 _WRONG_TYPE = "WRONGTYPE"
 _UNAVAILABLE = ("LOADING", "MASTERDOWN", "CLUSTERDOWN", "TRYAGAIN", "BUSY", "UNBLOCKED")
 
-# After such an error the server may have been replaced: a new connection to the same address may reach the new primary.
+# These errors may indicate a failover, after which a new connection to the same address may reach the new primary.
 _REPLACED = ("READONLY", "NOREPLICAS", "LOADING", "MASTERDOWN", "UNBLOCKED")
 
 # redis-py removes the error code from the message if it has a class for this error.
@@ -87,11 +87,11 @@ _RETURNED_BY_SERVER = (ResponseError, AuthenticationError, BusyLoadingError)
 
 
 Part = str | bytes | int | float
-"""A part of a command."""
+"""A command name or argument."""
 
 
 class UnknownScript(Exception):
-    """The server does not know the script's hash. Nothing was done."""
+    """The server does not know the script's hash, so the script did not run."""
 
 
 class _ReadOnly(StoreRefused):
@@ -106,7 +106,7 @@ class Server:
 
     @classmethod
     def at(cls, url: str, *, key: str) -> Server:
-        """Return the server at a URL. `key` is any key of the connection."""
+        """Return the server at a URL. `key` can be any of the connection's keys."""
         try:
             return cls(find_topology(url, key))
         except (ValueError, TypeError) as error:
@@ -119,7 +119,7 @@ class Server:
 
     @classmethod
     def of(cls, client: Redis | RedisCluster, *, key: str) -> Server:
-        """Return the server of an existing client. The caller closes the client, and its timeouts apply."""
+        """Wrap an existing client. The client's own timeouts apply, and the caller is responsible for closing it."""
         if isinstance(client, RedisCluster):
             return cls(ClusterTopology(lambda: client, key, is_owned=False))
         if isinstance(client, Redis):
@@ -131,26 +131,26 @@ class Server:
 
         Raises `StoreRefused`, or `ConnectionLost`, which reports whether the server may have executed the command.
         """
-        with suppress(_ReadOnly):  # after a failover, a new connection leads to the new primary
+        with suppress(_ReadOnly):  # after a failover, a new connection reaches the new primary
             return self._run(command, _no_wait)
         return self._run(command, _no_wait)
 
     def run_blocking(self, *command: Part, seconds: float, stopping: Callable[[], bool]) -> Any:
-        """Send a command that may block for `seconds`. Returns None soon after `stopping()` is true.
+        """Send a command that may block for `seconds`. Returns None soon after `stopping()` becomes true.
 
-        An element that the command removes at that moment is lost.
+        If the command pops an element at that very moment, the element is lost.
         """
 
         def wait_for_reply(connection: Any) -> bool:
             ends = clock.monotonic() + seconds
             with InterruptibleWait() as interruptible:
-                # `can_read` sees data that redis-py has already read from the socket. Only `wait` also sees signals.
+                # `can_read` detects data that redis-py has already buffered, but only `wait` also detects signals.
                 while (left := ends - clock.monotonic()) > 0 and not (
                     connection.can_read() or interruptible.wait(connection._sock, left)
                 ):
                     if stopping():
                         return False
-            return True  # or `seconds` elapsed, and the reply must arrive within the normal timeout
+            return True  # if `seconds` elapsed, the reply must now arrive within the normal timeout
 
         return self._run(command, wait_for_reply)
 
@@ -170,7 +170,7 @@ class Server:
         self._topology.close()
 
     def close_idle(self) -> None:
-        """Close the connections that no thread is using, unless the caller owns them."""
+        """Close idle connections, unless the caller owns them."""
         self._topology.close(in_use=False)
 
     def _run_once(self, command: tuple[Part, ...], wait_for_reply: Callable[[Any], bool]) -> Any:

@@ -1,4 +1,4 @@
-"""The Redis driver. Each job state transition is one script, run on one server with that server's clock."""
+"""The Redis driver. Each job state transition runs as a single script on one server, using that server's clock."""
 
 from __future__ import annotations
 
@@ -60,10 +60,10 @@ PARTITION_SCAN_CHUNK_DELAY = 0.1
 class RedisDriver(
     RedisWorkflows, RedisAdminQueries, RedisFailedJobs, RedisNotes, RedisRecords, Renewable, TracksProgress, KeepsLocks
 ):
-    """Stores jobs in Redis or Valkey. `client` is a URL, or a client that the caller closes.
+    """Stores jobs in Redis or Valkey. `client` is either a URL or an existing client, which the caller must close.
 
-    All keys begin with `prefix` and `connection`. Drivers with the same two values share their jobs. `clock` selects
-    the server's clock ("store") or this host's ("local").
+    All keys begin with `prefix` and `connection`, so drivers that agree on both share their jobs. `clock` selects the
+    server's clock ("store") or this host's clock ("local").
     """
 
     def __init__(
@@ -89,11 +89,11 @@ class RedisDriver(
 
     @property
     def store(self) -> RedisStore:
-        """Return the store for locks, rate limits and counts."""
+        """Return the store for locks, rate limits and counters."""
         return self._store
 
     def push(self, pushes: Sequence[Push]) -> list[Pushed]:
-        """Store the jobs in chunks, each atomically. An error reports how many jobs were already stored."""
+        """Store the jobs in atomic chunks. If a chunk fails, the error reports how many jobs were already stored."""
         if len(pushes) == 1:
             queue_name(pushes[0].envelope.queue)
             return [pushed_as(pushes[0], self._scripts.run("push_one", *push_one_arguments(pushes[0])))]
@@ -126,13 +126,13 @@ class RedisDriver(
     def recover(self, token: str, keep: Collection[str] = ()) -> int:
         """Return the jobs reserved with this token to their queues.
 
-        A scan finds the jobs, and one script per chunk moves them.
+        The jobs are found with a scan, and then moved with one script per chunk.
         """
         kept, recovered = set(keep), 0
         for queue in self._known_queues():
             held = [name for _, name, job_id in self._reserved_by(queue, token) if job_id not in kept]
             for start in range(0, len(held), PORTION):
-                # Last chunk first, because each chunk goes to the front of the queue.
+                # Start with the last chunk, because each chunk goes to the front of the queue.
                 chunk = held[-PORTION - start : len(held) - start]
                 recovered += self._scripts.run("recover", queue, len(chunk), *chunk)
         return recovered
@@ -140,7 +140,7 @@ class RedisDriver(
     def held(self, token: str) -> list[Reservation]:
         """Return the jobs still reserved with this token.
 
-        A scan finds the jobs, and one script per chunk reads them.
+        The jobs are found with a scan, and then read with one script per chunk.
         """
         queues = self._known_queues()
         found = [(lease, queue, name) for queue in queues for lease, name, _ in self._reserved_by(queue, token)]
@@ -167,7 +167,7 @@ class RedisDriver(
         return bool(self._scripts.run("note_progress", job.queue, name, job.id, progress_text(progress)))
 
     def wait(self, queues: Sequence[str], *, timeout: float, stopping: Callable[[], bool]) -> None:
-        """Block on the notify lists of all queues until one has work, for at most `POLL_INTERVAL` seconds at a time."""
+        """Block on the notify lists until a queue has work. Also polls at least every `POLL_INTERVAL` seconds."""
         lists = [self._keys.queue_key("notify", queue) for queue in queues]
         end = time.monotonic() + timeout
         while not stopping() and (left := end - time.monotonic()) > 0:
@@ -194,7 +194,7 @@ class RedisDriver(
         info = _server_info(self._server)
         problems = [problem for problem in (_version_problem(info), _eviction_problem(info)) if problem]
         try:
-            # Rejected whenever a dispatch would be. It changes nothing, because the key never exists.
+            # This write is rejected whenever a dispatch would be. It changes nothing, because the key never exists.
             self._server.run("SET", self._keys.key("none"), "", "XX")
         except StoreRefused as error:
             problems.insert(0, f"Jobs cannot be dispatched. {error}")
@@ -205,11 +205,11 @@ class RedisDriver(
         self._server.close()
 
     def close_idle(self) -> None:
-        """Close the connections that no thread is using, unless the client was passed in."""
+        """Close idle connections, unless the client was passed in."""
         self._server.close_idle()
 
     def _advance_stopped_partitions(self) -> None:
-        """Periodically scan for partitions that are stalled although their head job is gone, and advance them."""
+        """Periodically find and advance partitions that are still stalled after their head job was removed."""
         if time.monotonic() < self._next_partition_scan_at:
             return
         self._partitions_cursor = decoded(self._scripts.run("advance_partitions", self._partitions_cursor))
@@ -223,7 +223,7 @@ class RedisDriver(
         return answers
 
     def _reserved_by(self, queue: str, token: str) -> list[tuple[float, bytes, str]]:
-        """Return the lease expiry, member and job id of the token's reservations, in pop order."""
+        """Return the lease expiry, sorted set member and job id of each of the token's reservations, in pop order."""
         pattern = member("[01]" + re.sub(r"([\\*?\[\]])", r"\\\1", token), "*")
         found = self._scan("ZSCAN", self._keys.queue_key("reserved", queue), "MATCH", pattern)
         held = sorted({(float(lease), name) for name, lease in zip(found[::2], found[1::2], strict=True)})
@@ -326,7 +326,7 @@ def _eviction_problem(info: Mapping[str, str]) -> str | None:
 
 
 def _server_info(server: Server) -> dict[str, str]:
-    """Return the parsed output of INFO, or an empty dict if the user may not run it."""
+    """Return the parsed output of INFO, or an empty dict if the Redis user lacks permission to run it."""
     try:
         text = decoded(server.run("INFO"))
     except StoreRefused:

@@ -59,7 +59,7 @@ class RedisFailedJobs(GroupsFailedJobs, RetriesInPlace, SpreadsRetries):
         return int(self._server.run("ZCARD", self._index(queue, name)))
 
     def group_failed(self, *, limit: int = PORTION) -> int:
-        """Assign a cause to one chunk of failed jobs that have none, and return how many."""
+        """Assign a cause to one chunk of failed jobs that do not have one yet. Returns the number of jobs updated."""
         grouped = self._server.run("GET", self._keys.key("failed:grouped")) or b"0"
         chunk_size = min(limit, _GROUP_CHUNK_SIZE)
         low = f"({decoded(grouped)}"
@@ -75,7 +75,7 @@ class RedisFailedJobs(GroupsFailedJobs, RetriesInPlace, SpreadsRetries):
         return [_failure_cause(*found) for found in self._scripts.run("causes", limit)]
 
     def newest_failed(self) -> int:
-        """Return the `position` of the newest failed job, 0 if there is none."""
+        """Return the `position` of the newest failed job, or 0 if there is none."""
         # Uses a script, because the type of scores depends on the client's protocol.
         newest, _ = self._scripts.run("failed", "", "", "", "", "-inf", "+inf", "1", 1, "")
         return int(newest or 0)
@@ -99,18 +99,18 @@ class RedisFailedJobs(GroupsFailedJobs, RetriesInPlace, SpreadsRetries):
         delay: float = 0.0,
         every: float = 0.0,
     ) -> list[tuple[str, str]]:
-        """Retry the oldest failed jobs up to a position. An index finds the jobs, one script moves them."""
+        """Retry the oldest failed jobs up to position `upto`. They are found via an index and moved in one script."""
         times = (repr(float(delay)), repr(float(every))) if delay or every else ("", "")
         for old in self._oldest(queue, name, cause, high=str(upto), limit=limit):
             pairs = [(job_id, new_id()) for job_id in old]
             done, _ = self._scripts.run("retry", *times, "", len(pairs), *[part for pair in pairs for part in pair])
             if done:
                 return [pairs[number] for number in done]
-            # This chunk's unique keys are held by other jobs, or its jobs were retried meanwhile. Try the next one.
+            # These jobs were retried concurrently, or other jobs hold their unique keys. Try the next chunk.
         return []
 
     def forget(self, job_id: str) -> bool:
-        """Delete the failed job. Returns whether there was one."""
+        """Delete the failed job. Returns whether it existed."""
         return bool(self._scripts.run("forget", "", 1, job_id))
 
     def flush_job(self, job_id: str) -> bool:
@@ -125,7 +125,7 @@ class RedisFailedJobs(GroupsFailedJobs, RetriesInPlace, SpreadsRetries):
         cause: str | None = None,
         limit: int = PORTION,
     ) -> int:
-        """Delete up to `limit` failed jobs. An index finds the jobs, one script deletes them."""
+        """Delete up to `limit` failed jobs. They are found via an index and deleted in one script."""
         until = None if older_than is None else self._scripts.now() - older_than
         for old in self._oldest(queue, None, cause, until=until, limit=limit):
             forgotten = int(self._scripts.run("forget", "1", len(old), *old))

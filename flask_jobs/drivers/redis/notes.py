@@ -13,7 +13,7 @@ from .scripts import SEPARATOR, Argument, Scripts
 from .values import decoded, push_one_arguments, time_text
 from .workflows import pushed_as
 
-# This many notes of the maximum size take about as long as a chunk of jobs.
+# Writing this many maximum-size notes takes about as long as writing a chunk of jobs.
 _WRITE_CHUNK_SIZE = 100
 
 
@@ -52,11 +52,11 @@ class RedisNotes(KeepsSchedules):
         return _stored_notes(kind, found, now)[0] if found else None
 
     def delete_notes(self, kind: str, keys: Collection[str]) -> int:
-        """Delete the notes with these keys, and return how many there were."""
+        """Delete the notes with these keys, and return the number deleted."""
         return int(self._scripts.run("delete_notes", kind, len(keys), *keys)) if keys else 0
 
     def advance(self, steps: Sequence[ScheduleStep]) -> list[Pushed | bool]:
-        """Apply the schedule steps whose notes are unchanged, in chunks."""
+        """Apply each schedule step, unless its note has changed since it was read. Works in chunks."""
         for step in steps:
             if step.push is not None:
                 queue_name(step.push.envelope.queue)

@@ -13,12 +13,12 @@ from .values import decoded
 
 
 class RedisRecords(KeepsRecords):
-    """Stores job records. A full server still accepts these writes, so that running jobs can finish."""
+    """Stores job records. These writes succeed even if the server is out of memory, so that running jobs can finish."""
 
     _scripts: Scripts
 
     def claim_record(self, reservation: Reservation, *, create: bool = True) -> StoredRecord | None:
-        """Give the record a new stamp and return it, if the reservation is live."""
+        """Claim the record with a new fencing token and return it. Returns None if the reservation is stale."""
         envelope = reservation.envelope
         new = StoredRecord.new(envelope, new_stamp())
         lease = envelope.queue, member(reservation.receipt, envelope.id)
@@ -27,26 +27,26 @@ class RedisRecords(KeepsRecords):
         return _record(found) if found else None
 
     def write_record(self, record: StoredRecord, text: str, seconds: float) -> StoredRecord | None:
-        """Replace the text if the stamp is unchanged."""
+        """Replace the record's text, unless its fencing token has changed."""
         stamp = new_stamp()
         is_written = self._scripts.run("write_record", record.job_id, record.stamp, stamp, text, repr(float(seconds)))
         return replace(record, stamp=stamp, text=text) if is_written else None
 
     def find_record(self, job_id: str) -> StoredRecord | None:
-        """Return the record with this current or first id."""
+        """Look up a record by its job's current or original id."""
         found = self._scripts.run("find_record", job_id)
         return _record(found) if found else None
 
     def records(self, owner: str, *, after: str | None = None, limit: int = 50) -> list[StoredRecord]:
-        """Return a page of the records of a chain or batch."""
+        """Return a page of the records that belong to a chain or batch."""
         return [_record(found) for found in self._scripts.run("records", owner, after or "", min(limit, PORTION))]
 
     def move_record(self, old_id: str, new_id: str) -> None:
-        """Reassign the record to another job, unless that job has one."""
+        """Reassign the record to the job `new_id`, unless that job already has a record."""
         self._scripts.run("move_record", old_id, new_id)
 
     def delete_old_records(self, limit: int = PORTION) -> int:
-        """Delete expired records, or extend those still in use. Return how many had expired."""
+        """Delete expired records, but extend any that are still in use. Returns the number that had expired."""
         return int(self._scripts.run("delete_old_records", min(limit, PORTION), repr(POSTPONE_RECORD)))
 
 

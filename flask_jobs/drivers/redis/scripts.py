@@ -1,4 +1,4 @@
-"""Runs the Lua scripts, and names the keys of a connection.
+"""Runs the Lua scripts, and builds the key names for a connection.
 
 Each job state transition is one script. A script is called by its hash, and sent in full if the server lacks it.
 
@@ -125,9 +125,9 @@ WAITING_PREFIX = 17
 
 @dataclass(frozen=True, slots=True)
 class KeyNames:
-    """Names the keys of one connection. They share one hash tag, so that a Cluster keeps them on one node.
+    """Builds the key names for one connection. All keys share one hash tag, so that a Cluster keeps them on one node.
 
-    Under the prefix ``{prefix:connection}:`` there are
+    The following keys exist under the prefix ``{prefix:connection}:``.
 
     ====================  ===========  =============================================================================
     ``jobs``              hash         id: the stored job (fields and body, see `values`)
@@ -152,22 +152,22 @@ class KeyNames:
     ``lock:KEY``          hash         holders of a lock; ``locks`` has the time of the next sweep
     ``limit:KEY``         hash         where to start searching for capacity in a rate limit
     ``slices:KEY``        sorted set   job starts in each time slice of a rate limit
-    ``bookings``          hash         id: the future starts that a job has booked; ``bookings:until`` has expiries
+    ``bookings``          hash         id: the job's reserved rate limit slots; ``bookings:until`` has expiries
     ``tally:KEY``         hash         a counter and its expiry
     ``records``           hash         id: the job's record; ``records:until`` has expiries
-    ``records:moved``     hash         first id of a retried job with a record: its current id
-    ``records:of:ID``     sorted set   first ids of the records of a chain or batch, all with score 0
+    ``records:moved``     hash         original id of a retried job with a record: its current id
+    ``records:of:ID``     sorted set   original ids of the records of a chain or batch, all with score 0
     ``notes:KIND``        hash         notes by key; ``notes_at:KIND`` orders them, ``notes_until`` has all expiries
     ====================  ===========  =============================================================================
 
-    Remembered ids, limits, bookings, counters, and locks with a time limit expire. No other key does.
+    Only remembered ids, rate limits, bookings, counters, and locks with a time limit expire.
     """
 
     prefix: str
 
     @classmethod
     def of(cls, prefix: str, connection: str) -> KeyNames:
-        """Return the names for a connection. The prefix separates applications that share a server."""
+        """Return the key names for a connection. The prefix separates applications that share a server."""
         for what, name in (("prefix", prefix), ("connection's name", connection)):
             if not name or not name.isprintable() or set("{}") & set(name):
                 raise ConfigurationError(

@@ -34,7 +34,7 @@ class RedisStore(InspectableStore):
         self._scripts = scripts
 
     def acquire(self, key: str, holder: Holder, *, places: int = 1, seconds: float) -> Held | Taken:
-        """Acquire one of the lock's slots, or return the holder whose slot expires first."""
+        """Acquire one of the lock's slots. If all are taken, return the holder whose slot expires first."""
         limits: list[Argument] = [places, repr(length(seconds, what="seconds"))]
         reply = self._scripts.run("acquire", stored_key(key), *_holder_arguments(holder), *limits)
         return Taken(decoded(reply[0]), float(reply[1])) if reply else Held()
@@ -44,11 +44,11 @@ class RedisStore(InspectableStore):
         return bool(self._scripts.run("extend", stored_key(key), holder.id, repr(length(seconds, what="seconds"))))
 
     def release(self, key: str, holder: Holder) -> bool:
-        """Release the holder's slot. Returns whether it had one."""
+        """Release the holder's slot. Returns whether a slot was held."""
         return bool(self._scripts.run("release", stored_key(key), holder.id))
 
     def book(self, quotas: Sequence[Quota], *, owner: str, name: str, ahead: bool = True) -> Granted | Turn:
-        """Count one start against every quota, or against none if any is exhausted."""
+        """Charge one job start to every quota. If any quota is exhausted, nothing is charged."""
         arguments: list[Argument] = [owner, stored_key(name), "1" if ahead else "", len(quotas)]
         for quota in quotas:
             arguments += [stored_key(quota.key), quota.amount, repr(quota.length), quota.span]
@@ -59,7 +59,7 @@ class RedisStore(InspectableStore):
         return Turn(float(at), float(wait), int(blocker))
 
     def give_back(self, owner: str | None, places: Sequence[Place] = ()) -> bool:
-        """Refund the owner's bookings, and the unused starts in `places`."""
+        """Refund the owner's reserved rate limit slots, and the unused slots listed in `places`."""
         arguments: list[Argument] = [owner or "", len(places)]
         for place in places:
             arguments += [stored_key(place.quota.key), place.number, reopens(place.quota, place.number)]
@@ -79,11 +79,11 @@ class RedisStore(InspectableStore):
         return found[:limit]
 
     def free(self, hold: Hold) -> bool:
-        """Release the slot on behalf of its holder. Returns false if that holder has none."""
+        """Release the slot on behalf of its holder. Returns false if the holder has no slot."""
         return bool(self._scripts.run("release", hold.key, hold.holder))
 
     def turns(self, *, limit: int = 50) -> list[BookedTurn]:
-        """Return the unexpired rate limit bookings, earliest expiry first."""
+        """Return the unexpired rate limit reservations, ordered by expiry."""
         found = self._scripts.run("turns", limit)
         rows = zip(found[::3], found[1::3], found[2::3], strict=True)
         turns = [BookedTurn(decoded(key), decoded(job_id), float(until)) for key, job_id, until in rows]
@@ -95,7 +95,7 @@ class RedisStore(InspectableStore):
         return Tally(count, float(ends), float(left))
 
     def counts(self, keys: Collection[str]) -> Mapping[str, int]:
-        """Read several counters. An expired counter is 0."""
+        """Read several counters. An expired counter reads as 0."""
         names, counts = [*keys], dict[str, int]()
         for start in range(0, len(names), PORTION):
             chunk = names[start : start + PORTION]

@@ -36,14 +36,14 @@ class Topology(Protocol):
         """Return the connection pool of the server."""
 
     def rediscover(self) -> None:
-        """Look up the server again before the next command."""
+        """Force the server to be looked up again before the next command."""
 
     def close(self, *, in_use: bool = True) -> None:
-        """Close idle connections, and busy ones if `in_use`. Does nothing if the caller owns them."""
+        """Close idle connections, and also busy ones if `in_use` is true. Does nothing if the caller owns them."""
 
 
 class QuickPool(redis.ConnectionPool):
-    """Reuses the last connection without redis-py's checks, which take as long as a command."""
+    """Reuses the most recent connection, skipping redis-py's checks, which take as long as a command."""
 
     def __init__(self, **options: Any) -> None:
         self._idle: list[Any] = []
@@ -89,10 +89,10 @@ class PoolTopology:
         return self._pool
 
     def rediscover(self) -> None:
-        """Close the idle connections, so that the next one reaches whichever server now has the address.
+        """Close the idle connections, so that the next connection reaches whichever server now has the address.
 
-        A `BlockingConnectionPool` before redis-py 7 keeps its idle connections, because it could only close them
-        together with those of other threads. Each connection to the old server then fails once.
+        Before redis-py 7, a `BlockingConnectionPool` cannot close idle connections without also closing the ones in use
+        by other threads. They are left open, so each connection to the old server fails once.
         """
         if "inuse_connections" in inspect.signature(self._pool.disconnect).parameters:
             self._pool.disconnect(inuse_connections=False)
@@ -104,7 +104,7 @@ class PoolTopology:
 
 
 class ClusterTopology:
-    """The Cluster node that holds the slot of the keys. Looked up again when the slot has moved."""
+    """The Cluster node that serves the keys' hash slot. The node is looked up again when the slot moves."""
 
     def __init__(self, create_client: Callable[[], RedisCluster], key: str, *, is_owned: bool) -> None:
         self._create_client = create_client
@@ -125,7 +125,7 @@ class ClusterTopology:
         return client.get_redis_connection(node).connection_pool
 
     def rediscover(self) -> None:
-        """Look up the node again before the next command."""
+        """Force the node to be looked up again before the next command."""
         self._is_outdated = True
 
     def close(self, *, in_use: bool = True) -> None:
@@ -165,7 +165,7 @@ def _cluster_topology(url: str, key: str) -> ClusterTopology:
     *others, last = addresses
 
     def connect() -> RedisCluster:
-        # redis-py appends the node of the URL to this list, and keeps connections in the nodes.
+        # redis-py appends the URL's node to this list, and stores connections on the node objects.
         nodes = [
             ClusterNode(address.hostname, address.port or 6379)  # type: ignore[no-untyped-call]  # by redis-py
             for address in others
@@ -208,13 +208,13 @@ def _default_options() -> dict[str, Any]:
 
 
 class _Sentinel(Sentinel):
-    """Finds the primary as redis-py does, but reports why no Sentinel knows one.
+    """Finds the primary as redis-py does, but reports why each Sentinel failed to provide it.
 
-    redis-py's own error omits the reasons, or shows the Sentinels' passwords.
+    redis-py's own error either omits the reasons or exposes the Sentinels' passwords.
     """
 
     def discover_master(self, service_name: str) -> tuple[str, int]:
-        """Return host and port of the primary."""
+        """Return the primary's host and port."""
         errors: list[RedisError] = []
         for index, sentinel in enumerate(self.sentinels):
             try:
@@ -253,7 +253,7 @@ def _sentinel_pool(url: str) -> redis.ConnectionPool:
 
 
 def _options(query: str) -> tuple[dict[str, Any], dict[str, Any]]:
-    """Return the options of a URL for the primary, and those for the Sentinels."""
+    """Split a URL's options into options for the primary and options for the Sentinels."""
     options: tuple[list[tuple[str, str]], list[tuple[str, str]]] = [], []
     for name, value in parse_qsl(query):
         options[name.startswith(_SENTINEL_PREFIX)].append((name.removeprefix(_SENTINEL_PREFIX), value))
@@ -261,7 +261,7 @@ def _options(query: str) -> tuple[dict[str, Any], dict[str, Any]]:
 
 
 def _typed(options: Sequence[tuple[str, str]]) -> dict[str, Any]:
-    """Convert options of a URL as redis-py does."""
+    """Convert URL options to the types that redis-py would use."""
     typed: dict[str, Any] = parse_url(f"redis://?{urlencode(options)}")  # type: ignore[no-untyped-call]  # by redis-py
     if "ssl" in typed:
         typed["ssl"] = to_bool(typed["ssl"])  # type: ignore[no-untyped-call]  # by redis-py
@@ -269,6 +269,6 @@ def _typed(options: Sequence[tuple[str, str]]) -> dict[str, Any]:
 
 
 def _checked(pool: redis.ConnectionPool) -> redis.ConnectionPool:
-    """Return the pool. Raises `TypeError` for an unknown option now, rather than on the first command."""
+    """Validate and return the pool. An unknown option raises `TypeError` now, rather than on the first command."""
     pool.connection_class(**pool.connection_kwargs)
     return pool

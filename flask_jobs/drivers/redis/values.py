@@ -1,8 +1,8 @@
 """Converts between stored text and values, and builds script arguments.
 
-A stored job is its fields in a fixed order followed by its body, joined by a separator. A script reads only the fields
-that it needs. The `ties` field holds the unique key, chain and batch, joined by another separator, and is empty for a
-job without them. A planned push is the arguments of the script that will store it, joined the same way.
+A stored job consists of its fields in a fixed order and then its body, joined by a separator. A script reads only the
+fields it needs. The `ties` field holds the unique key, chain and batch, joined by a different separator, and is empty
+if the job has none. A planned push is stored as the arguments of the script that will push it, joined the same way.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ _LINE_SEPARATOR = "\x1e"
 _TIE_SEPARATOR = "\x1d"
 
 _FIRST_ATTEMPT = Counters(attempts=1)
-"""Counters of a job in its first attempt, which for most jobs is the only one."""
+"""The counters of a job on its first attempt. Most jobs never need a second attempt."""
 
 _JobParts = tuple[Envelope, Counters, float, float | None, tuple[Entry, ...]]
 """The envelope, counters, push time, deadline and history of a stored job."""
@@ -67,14 +67,14 @@ def encoded(text: str) -> bytes:
 
 
 def time_text(when: When | None) -> str:
-    """Format a time for the scripts: ``+5`` is five seconds from now, and an empty string is None."""
+    """Format a time for the scripts. ``+5`` means five seconds from now, and an empty string means None."""
     if when is None:
         return ""
     return f"+{when.seconds!r}" if isinstance(when, After) else repr(when.instant)
 
 
 def _ties_text(ties: Ties | None) -> str:
-    """Serialize a job's unique key, chain and batch. Empty for a job without them."""
+    """Serialize a job's unique key, chain and batch. Returns an empty string if the job has none."""
     if ties is None:
         return ""
     key = ties.key
@@ -94,7 +94,7 @@ def _ties_text(ties: Ties | None) -> str:
 def _label_text(ties: Ties) -> str:
     """Serialize the readable key, prefixed by the partition and a control character that no key begins with.
 
-    An earlier release, which expects only a readable key here, thus preserves the partition unchanged.
+    Earlier releases treat the whole field as the readable key, so they preserve the partition unchanged.
     """
     key, partition = ties.key, ties.partition
     if partition is None:
@@ -329,7 +329,7 @@ def push_one_arguments(push: Push) -> list[Argument]:
 
 
 def planned_text(push: Push | None) -> Argument:
-    """Serialize a planned push. Empty for None."""
+    """Serialize a planned push. None becomes an empty string."""
     if push is None:
         return b""
     return encoded(SEPARATOR.join([push.envelope.id, *_shared_fields(push), _own_fields(push.envelope)]))
@@ -363,7 +363,7 @@ def pop_arguments(queues: Sequence[str], token: str, room: Room) -> list[Argumen
 
 
 def settle_arguments(settlements: Sequence[Settlement]) -> tuple[list[Argument], list[Settlement]]:
-    """Build the settle script's arguments. Also returns the settlements in the order in which it indexes them."""
+    """Build the settle script's arguments. Also returns the settlements, ordered to match the script's indexes."""
     acks: defaultdict[tuple[str, str, str], list[Settlement]] = defaultdict(list)
     others: list[Release | Fail] = []
     for settlement in settlements:
@@ -383,7 +383,7 @@ def settle_arguments(settlements: Sequence[Settlement]) -> tuple[list[Argument],
 
 
 def _end_text(ack: Ack) -> str:
-    """Return the outcome of a job with a unique key, chain or batch. Empty for other jobs."""
+    """Return the outcome of a job that has a unique key, chain or batch. Otherwise, return an empty string."""
     if ack.reservation.envelope.ties is None:
         return ""
     return End.of(ack).value

@@ -55,12 +55,12 @@ class RedisWorkflows(HoldsKeys, RunsChains, RunsBatches, RunsPartitions):
         return push_all(batch.members, partial(self._send_members, "push_batch", head, batch.id)) or []
 
     def add_to_batch(self, batch_id: str, members: Sequence[Push], *, by: str | None = None) -> list[Pushed] | None:
-        """Push more members, unless the batch has finished. The batch cannot finish before the last chunk is stored.
+        """Add members to the batch, unless it has finished. The batch stays open until the last chunk is stored.
 
-        If the last chunk never arrives, the batch waits for the adding job to finish, but at most for one lease.
+        If the last chunk never arrives, the batch stays open until the adding job finishes, for at most one lease.
         """
-        # Without a job, the first member identifies a repeated push. The prefix `with:` keeps the push open when that
-        # member finishes.
+        # If no job is adding the members, the first member's id identifies a repeated push. The prefix `with:` keeps
+        # the push open when that member finishes.
         opener = by or f"with:{members[0].envelope.id if members else ''}"
         return push_all(members, partial(self._send_members, "add_to_batch", [batch_id], opener))
 
@@ -69,7 +69,7 @@ class RedisWorkflows(HoldsKeys, RunsChains, RunsBatches, RunsPartitions):
         return next(iter(self._read_batches([batch_id])), None)
 
     def batches(self, *, before: str | None = None, limit: int = 50) -> list[StoredBatch]:
-        """Return a page of batches by id, newest first. Omits batches whose data another program has deleted."""
+        """Return a page of batches, newest first. Omits batches whose data was deleted by another program."""
         page: list[StoredBatch] = []
         end = "+" if before is None else f"({before}"
         while len(page) < limit and (ids := self._ids_of_batches(end, min(limit - len(page), PORTION))):
@@ -78,11 +78,11 @@ class RedisWorkflows(HoldsKeys, RunsChains, RunsBatches, RunsPartitions):
         return page
 
     def cancel_batch(self, batch_id: str) -> bool:
-        """Cancel a batch: its remaining members are skipped, and it waits for no further members."""
+        """Cancel a batch, so that it skips its remaining members and stops waiting for new ones."""
         return bool(self._scripts.run("cancel_batch", batch_id))
 
     def prune_batches(self, *, older_than: float, limit: int = PORTION) -> int:
-        """Delete batches that finished `older_than` seconds ago and have no callback or failed member left."""
+        """Delete batches that finished over `older_than` seconds ago and have no callbacks or failed members left."""
         age = seconds(older_than, what="older_than")
         return int(self._scripts.run("prune_batches", repr(age), min(limit, PORTION)))
 
@@ -118,9 +118,9 @@ Send = Callable[[list[Argument], bool], PushResults | None]
 
 
 def push_all(pushes: Sequence[Push], send: Send) -> list[Pushed] | None:
-    """Send the jobs in chunks (one empty chunk if there are none). Returns None if the batch has finished.
+    """Send the jobs in chunks, or one empty chunk if there are no jobs. Returns None if the batch has finished.
 
-    Each chunk is stored atomically. An error reports how many jobs were already stored.
+    Each chunk is stored atomically. If a chunk fails, the error reports how many jobs were already stored.
     """
     for queue in {push.envelope.queue for push in pushes}:
         queue_name(queue)

@@ -1,4 +1,4 @@
--- Counts one start against rate limits: now if all quotas have capacity, else at the earliest time when they all do.
+-- Charges one job start to rate limits, at the earliest time (now, if possible) when all quotas have capacity.
 --
 -- Arguments: owner (job id), limiter name, whether to book a later start, count, then key, amount, length and span
 -- of each quota.
@@ -75,7 +75,7 @@ local function store_booking(lines, numbers)
   expire(BOOKED_UNTIL, latest)
 end
 
--- Returns the booked slices if the owner has booked exactly these quotas; else nil.
+-- Returns the reserved slices if the owner has reserved exactly these quotas, otherwise nil.
 local function booked_slices(own)
   local by_key, numbers = {}, {}
   for _, one in ipairs(own) do

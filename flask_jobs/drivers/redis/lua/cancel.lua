@@ -1,4 +1,4 @@
--- Deletes waiting jobs, and those whose leases have expired. Other reserved jobs are not deleted.
+-- Deletes waiting jobs, and jobs whose leases have expired. Other reserved jobs are not deleted.
 --
 -- Arguments: count, job ids.
 -- Returns for each job 1 if it was deleted, else 0.
@@ -7,7 +7,7 @@
 -- uses: rate_limit_bookings partition_places
 local LOOKAHEAD = 1000
 
--- Returns the stored job and its queue, or nil if it is gone or damaged.
+-- Returns the stored job and its queue, or nil if the job is missing or damaged.
 local function find_job(id)
   local value = call('HGET', JOBS, id)
   local queue = value and select(4, string.match(value, INTACT_JOB))
@@ -22,8 +22,8 @@ for index = 1, next_number() do
   requested[ids[index]] = find_job(ids[index])
 end
 
--- Removes the job from a list. Searching a long list is slow, so other requested jobs that follow closely are removed
--- in the same pass.
+-- Removes the job from a list. Searching a long list is slow, so any other jobs to cancel that come shortly after it
+-- are removed in the same pass.
 local function remove_listed(id, key)
   local first = call('LPOS', key, id)
   if not first then

@@ -1,4 +1,4 @@
--- Cancels a batch: its remaining members are skipped, and it waits for no further chunks of members.
+-- Cancels a batch, so that it skips its remaining members and stops waiting for further chunks.
 --
 -- Arguments: batch id.
 -- Returns 1 if the batch was cancelled, 0 if it is missing, already cancelled or finished.
@@ -8,7 +8,7 @@ local batch = workflows().batch(next_argument())
 if not batch or batch.cancelled ~= '' or batch.finished ~= '' then
   return 0
 end
--- Deletes a field first, so that a full server allows the script.
+-- Delete a field first, so that the script can run even if the server is out of memory.
 call('HDEL', batch.key, 'cancelled')
 workflows().close_pushes(batch, math.huge)
 batch.cancelled = NOW

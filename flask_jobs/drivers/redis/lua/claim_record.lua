@@ -1,7 +1,7 @@
--- Gives the record of a reserved job a new stamp.
+-- Claims a reserved job's record by giving it a new fencing token (`stamp`).
 --
 -- Arguments: queue, reserved member, job id, id of the job that it retries (else its own), owner, stamp, seconds to
--- keep a new record (empty: create none).
+-- keep a new record (empty to skip creating one).
 -- Returns the record; an empty list if there is none or the reservation is stale.
 -- uses: common full_server job_records
 local queue, member, id, origin, owner, stamp, seconds = next_arguments(7)

@@ -1,4 +1,4 @@
--- Deletes waiting jobs of a queue, and those whose leases have expired. Stops after MAX_BYTES of job data, to keep each
+-- Deletes a queue's waiting jobs, and jobs whose leases have expired. Stops after MAX_BYTES of job data, to keep each
 -- call short.
 --
 -- Arguments: queue, limit.

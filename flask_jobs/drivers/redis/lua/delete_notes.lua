@@ -1,7 +1,7 @@
 -- Deletes notes.
 --
 -- Arguments: kind, count, keys.
--- Returns how many there were.
+-- Returns the number deleted.
 -- uses: common notes
 local kind, deleted = next_argument(), 0
 for _ = 1, next_number() do

@@ -1,4 +1,4 @@
--- Deletes expired records, and extends those that a job, chain or batch still needs.
+-- Deletes expired records, but extends any that a job, chain or batch still needs.
 --
 -- Arguments: limit, seconds to extend by.
 -- Returns the number of expired records.

@@ -1,7 +1,7 @@
 -- Finds failed jobs between two positions, one chunk at a time.
 --
 -- Arguments: queue, job name, cause, latest time of failure (each empty for any), lowest and highest position, whether
--- newest first, limit, whether to return the records. With a time of failure, jobs that stop a partition are left out.
+-- newest first, limit, whether to return the records. With a time of failure, jobs that block a partition are omitted.
 -- Returns the position where the next chunk begins (empty if there is none), then the id of each matching job, with its
 -- record if requested.
 -- uses: common job_fields failed_indexes failed_causes failed_records

@@ -1,4 +1,4 @@
--- Refunds starts to rate limits: all of the owner's bookings, and other starts that were counted but not used.
+-- Refunds all of the owner's reserved rate limit slots, and any other slots that were charged but not used.
 --
 -- Arguments: owner (job id, or empty), count, then for each start: key, slice, and the first slice that it may free.
 -- Returns the number of bookings deleted.

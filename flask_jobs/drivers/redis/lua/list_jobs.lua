@@ -37,7 +37,7 @@ local function bounds(range, key)
   return over, call('ZCARD', key) - 1
 end
 
--- Returns the index of the previous page's last job. If that job is gone, the index is fractional.
+-- Returns the index of the previous page's last job. If that job was removed, the index is fractional.
 local function index_of_last(range, key)
   if range.kind == 'head' or range.kind == 'ready' then
     return call('LPOS', key, last.member) or -0.5  -- the jobs before it were popped earlier

@@ -1,4 +1,4 @@
--- Reassigns a record to another job, unless that job has one.
+-- Reassigns a record to a different job, unless that job already has a record.
 --
 -- Arguments: old id, new id.
 -- Returns nothing.

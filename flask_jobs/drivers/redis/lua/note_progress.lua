@@ -7,7 +7,7 @@ local queue, member, id, progress = next_arguments(4)
 if not call('ZSCORE', key_prefix .. 'reserved:' .. queue, member) then
   return 0
 end
--- Deletes the old progress first, so that a full server allows the script and the job can continue.
+-- Delete the old progress first, so that the job can continue even if the server is out of memory.
 call('HDEL', PROGRESS, id)
 call('HSET', PROGRESS, id, progress)
 return 1

@@ -10,7 +10,7 @@ local due = queue and call('ZSCORE', key_prefix .. 'delayed:' .. queue, id)
 if not due or tonumber(due) <= now then
   return 0
 end
--- Removes the id first, so that a full server allows the script.
+-- Remove the id first, so that the script can run even if the server is out of memory.
 call('ZREM', key_prefix .. 'delayed:' .. queue, id)
 call('ZADD', key_prefix .. 'delayed:' .. queue, NOW, id)
 wake(queue, 1)

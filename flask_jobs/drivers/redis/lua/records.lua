@@ -1,7 +1,7 @@
 -- Reads a page of the records of a chain or batch.
 --
--- Arguments: owner, first id of the previous page's last record, limit.
--- Returns the records, ordered by first id.
+-- Arguments: owner, original id of the previous page's last record, limit.
+-- Returns the records, ordered by original id.
 -- uses: common job_records
 local owner, after, limit = next_arguments(3)
 local page = {}

@@ -1,4 +1,4 @@
--- Ends the pause of a queue and wakes its workers.
+-- Resumes a paused queue and wakes its workers.
 --
 -- Arguments: queue.
 -- Returns 1 if the queue was paused, else 0.

@@ -1,4 +1,4 @@
--- Checks whether an id is remembered as belonging to a cancelled or cleared job.
+-- Checks whether a job was cancelled or cleared, provided that its id is still remembered.
 --
 -- Arguments: job id.
 -- Returns 1 or 0.

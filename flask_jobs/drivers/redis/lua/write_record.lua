@@ -1,7 +1,7 @@
 -- Replaces the text of a record. Idempotent, because a client may resend the call.
 --
 -- Arguments: job id, expected stamp, new stamp, text, seconds to keep the record.
--- Returns 1, or 0 if the record is gone or has another stamp.
+-- Returns 1, or 0 if the record is missing or has a different stamp (fencing token).
 -- uses: common full_server job_records
 local id, expected, stamp, text, seconds = next_arguments(5)
 local record = load_record(id)

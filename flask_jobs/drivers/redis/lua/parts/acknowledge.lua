@@ -1,14 +1,14 @@
--- Settling. A reservation is a member of the queue's sorted set `reserved`, and consists of receipt and job id. It is
--- removed first: that detects stale settlements, and frees memory, so that a full server allows the writes that follow.
+-- Settling jobs. A reservation is a member (receipt and job id) of the queue's sorted set `reserved`. Removing it first
+-- detects stale settlements. It also frees memory, so that the later writes succeed even on a full server.
 local stale, number = {}, 0
 
--- Ends the reservations whose job ids are the next arguments. Returns the ids of the live ones, and the index and id of
--- each stale one.
+-- Removes the reservations whose job ids are the next arguments. Returns the ids of the live reservations, and the
+-- index and id of each stale reservation.
 local function end_reservations(queue, receipt, count)
   local reserved, live, late = key_prefix .. 'reserved:' .. queue, {}, {}
   for i = number, number + count - 1 do
     local id = next_argument()
-    -- One at a time, because ZREM returns only a count for several members.
+    -- Remove them one at a time, because ZREM with several members returns only a count.
     if call('ZREM', reserved, receipt .. SEP .. id) == 1 then
       live[#live + 1] = id
     else
@@ -19,7 +19,7 @@ local function end_reservations(queue, receipt, count)
   return live, late
 end
 
--- `ending` is empty for jobs without ties.
+-- `ending` is empty for jobs without a unique key, chain or batch.
 local function acknowledge(queue, receipt, ending, count)
   local mark, live, late = mark_of('ack', receipt), end_reservations(queue, receipt, count)
   if #live > 0 then

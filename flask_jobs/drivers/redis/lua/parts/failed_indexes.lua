@@ -1,5 +1,5 @@
--- Failed jobs: a hash of records, indexes by position (of all, by queue, by name), and one index by time of
--- failure. A position is never used twice.
+-- Failed jobs are stored in a hash of records. They are indexed by position (overall, per queue and per name) and by
+-- time of failure. A position is never reused.
 local FAILED, AGES = key_prefix .. 'failed', key_prefix .. 'failed:age'
 
 local function failed_index(queue, name)

@@ -1,5 +1,5 @@
--- A full server rejects a script whose first write may need memory. It allows the script if the first write can only
--- free memory, so this deletes a key that never exists.
+-- A server that is out of memory rejects a script whose first write may allocate. It accepts the script if the first
+-- write can only free memory, so this function deletes a key that never exists.
 local function allow_when_full()
   call('DEL', key_prefix .. 'none')
 end

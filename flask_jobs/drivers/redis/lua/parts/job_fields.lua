@@ -1,4 +1,4 @@
--- A stored job: its fields in this order, then its body. No script reads the body.
+-- A stored job consists of these fields, in this order, followed by its body. No script reads the body.
 local ATTEMPTS, INTERRUPTIONS, NAME, QUEUE, PUSHED, DEADLINE, ORIGIN, TIES, HISTORY = 1, 4, 5, 6, 7, 8, 9, 10, 11
 local FIELDS = '^(%d+)\31(%d+)\31(%d+)\31(%d+)\31([^\31]*)\31([^\31]*)\31'
 local REST = '([^\31]*)\31([^\31]*)\31([^\31]*)\31([^\31]*)\31([^\31]*)\31(.*)$'
@@ -11,7 +11,7 @@ local INTACT_JOB = '^(%d+)\31%d+\31%d+\31(%d+)\31([^\31]*)\31([^\31]*)\31%-?%d+%
 -- limit of the key in seconds, chain, link, batch, whether the job is a callback. Captures what scripts need. A job
 -- without unique key, chain and batch has empty ties.
 local TIES_PATTERN = '^([^\29]*)\29[^\29]*\29[^\29]*\29([%d.e+%-]*)\29([^\29]*)\29(%d+)\29([^\29]*)\29([^\29]*)$'
--- Captures the partition number from the ties, and whether the job's failure stops the partition. Both precede the
+-- Captures the partition number from the ties, and whether the job's failure blocks the partition. Both precede the
 -- readable key.
 local PARTITION_PATTERN = '^[^\29]*\29"\\u001f(%d+):(%d?):'
 -- Captures the origin and ties of a job that has ties, even if other fields are damaged.

@@ -1,4 +1,4 @@
--- The record of a job, as a list: job id, first id, owner, stamp, text. The hash stores all but the job id.
+-- A job record is a list of job id, original id, owner, fencing token and text. The hash value omits the job id.
 local RECORDS = key_prefix .. 'records'
 local RECORDS_UNTIL, RECORDS_MOVED, RECORDS_OF = RECORDS .. ':until', RECORDS .. ':moved', RECORDS .. ':of:'
 local FIRST_ID, OWNER, STAMP, TEXT = 2, 3, 4, 5

@@ -1,10 +1,10 @@
 -- Waking workers. Idle workers block on the lists `notify:QUEUE`. The list is non-empty whenever its queue has work and
 -- no worker is awake for it. A worker that finds the queue empty deletes the list, to avoid spurious wake-ups.
 local WAKES = 32
--- List elements: there is work, or there is a new earliest due time.
+-- A list element signals either available work or a new earliest due time.
 local WORK, DUE = 'work', 'due'
 
--- Returns when the pause of the queue ends; nil if the queue is not paused.
+-- Returns the time at which the queue's pause ends, or nil if the queue is not paused.
 local function paused_until(queue)
   local expires_at = call('HGET', key_prefix .. 'paused', queue)
   expires_at = expires_at == '' and math.huge or tonumber(expires_at or '')

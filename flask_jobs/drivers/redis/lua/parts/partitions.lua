@@ -1,5 +1,5 @@
--- Partitions: only the head job of each is in its queue. The hash `partitions` maps a partition number to that job,
--- whether its failure stops the partition, and the queue. The other jobs wait in the sorted set `waiting:QUEUE`,
+-- Only the head job of each partition is in its queue. The hash `partitions` maps a partition number to that job,
+-- whether its failure blocks the partition, and the queue. The other jobs wait in the sorted set `waiting:QUEUE`,
 -- ordered by partition number and then by arrival. A waiting job's due time, if any, is in `not_before:ID`, which
 -- expires at that time.
 local FIRST_JOBS, partitions = key_prefix .. 'partitions', {}
@@ -9,7 +9,7 @@ local function has_first(number)
   return id and (call('HEXISTS', JOBS, id) == 1 or stops ~= '' and call('HEXISTS', key_prefix .. 'failed', id) == 1)
 end
 
--- Enqueues the partition's next job if its head job is gone.
+-- Enqueues the partition's next job if its head job has been removed.
 function partitions.advance(number, queue)
   if has_first(number) then
     return
@@ -39,7 +39,7 @@ function partitions.join(id, queue, number, stops, due)
   partitions.advance(number, queue)
 end
 
--- Makes the retried job `new` the head if the failed job `old` still was. Returns whether it did.
+-- Makes the retried job `new` the head if the failed job `old` is the head. Returns whether it was replaced.
 function partitions.replace_head(number, old, new)
   local id, rest = string.match(call('HGET', FIRST_JOBS, number) or '', '^([^\31]*)(.*)$')
   if id == old then

@@ -1,4 +1,4 @@
--- Whether a queue has work, and when it will.
+-- Determines whether a queue has work, and when it next will.
 local function has_work(queue)
   if call('EXISTS', key_prefix .. 'head:' .. queue, key_prefix .. 'ready:' .. queue) > 0 then
     return true

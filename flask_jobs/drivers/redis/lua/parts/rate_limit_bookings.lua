@@ -2,7 +2,7 @@
 -- may free, end of the slice).
 local BOOKINGS, BOOKED_UNTIL = key_prefix .. 'bookings', key_prefix .. 'bookings:until'
 
--- Refunds one start to a quota.
+-- Refunds one job start to a quota.
 local function return_start(key, number, reopens)
   local slices = key_prefix .. 'slices:' .. key
   local member = call('ZRANGEBYSCORE', slices, number, number)[1]

@@ -9,9 +9,9 @@ local function split_member(member)
   return sub(member, 1, at - 1), sub(member, at + 1)
 end
 
--- Returns a job whose lease has expired to its queue. A job that was popped alone may have crashed its worker: the
--- attempt counts. One that was popped with other jobs may not have started: the attempt does not count, and from now on
--- it is popped alone.
+-- Returns a job whose lease has expired to its queue. A job that was popped alone may have crashed its worker, so the
+-- attempt counts. A job that was popped with other jobs may not have started, so the attempt does not count, but from
+-- now on the job is popped alone.
 local function reclaim_job(queue, member, reclaimed)
   local receipt, id = split_member(member)
   local value = call('HGET', JOBS, id)
@@ -125,8 +125,8 @@ local function fits(selection, seconds, value)
   return has_room and seconds <= selection.box and selection.bytes + #value <= MAX_BYTES
 end
 
--- Returns how many ids to read next: one at first, because that job may have to be popped alone; then as many as would
--- fit at the average run time so far.
+-- Returns how many ids to read next. The first read takes a single id, because that job may have to be popped alone.
+-- Later reads take as many as would fit at the average run time so far.
 local function next_count(selection)
   local taken = selection.count
   if taken == 0 or selection.used == 0 then

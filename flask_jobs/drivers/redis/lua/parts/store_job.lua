@@ -2,7 +2,7 @@
 
 -- `rest` is the part of a stored job after its deadline. It begins with PLAIN if the job has no origin and no ties.
 local PLAIN, KEYED = '\31\31', '^[^\31]*\31([^\31\29]+)\29[^\31\29]*\29[^\31\29]*\29([^\31\29]*)\29'
--- Captures the job's partition number, if any, and whether its failure stops the partition.
+-- Captures the job's partition number, if any, and whether its failure blocks the partition.
 local JOINING = '^[^\31]*\31[^\31\29]*\29"\\u001f(%d+):(%d?):'
 local ZEROS = '0\0310\0310\0310\031'
 
@@ -25,7 +25,7 @@ local function unique_key_in(rest)
   end
 end
 
--- Returns the number of the partition, and whether a failure of the job stops it (empty if not).
+-- Returns the number of the partition, and whether a failure of the job blocks it (empty if not).
 local function partition_in(rest)
   if sub(rest, 1, 2) ~= PLAIN then
     return string.match(rest, JOINING)

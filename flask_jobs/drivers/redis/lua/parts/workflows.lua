@@ -148,8 +148,8 @@ local function push_callback(batch, role, queue)
   end
 end
 
--- Closes member pushes whose deadline is at or before `before`, because their worker has died. math.huge closes all of
--- them. Returns how many.
+-- Closes member pushes whose deadline is at or before `before`, because their worker has died. Pass math.huge to close
+-- all of them. Returns the number closed.
 function workflows.close_pushes(batch, before)
   local closed = 0
   if batch.open > 0 then
@@ -166,7 +166,7 @@ function workflows.close_pushes(batch, before)
   return closed
 end
 
--- Pushes the callbacks that the batch's current state calls for, each only once.
+-- Pushes the callbacks that are due in the batch's current state. Each callback is pushed only once.
 function workflows.push_callbacks(batch, queue)
   workflows.close_pushes(batch, now)
   if batch.failed > 0 then
@@ -183,7 +183,7 @@ function workflows.push_callbacks(batch, queue)
   end
 end
 
--- `again`: the member is already counted as failed.
+-- `again` means the member was already counted as failed.
 local function count_member(batch, ending, again)
   if again and ending == 'failed' then
     return
