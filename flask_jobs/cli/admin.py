@@ -65,8 +65,8 @@ def dispatch(
     load = partial(load_model, state.registry, lambda: state.sessions.current())
     job = make_job(cls, name, read_fields(pairs, json_fields, load))
     target = CommandTarget.of(connection or read_option(job, "connection"))
-    # A command commits no transaction, so a job that waits for a commit would never be pushed.
     target.warn_of_misspelling(queue)
+    # The command never commits, so a job deferred until commit would never be pushed.
     options = Options(queue, target.name, delay, after_commit=False, id=job_id)
     dispatched = state.dispatcher.dispatch(job, options)
     if as_json:
@@ -102,9 +102,9 @@ def restart(*, connection: str | None, as_json: bool) -> None:
 
 
 def _request_restarts(names: Sequence[str]) -> dict[str, bool]:
-    """Request a restart on each connection, and return by connection whether its store accepted the request.
+    """Request a restart on each connection, and return a map of connection names to whether the request was stored.
 
-    With a single connection, errors are raised. With several, they are printed and the others are still tried.
+    With a single connection, errors are raised. With several, errors are printed and the remaining ones are tried.
     """
     requested: dict[str, bool] = {}
     for name in names:

@@ -1,4 +1,4 @@
-"""Shares `flask jobs` with an application's own `jobs` command, which Flask would hide behind the plugin's."""
+"""Lets an application's own `jobs` command coexist with `flask jobs`. Flask would otherwise hide it."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from flask.cli import FlaskGroup, ScriptInfo
 NAME = "jobs"
 
 _replaced: WeakKeyDictionary[click.Command, click.Command] = WeakKeyDictionary()
-"""The `jobs` command that each custom script had before Flask replaced it with the plugin's."""
+"""The `jobs` command that each custom script had before Flask replaced it with the plugin's command."""
 
 
 def remember_script_command(plugin: click.Command) -> None:
@@ -26,7 +26,7 @@ def remember_script_command(plugin: click.Command) -> None:
 def find_app_command(parent: click.Context, plugin: click.Command) -> click.Command | None:
     """Load the app, and return its own `jobs` command, if any.
 
-    If loading fails, the error is raised by the next `load_app()`, because `--help` needs no app.
+    If loading fails, the error is deferred to the next `load_app()` call, because `--help` must work without an app.
     """
     if parent.command in _replaced:
         return _replaced[parent.command]
@@ -58,7 +58,7 @@ def shows_help(command: click.Command, context: click.Context, args: Sequence[st
 
 
 def _failed_script(error: BaseException) -> ScriptInfo:
-    # Importing a half-imported app again would raise a misleading error, such as for a table that is defined twice.
+    # Re-importing a partially imported app would raise a misleading error, such as a duplicate table definition.
     def create_app() -> Flask:
         raise error
 
@@ -66,4 +66,4 @@ def _failed_script(error: BaseException) -> ScriptInfo:
 
 
 class HandOver(Exception):
-    """Aborts a library command so that the app's command, passed as the only argument, runs instead."""
+    """Raised to abort a library command and run the app's command instead. The only argument is the app's command."""

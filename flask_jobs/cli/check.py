@@ -68,7 +68,7 @@ def check(
 
 @runtime_checkable
 class _DetectsPooler(Protocol):
-    """The database driver, which this module must not import: it loads SQLAlchemy."""
+    """Matches the database driver without importing it, because that import would load SQLAlchemy."""
 
     def pooler_warnings(self) -> list[str]: ...
 

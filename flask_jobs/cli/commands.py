@@ -28,7 +28,7 @@ _NAMES = {
 
 
 class LazyCommands(MutableMapping[str, click.Command]):
-    """The commands by name. The first access to a command imports its module, which registers it."""
+    """A mapping of commands by name. The first access to a command imports the module that registers it."""
 
     def __init__(self) -> None:
         # A command that is not imported yet is represented by the name of its module.

@@ -36,7 +36,7 @@ _NO_KEY = "Open the full URL that `flask jobs dashboard` printed, with its ?key=
 
 
 def private_app(state: AppState, key: str) -> Flask:
-    """Create an app that serves another app's dashboard to anyone with the key, which is then stored in a cookie."""
+    """Create an app that serves the user's dashboard to anyone who has the key. The key is then kept in a cookie."""
     app = Flask(__name__, static_folder=None)
     app.name = state.app.name
     app.secret_key = secrets.token_hex()

@@ -265,7 +265,7 @@ def flush(
 
 
 def flush_failed(target: CommandTarget, selection: Selection, interruption: Interruption) -> int:
-    """Delete the selected failed jobs in chunks and return the count. Jobs that failed after the selection are kept."""
+    """Delete the selected failed jobs in chunks and return the count. Jobs that failed more recently are kept."""
 
     def should_continue(done: int) -> bool:
         progress(f"{format_job_count(done, 'failed')} deleted")
@@ -292,7 +292,7 @@ def _report_kept(driver: FindsStoppedPartitions, queue: str | None, *, before: f
 
 @dataclass(slots=True)
 class RetryRun:
-    """One run of `retry`. Its iterators retry the jobs, and yield the old and new id of each."""
+    """A single run of the `retry` command. Its iterators retry the jobs and yield each job's old and new id."""
 
     target: CommandTarget
     store: StoresFailedJobs
@@ -373,7 +373,7 @@ def show_retried(run: RetryRun, pairs: Iterator[IdPair], *, is_bulk: bool, as_js
         count += 1
     if count:
         say(f"{count:,} retried.")
-    elif is_bulk:  # for ids, the error messages are enough
+    elif is_bulk:  # when ids were passed explicitly, the error messages are enough
         say("No failed job matches.")
 
 

@@ -11,7 +11,7 @@ from ..operations.jobs.fields import FieldText
 
 
 def read_fields(pairs: Sequence[str], json_fields: str | None, load: Callable[[str], object]) -> dict[str, object]:
-    """Parse a job's fields. `load` resolves ``@model:key`` references; `make_job` converts the other values."""
+    """Parse a job's fields. `load` resolves ``@model:key`` references. Plain values are converted by `make_job`."""
     fields = {} if json_fields is None else _json_object(json_fields)
     for pair in pairs:
         name, equals, value = pair.partition("=")

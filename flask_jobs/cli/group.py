@@ -1,6 +1,6 @@
 """The `flask jobs` command group and its shared error handling.
 
-Every `flask` command of every project imports this module, so it imports the library only when a command runs.
+Every `flask` command in every project imports this module, so the library is only imported when a jobs command runs.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _CLIENTS = {
     "MySQLdb": "pip install mysqlclient",
     "redis": 'pip install "redis>=5"',
 }
-"""Install commands for store clients. The app's own engine may import a client before the library does."""
+"""The install command for each store client. The app's own engine may import a client before the library does."""
 
 _DEFERRED, _APP_COMMAND = "flask_jobs.deferred_arguments", "flask_jobs.app_command"
 
@@ -44,7 +44,7 @@ class JobsGroup(AppGroup):
         _escape_unencodable_characters()
         if info_name == NAME and parent is not None and isinstance(parent.command, FlaskGroup):
             if args[:1] == ["work"] and not {*args} & {*parent.help_option_names}:
-                parent.meta[_DEFERRED] = [*args]  # it forks and handles signals before the app is loaded
+                parent.meta[_DEFERRED] = [*args]  # `work` forks and handles signals before the app is loaded
             elif (command := find_app_command(parent, self)) is not None:
                 if shows_help(command, parent, args):
                     parent.meta[_APP_COMMAND] = command

@@ -140,7 +140,7 @@ def _expand_id(target: CommandTarget, raw_id: str) -> str:
 
 
 def _retried_id(raw_id: str, job: AnyJob) -> str | None:
-    """Return the requested id if it belongs to a failed job that `job` replaced, else None."""
+    """Return the requested id if it belongs to a failed job that `job` replaced, otherwise None."""
     id_ = normalized_id(raw_id)
     return None if id_ == job.envelope.id else id_
 
@@ -229,7 +229,7 @@ def _tie_facts(ties: Ties, chain: StoredChain | None) -> Iterator[tuple[str, obj
 
 
 def _result_facts(job: AnyJob) -> Iterator[tuple[str, object]]:
-    """Return the hook and the causes of a failed job, or the progress of a stored job."""
+    """Yield a failed job's `failed()` hook status and error causes, or a stored job's progress."""
     if isinstance(job, FailedJob):
         if (hook := _hook(job.hook)) is not None:
             yield "failed()", hook

@@ -1,4 +1,4 @@
-"""The `locks` command group: lists the locks and rate limits that block jobs, and releases locks."""
+"""The `locks` command group, which lists the locks and rate limits that block jobs, and releases locks."""
 
 from __future__ import annotations
 

@@ -39,7 +39,8 @@ _DROPPED_HINT = (
 def find(target: CommandTarget, raw_id: str) -> Found:
     """Return the job, chain or batch with this id. For a failed job that was retried, return the new job.
 
-    A finished job is found while it or its record is retained. Otherwise the command fails.
+    A finished job can be found as long as its details or its record are retained. If nothing is found, the command
+    fails.
     """
     id_ = normalized_id(raw_id)
     if id_ is None:
@@ -58,7 +59,7 @@ def find_job(target: CommandTarget, job_id: str) -> AnyJob | None:
 
 
 def catch_of(target: CommandTarget, chain: StoredChain) -> AnyJob | None:
-    """Return the `catch` job that the chain's failure pushed, unless it has ended."""
+    """Return the `catch` job that was pushed when the chain failed, unless that job has already finished."""
     found = first_newer(target.require(Inspectable), chain.id, lambda job: _is_catch_of(job, chain.id))
     return None if found is None else find_job(target, found)
 
@@ -78,7 +79,7 @@ def retry_hint(target: CommandTarget, id_: str | None) -> str:
 def expand_ids(target: CommandTarget, raw_id: Sequence[str], *sources: IdSource) -> list[str]:
     """Expand shortened ids, and replace ``-`` with the ids on standard input.
 
-    A prefix that matches no id in these sources is returned unchanged. An ambiguous prefix is a usage error.
+    A prefix that matches no id in the given sources is returned unchanged. An ambiguous prefix is a usage error.
     """
     texts = [word for text in raw_id for word in (sys.stdin.read().lstrip("\ufeff").split() if text == "-" else [text])]
     return [_expand_id(target, text, sources) for text in texts]
@@ -111,7 +112,7 @@ def stored_ids(target: CommandTarget, prefix: str) -> Iterator[str]:
 
 
 def failed_ids(target: CommandTarget, prefix: str) -> Iterator[str]:
-    """Yield the ids of failed jobs. Raises a usage error on reaching `_SEARCHED_FAILED_JOBS`."""
+    """Yield the ids of failed jobs. Raises a usage error after `_SEARCHED_FAILED_JOBS` jobs."""
     store = target.driver
     if not isinstance(store, StoresFailedJobs):
         return
@@ -130,7 +131,7 @@ def finished_ids(target: CommandTarget, prefix: str) -> Iterator[str]:
 
 
 def batch_ids(target: CommandTarget, prefix: str) -> Iterator[str]:
-    """Yield batch ids in descending order, from the last one that starts with `prefix`."""
+    """Yield batch ids in descending order, beginning with the highest id that starts with `prefix`."""
     if isinstance(target.driver, RunsBatches):
         # "g" sorts after all hexadecimal digits, so this cursor follows every id with the prefix.
         yield from (batch.id for batch in target.driver.batches(before=f"{prefix}g", limit=PORTION))

@@ -26,10 +26,10 @@ if TYPE_CHECKING:
     from rich.console import Console
 
 OK = 0
-"""Success. For a worker: a signal stopped it, or it had nothing left to do."""
+"""The command succeeded. A worker exits with this code if a signal stopped it or it ran out of work."""
 
 ERROR = 1
-"""Some of the work failed: an unknown id, a rejected action or a library error. The rest was completed."""
+"""Part of the work failed because of an unknown id, a rejected action or a library error. The rest was completed."""
 
 USAGE = 2
 """The command line is invalid; the command did nothing."""
@@ -55,7 +55,7 @@ ID_WIDTH = 36
 """The length of a job id."""
 
 _MIN_LAST_CELL_WIDTH = 40
-"""The minimum width of a row's last cell. With less space, a table shows the job name below the id."""
+"""The minimum width of a row's last cell. If less space is left, the job name is shown below the id."""
 
 
 def say(text: str = "", *, err: bool = False) -> None:
@@ -82,7 +82,7 @@ def exit_with(code: int) -> None:
 
 
 def confirm(what: str, *, force: bool) -> bool:
-    """Prompt for confirmation, unless `force` is set. Without a terminal, exit with an error."""
+    """Prompt for confirmation, unless `force` is set. Exit with an error if there is no terminal to prompt on."""
     if force:
         return True
     if not sys.stdin.isatty():
@@ -96,7 +96,7 @@ def confirm(what: str, *, force: bool) -> bool:
 
 
 def confirm_deletion(jobs: str, *, force: bool) -> bool:
-    """Confirm deleting these jobs. The prompt mentions chains, whose later jobs are not included in any count."""
+    """Ask before deleting these jobs. The prompt mentions chains, because their later jobs are not counted."""
     return confirm(f"delete {jobs}, and the later jobs of any chain this ends", force=force)
 
 
@@ -171,7 +171,7 @@ def show_lines(lines: Iterable[str]) -> None:
 
 
 def is_terminal(stream: TextIO | None) -> bool:
-    """Whether the stream is a terminal. A process may have been started without the stream."""
+    """Whether the stream is a terminal. The stream may be missing if the process was started without it."""
     return stream is not None and stream.isatty()
 
 
@@ -204,14 +204,14 @@ def _with_name_below_id(line: Sequence[str], position: int) -> list[str]:
 def _console() -> Console:
     from rich.console import Console
 
-    # Created for each use, because stdout may have been replaced since the last use.
+    # Create a new console each time, because stdout may have been replaced.
     width = None if sys.stdout.isatty() or "COLUMNS" in os.environ else PIPE_WIDTH
     return Console(width=width, highlight=False, markup=False, emoji=False, soft_wrap=False)
 
 
 @dataclass(slots=True)
 class RemovalReport:
-    """The result of a command that removes jobs by their ids: removed, unknown, and running jobs."""
+    """The removed, unknown and running jobs reported by a command that removes jobs by id."""
 
     done: list[str] = field(default_factory=list)
     unknown: list[str] = field(default_factory=list)
@@ -224,9 +224,9 @@ class RemovalReport:
         self.running += result.kept
 
     def show(self, connection: str, verb: str, unknown: str, *, as_json: bool) -> None:
-        """Print the removed jobs and an error for each other id, and exit if there were errors.
+        """Print the removed jobs, and an error for each id that was not removed. Exit if there were errors.
 
-        `verb` is what happened to the removed jobs; `unknown` starts the error message for an unknown id.
+        `verb` describes what happened to the removed jobs. `unknown` is the prefix of the error for an unknown id.
         """
         if as_json:
             document = {"connection": connection, verb: self.done, "unknown": self.unknown}
@@ -242,7 +242,7 @@ class RemovalReport:
 
 
 _STEP_PAUSE = 0.01
-"""Seconds between steps. Without it, other processes that poll for a SQLite file lock would rarely acquire it."""
+"""The pause between steps, in seconds. Without it, processes polling for the SQLite file lock would rarely get it."""
 
 
 class Interruption:

@@ -29,7 +29,7 @@ def is_given(option: str) -> bool:
 
 
 def queue(text: str) -> str:
-    """Return a queue name, validated as at dispatch."""
+    """Validate a queue name the same way `dispatch()` does, and return it."""
     return _validated(validation.queue_name, text)
 
 
@@ -72,7 +72,7 @@ def cause(text: str) -> str:
 
 
 def seconds(text: str) -> float:
-    """Return a finite number of seconds, 0 or more, from text such as ``90``, ``10m`` or ``1h30m``."""
+    """Parse a duration such as ``90``, ``10m`` or ``1h30m`` into a finite, non-negative number of seconds."""
     duration = validation.parse_duration(str(text))  # defaults are numbers
     if duration is None:
         raise click.BadParameter(f"{text!r} is not a number of seconds. Other units are written 10m, 2h or 1d.")
@@ -87,7 +87,7 @@ def positive_seconds(text: str) -> float:
 
 
 def hours(text: str) -> float:
-    """Return a finite number of hours, 0 or more, from a number or a duration such as ``1w``."""
+    """Parse a number or a duration such as ``1w`` into a finite, non-negative number of hours."""
     try:
         return _time(float(text))
     except ValueError:

@@ -64,7 +64,7 @@ class _RecordGroup:
 
 @dataclass(slots=True)
 class RecoveryRun:
-    """One run of `push-again`: reads the records, pushes their jobs, and collects the results."""
+    """A single run of `push-again`, which reads the records, pushes their jobs and collects the results."""
 
     state: AppState
     connection: str | None
@@ -190,7 +190,7 @@ _RECORD_START = re.compile(rf"(?:{_MESSAGES})\s*" + r'|^\W*(?=\{"connection")')
 _IN_CSV = re.compile(r'\{\\*""')
 
 _JSON_LEVELS = 5
-"""The maximum nesting depth: each tool in a log pipeline may wrap the line in another JSON string."""
+"""The maximum nesting depth. Each tool in a log pipeline may wrap the line in another JSON string."""
 
 _decode = json.JSONDecoder().raw_decode
 
@@ -212,9 +212,9 @@ def _opened(path: str) -> Iterator[BinaryIO]:
 
 
 def _records_in(file: BinaryIO) -> Iterator[tuple[int, str]]:
-    """Return the line number and the text of each record. Other text may follow the record."""
+    """Return the line number and text of each record. The text may have unrelated trailing content."""
     for number, line in enumerate(file, start=1):
-        # Records are ASCII, so UTF-16 only adds zero bytes, even where a tool has appended UTF-16 to another encoding.
+        # Records are ASCII, so removing zero bytes decodes UTF-16, even in a file that mixes encodings.
         text = line.replace(b"\0", b"").decode("utf-8", "replace").replace("\N{NO-BREAK SPACE}", " ")
         for found in _RECORD_START.finditer(text):
             yield number, _unquoted(text[found.end() :])

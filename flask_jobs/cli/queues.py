@@ -80,7 +80,7 @@ def clear(
 def pause(*, queue: str, span: float | None, why: str, connection: str | None, as_json: bool) -> None:
     """Pause a queue: workers take no jobs from it until it is resumed."""
     target = CommandTarget.of(connection)
-    suggestion = target.misspelt(queue).get(queue)  # check first: pausing makes the queue a known one
+    suggestion = target.misspelt(queue).get(queue)  # check first, because a paused queue counts as known
     pause_queue(target, queue, seconds=span, by=target.operator, why=why)
     if as_json:
         show_json({"connection": target.name, "queue": queue, "paused": True, "seconds": span})

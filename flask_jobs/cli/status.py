@@ -25,7 +25,7 @@ from .target import CommandTarget, connection_option
 _REDRAW_INTERVAL, _STORE_CHECK_INTERVAL = 2.0, 30.0
 
 _WORKERS = {True: "yes", False: "none", None: "-"}
-"""The "Workers" cell, by whether live workers serve the queue."""
+"""The text of the "Workers" column, keyed by whether live workers serve the queue."""
 
 
 @jobs_cli.command()
@@ -78,12 +78,12 @@ def _show(status: StoreStatus) -> None:
 
 
 def _failed(count: int) -> str:
-    """Describe the stored failed jobs. The hourly count also includes those since retried or deleted."""
+    """Describe the stored failed jobs. The hourly count includes jobs that have since been retried or deleted."""
     return f"{count:,} failed job{'s' * (count > 1)}: see `flask jobs failed`." if count else "No failed jobs."
 
 
 def _last_hour(stats: JobStats) -> str:
-    """Return the last hour in one line: ``Last hour: 38,204 done, 412 failed, wait p95 1.2 s, run p95 340 ms.``"""
+    """Summarize the last hour: ``Last hour: 38,204 done, 412 failed, wait p95 1.2 s, run p95 340 ms.``"""
     parts = [f"{stats.outcomes[outcome]:,} {outcome}" for outcome in (DONE, FAILED)]
     if retried := stats.outcomes[RETRIED]:
         parts.append(f"{retried:,} retried")

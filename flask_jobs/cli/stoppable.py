@@ -28,7 +28,7 @@ class StoppableCommand(click.Command):
     """
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Parse the options. Invalid ones may be meant for the app's own command of this name."""
+        """Parse the options. Invalid options may be meant for an app command with the same name."""
         try:
             return super().parse_args(ctx, args)
         except click.UsageError:
@@ -63,7 +63,7 @@ class StoppableCommand(click.Command):
 def watch_outputs(context: click.Context) -> None:
     """Start the watcher thread of `resilient_streams`.
 
-    Call this after loading the app and forking: neither monkey-patching nor a fork is safe with a second thread.
+    Call this after loading the app and forking, because monkey-patching and forking are unsafe once a thread exists.
     """
     context.meta.get(_WATCH_OUTPUTS, lambda: None)()
 

@@ -91,7 +91,7 @@ def _watching(outputs: Sequence[int]) -> Iterator[None]:
         yield
     finally:
         with contextlib.suppress(OSError), ours, theirs:  # a job may have closed them
-            if thread.is_alive():  # false in a process that a job has forked
+            if thread.is_alive():  # the thread is not alive in a process forked by a job
                 ours.shutdown(socket.SHUT_RDWR)
                 thread.join(1.0)
 
@@ -107,7 +107,7 @@ def _watch(outputs: Sequence[int], stop: int) -> None:
         for descriptor, event in poll.poll(0):
             poll.unregister(descriptor)
             left.remove(descriptor)
-            # POLLNVAL: closed, or a file type that the system cannot poll.
+            # POLLNVAL means that the file is closed, or that the system cannot poll this file type.
             if descriptor != stop and not event & select.POLLNVAL:
                 _drop(descriptor)
 

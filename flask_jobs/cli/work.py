@@ -1,4 +1,4 @@
-"""`flask jobs work`: reads the options, and starts a supervisor or a worker."""
+"""The `work` command, which reads its options and starts a supervisor or a worker."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ from .target import CommandTarget, connection_option
 
 
 class WorkCommand(StoppableCommand):
-    """Forks the first worker before loading the application, if this process will be its supervisor."""
+    """Forks the first worker before loading the application, if this process will be the supervisor."""
 
     def invoke(self, ctx: click.Context) -> Any:
         """Load the application and run the command."""
@@ -55,7 +55,7 @@ class WorkCommand(StoppableCommand):
 
 
 def _can_fork_early(context: click.Context) -> bool:
-    """Whether a worker will be needed, and this process has no state yet that is unsafe to fork."""
+    """Whether a worker will be needed and this process is still safe to fork."""
     options, info = context.params, context.find_object(ScriptInfo)
     if options["preload"] or options["in_process"] or options["processes"][0] == 0 or VARIABLE in os.environ:
         return False
@@ -289,7 +289,7 @@ def work(
                 raise click.UsageError(str(error)) from None
         elif handle is not None:
             handle = renew_fork_server(handle)
-        # A forked process gets new drivers. Look this one up again, so that the worker and its jobs share it.
+        # A forked process gets new drivers. Look up the connection again, so the worker and its jobs share a driver.
         target = CommandTarget.of(connection)
     watch_outputs(click.get_current_context())
     process_name = _process_name(settings, handle, is_supervisor=command is not None)
@@ -321,7 +321,7 @@ def _reject_unavailable_options(options: Mapping[str, Any]) -> None:
 def _pool_rules(
     processes: tuple[int, int], clear_in: float | None, jobs_each: int | None, total: int | None, *, needs_worker: bool
 ) -> PoolRules | None:
-    """Return the autoscaling rules, or None for a fixed size. `needs_worker` raises the minimum to one process."""
+    """Return the autoscaling rules, or None for a fixed-size pool. `needs_worker` enforces at least one process."""
     minimum, maximum = processes
     if minimum == maximum:
         if any(option is not None for option in (clear_in, jobs_each, total)):

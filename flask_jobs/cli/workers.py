@@ -25,8 +25,8 @@ from .group import jobs_cli, without_command
 from .output import exit_with, json_option, print_error, say, show_json, show_table, why_option
 from .target import CommandTarget, connection_option
 
-# The timeout and poll interval of `stop`, in seconds. A supervisor polls for commands every two seconds, and gives a
-# job two more to exit.
+# The timeout and poll interval of `stop`, in seconds. A supervisor polls for commands every two seconds, and then
+# allows a job two more seconds to exit.
 _WAIT_SECONDS, _POLL_INTERVAL = 15.0, 0.25
 
 _COMMAND_EFFECTS = {
@@ -64,7 +64,7 @@ def _worker_rows(report: SupervisorReport) -> Iterator[tuple[str, ...]]:
         yield report.host, report.name or "-", *common, f"silent for {duration(report.seconds_ago)}"
         return
     for worker in report.workers or (WorkerReport(0, report.pid, is_ready=False),):
-        # The same name as in the log.
+        # Use the same name as the log does.
         name = report.name if report.name and len(report.workers) == 1 else f"{report.name or 'worker'}-{worker.number}"
         yield report.host, f"{name} (pid {worker.pid})", *common, _runs(report, worker)
 

@@ -188,7 +188,7 @@ def explain_chain(target: CommandTarget, chain: StoredChain, *, as_json: bool) -
 
 
 def explain_batch(target: CommandTarget, batch: StoredBatch, *, as_json: bool) -> None:
-    """Explain in a sentence how many jobs of a batch have ended."""
+    """Print a sentence that says how many of a batch's jobs have finished."""
     sentence = explain_batch_state(batch, clock.now())
     if as_json:
         show_json({"connection": target.name, **documents.batch(batch), "explanation": sentence})

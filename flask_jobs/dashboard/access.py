@@ -27,7 +27,7 @@ _PROXY_HEADERS = {"forwarded", "via", "x-real-ip"}
 class Access:
     """Permission to use the dashboard. `who` is the user's name or id, stored as text in the audit log.
 
-    The ``view`` role hides job arguments. The ``act`` role shows them, and may also retry, delete and pause.
+    The ``view`` role hides job arguments. The ``act`` role shows them, and also allows retrying, deleting and pausing.
     """
 
     who: str
@@ -46,7 +46,7 @@ class Access:
 
 
 Authorize = Callable[[], Access | ResponseReturnValue | bool | None]
-"""Returns `Access`, None or False to deny access, or any response, such as a redirect to a login page."""
+"""Returns `Access` to grant access, None or False to deny it, or a response such as a redirect to a login page."""
 
 
 def is_local_request() -> bool:
@@ -66,7 +66,7 @@ def browser_id() -> str:
 
 
 def signer(purpose: str) -> URLSafeSerializer | None:
-    """Return a signer that uses the app's secret key, which all web processes share, or None without a key."""
+    """Return a signer that uses the app's secret key, or None if no key is set. All web processes share the key."""
     key = current_app.secret_key
     if not key:
         return None
@@ -75,7 +75,7 @@ def signer(purpose: str) -> URLSafeSerializer | None:
 
 
 def form_token(browser: str) -> str:
-    """Return the CSRF token for this browser. Without a secret key it is empty, and never accepted."""
+    """Return the CSRF token for this browser. Without a secret key, the token is empty and is never accepted."""
     found = signer("form")
     return "" if found is None else str(found.dumps(browser))
 

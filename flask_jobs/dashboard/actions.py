@@ -1,4 +1,4 @@
-"""The dashboard's POST views. Each takes its targets from the form, and is logged with the user's name."""
+"""The dashboard's POST views. Each view reads its targets from the form and logs the action with the user's name."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ _MAX_LISTED_IDS = 20
 # The prefix of form inputs that set a job's field.
 _FIELD = "field."
 
-# The prefix used by the job page's form, which is prefilled with the old values. New values keep the old types.
+# The input prefix of the job page's form, which is prefilled with the old values. Edited values keep their types.
 _EDITED = "edited."
 
 _COMMAND_EFFECTS = {
@@ -127,7 +127,7 @@ def cancel(current: DashboardRequest) -> Response:
 
 
 def cancel_batch(current: DashboardRequest) -> Response:
-    """Cancel a batch, skipping the members that have not started. Asks for confirmation."""
+    """Cancel a batch, skipping its jobs that have not started. Asks for confirmation."""
     driver, batch_id = current.bound.require(RunsBatches), validation.job_id(request.form.get("batch", ""))
     batch = driver.batch(batch_id)
     if batch is not None and _needs_confirmation():
@@ -140,7 +140,7 @@ def cancel_batch(current: DashboardRequest) -> Response:
 
 
 def stop(current: DashboardRequest) -> Response:
-    """Request that running jobs be stopped, which fails them. Asks for confirmation."""
+    """Ask running jobs to stop, which marks them as failed. Asks for confirmation."""
     if not (ids := _ids()):
         return _nothing_selected(current, "jobs")
     if _needs_confirmation():
@@ -163,7 +163,7 @@ def promote(current: DashboardRequest) -> Response:
 
 
 def run_retries(current: DashboardRequest) -> Response:
-    """Run the retries that match the submitted search and cause now."""
+    """Immediately run the retries that match the submitted search and cause."""
     if (selection := _selection()) is None:
         text, cause_key = _submitted_query() or "", request.form.get("cause")
         queue, cause = current.search(text).queue, validation.cause(cause_key) if cause_key else None
@@ -255,7 +255,7 @@ def _send_command(current: DashboardRequest, command: ControlCommand) -> Respons
 
 
 def run_schedule(current: DashboardRequest) -> Response:
-    """Dispatch the job of a schedule now."""
+    """Dispatch a schedule's job immediately."""
     name = request.form.get("name", "")
     pushed = schedules.run_schedule(current.bound, name, by=current.access.who)
     document = {"schedule": name, "id": pushed.id, "holder": pushed.holder}
@@ -332,7 +332,7 @@ def _confirmation_page(current: DashboardRequest, selection: Selection | None, *
 
 
 def _chunk_response(current: DashboardRequest, rest: Selection, past: str, action: str, back: str) -> Response:
-    """Respond after one chunk of a bulk action: with the result, or with a page that submits the next chunk."""
+    """Respond after one chunk of a bulk action, with either the result or a page that submits the next chunk."""
     document = {"done": rest.done, "total": rest.total, "selection": None if rest.is_over else str(rest)}
     when = f" Start times are spread over {duration(rest.spread)}." if rest.spread else ""
     message = f"{_jobs(rest.done)} {past}.{when}"

@@ -122,9 +122,9 @@ def _read(view: View, current: DashboardRequest, **parts: str) -> Response:
 
 
 def _exempt_from_flask_wtf(blueprint: Blueprint, endpoint: str | None, values: object) -> None:
-    """Leave CSRF protection to `is_forged`: Flask-WTF rejects bearer tokens, and its tokens expire in open tabs.
+    """Exempt the views from Flask-WTF, which rejects bearer tokens and whose tokens expire in open tabs.
 
-    URL value preprocessors run before Flask-WTF's check, regardless of which extension was set up first.
+    `is_forged` protects the views instead. URL value preprocessors always run before Flask-WTF's check.
     """
     if callable(exempt := getattr(current_app.extensions.get("csrf"), "exempt", None)):
         exempt(blueprint)

@@ -14,10 +14,10 @@ from ..operations.notes.stats import MINUTE, Stats
 
 _MINUTES = 60
 
-# Heights in SVG units: a chart above and below its baseline, and a sparkline.
+# Heights in SVG units of the area above a chart's baseline, the area below it, and a sparkline.
 _ABOVE, _BELOW, _SPARK = 48.0, 16.0, 16.0
 
-# Heights in pixels: the row of version labels, and the whole chart.
+# Heights in pixels of the row of version labels and of the whole chart.
 _LABELS, _CHART = 16, 80
 
 # The minimum spacing of version labels in minutes, and their maximum length in characters.
@@ -31,7 +31,7 @@ _ROWS = 12
 class Hour:
     """Counts of done and failed jobs for each of the last 60 minutes, oldest first.
 
-    `begins` is the timestamp of the first minute. `deploys` may include older deploys.
+    `begins` is the timestamp of the first minute. `deploys` may include deploys from before this hour.
     """
 
     begins: float
@@ -54,7 +54,7 @@ class Hour:
 
     @property
     def rows(self) -> list[tuple[float, int, int, list[str]]]:
-        """Five-minute totals: the start time, the done and failed counts, and the versions deployed."""
+        """Return a row per five minutes, with the start time, the done and failed counts, and the versions deployed."""
         step = _MINUTES // _ROWS
         return [
             (
@@ -72,7 +72,7 @@ class Hour:
         return max(*self.done, *self.failed)
 
     def chart(self) -> Markup:
-        """Draw per-minute bars on one scale, done above the baseline and failed below, with a line at each deploy."""
+        """Draw a bar per minute, with done jobs above the baseline and failed jobs below. Lines mark the deploys."""
         scale = min(_ABOVE / max(1, *self.done), _BELOW / max(1, *self.failed))
         top = _LABELS if (marks := self._marks()) else 0
         return Markup(

@@ -1,4 +1,4 @@
-"""Builds the `flask jobs dispatch` command that reproduces a stored job. Calls no job constructor and loads no rows."""
+"""Builds the `flask jobs dispatch` command that reproduces a stored job, without creating jobs or loading models."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ from ..serializer.codec import JSON
 
 _MAX_BODY = 4_000
 
-# Metadata that any dispatch of the job creates. The command cannot set options, carried values or a scheduled time.
+# Metadata that every dispatch recreates. The command cannot set options, context values or a scheduled time.
 _DERIVED = {"tags", "title", "trace"}
 
 _ASSIGNMENT = re.compile(r"self\.(\w+) = \1")
 
 
 def dispatch_command(bound: BoundConnection, envelope: Envelope) -> str | None:
-    """Return the command, or None unless it is certain to create an identical job."""
+    """Return the command, or None if it is not guaranteed to create an identical job."""
     serializer = bound.state.serializer
     if len(envelope.body) > _MAX_BODY or envelope.owner or serializer.metadata(envelope).keys() - _DERIVED:
         return None
@@ -69,7 +69,7 @@ def _value_text(cls: type[Job], field: str, value: object) -> str | None:
         encoded = json.dumps(value, default=_to_json)
         for text in (plain, encoded) if isinstance(plain := json.loads(encoded), str) else (encoded,):
             parsed = converted(cls, "", {field: FieldText(text)})[field]
-            # Equality would confuse 1 with 1.0, and a time zone with its offset.
+            # Compare reprs, because equality would confuse 1 with 1.0 and a time zone with its offset.
             if text.isprintable() and "  " not in text and not text.startswith("@") and repr(parsed) == repr(value):
                 return text
     return None
@@ -82,7 +82,7 @@ def _to_json(value: object) -> object:
 
 
 def _stores_its_arguments(job: Job) -> bool:
-    """Whether the job's fields are its unchanged keyword arguments. A constructor may turn euros into cents."""
+    """Whether the constructor stores its keyword arguments unchanged, rather than converting euros to cents, say."""
     cls, fields = type(job), fields_of(job)
     parameters = (job.signature if isinstance(job, TaskJob) else signature_of(cls)).parameters
     keywords = {name for name, one in parameters.items() if one.kind in (one.POSITIONAL_OR_KEYWORD, one.KEYWORD_ONLY)}

@@ -69,9 +69,9 @@ def _causes(current: DashboardRequest, store: StoresFailedJobs) -> Response:
 def _trend(
     cause: str, minutes: Mapping[float, Stats], hours: Mapping[float, Stats], now: float
 ) -> tuple[Markup, str] | None:
-    """Return a sparkline and label for this cause: by minute for the last hour, or else by hour for the last day.
+    """Return a sparkline and label for this cause, or None if there were no failures.
 
-    Returns None if there were no failures.
+    The sparkline shows the last hour by minute, falling back to the last day by hour.
     """
     for stats, span, count, label in ((minutes, MINUTE, 60, "last hour"), (hours, HOUR, 24, "last day")):
         begins = now // span * span
@@ -117,7 +117,7 @@ def _jobs(current: DashboardRequest, store: StoresFailedJobs) -> Response:
 def failed_rows(
     current: DashboardRequest, search: Search, *, limit: int, cause: str | None = None, before: int | None = None
 ) -> Iterator[dict[str, Any]]:
-    """Scan up to `limit` failed jobs, newest first, and yield a row for each, as `first_matches` expects."""
+    """Scan up to `limit` failed jobs, newest first, and yield one row per job for `first_matches`."""
     store = current.bound.require(StoresFailedJobs)
     read_fields = current.state.serializer.open_fields
 

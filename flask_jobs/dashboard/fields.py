@@ -27,7 +27,7 @@ def as_field_text(text: str) -> str | None:
     try:
         value = ast.literal_eval(text)
     except (ValueError, SyntaxError, RecursionError, MemoryError):
-        return text  # a date, an amount, a member of an enum
+        return text  # such as a date, a decimal or an enum member
     if isinstance(value, str):
         # Quote a string that would otherwise be parsed as another type.
         return json.dumps(value) if value.startswith("@") or _is_json(value) else value
@@ -38,7 +38,7 @@ def as_field_text(text: str) -> str | None:
 
 
 def as_text(text: str) -> str:
-    """Format a described value for display. Strings lose their quotes unless they look like another type."""
+    """Format a value from `Serializer.describe` for display. Strings are only quoted if they resemble another type."""
     if not text.startswith(("'", '"')):
         return text
     return as_field_text(text) or text
@@ -57,7 +57,7 @@ def editable(stored: Mapping[str, JSON]) -> dict[str, str]:
 
 
 def edited(form: Mapping[str, str], shown: Mapping[str, str]) -> dict[str, str]:
-    """Return the submitted values that differ from those shown. An empty input that was not prefilled is unchanged."""
+    """Return the submitted values that the user changed. An empty input that was not prefilled counts as unchanged."""
     texts = {field: text.replace("\r\n", "\n") for field, text in form.items()}
     return {field: text for field, text in texts.items() if text != shown.get(field, "")}
 

@@ -126,7 +126,7 @@ def queued_rows(
     from_end: bool = False,
     queues: Sequence[str] | None = None,
 ) -> Iterator[dict[str, Any]]:
-    """Scan up to `limit` queued and running jobs lazily, and yield a row for each, as `first_matches` expects."""
+    """Lazily scan up to `limit` queued and running jobs, and yield one row per job for `first_matches`."""
     driver, now, read_fields = current.bound.require(Inspectable), clock.now(), current.state.serializer.open_fields
     commands = cache(lambda: read_commands(driver))
 
@@ -207,7 +207,7 @@ def job(current: DashboardRequest, job_id: str) -> Response:
 
 
 def _hide_partition_key(job: AnyJob) -> AnyJob:
-    """Return the job with its partition key hidden, because its explanation would quote it."""
+    """Return the job with its partition key hidden, because the job's explanation would otherwise quote the key."""
     ties = job.envelope.ties
     if ties is None or ties.partition is None:
         return job
@@ -294,7 +294,7 @@ def batch(current: DashboardRequest, batch_id: str) -> Response:
 
 
 def _format_history(history: Sequence[Entry]) -> list[tuple[float, str]]:
-    """Format the history as pairs of timestamp and text, collapsing runs of identical releases."""
+    """Format the history as ``(timestamp, text)`` pairs, collapsing consecutive identical releases."""
     lines = []
     for (event, reason), group in groupby(history, key=lambda entry: (entry.event, entry.reason)):
         entries = list(group)
@@ -307,7 +307,7 @@ def _format_history(history: Sequence[Entry]) -> list[tuple[float, str]]:
 
 
 def _format_action(action: Action, job: AnyJob) -> tuple[float, str]:
-    """Format an operator's action on the job as a pair of timestamp and text."""
+    """Format an operator's action on the job as a ``(timestamp, text)`` pair."""
     # A retry is recorded after it completes, by which time a worker may already have run the new job.
     at = min(action.at, job.pushed_at) if job.envelope.id in action.new_ids else action.at
     why, refused = f" ({action.why})" if action.why else "", ", refused" if action.refused else ""

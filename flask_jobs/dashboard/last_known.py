@@ -14,7 +14,7 @@ from ..operations.queues import QueueStatus
 RETRY_AFTER = 5
 """Seconds until the client should retry."""
 
-# After a failed read, pages skip the store for this multiple of the time it took, so that they do not starve the
+# After a failed read, pages skip the store for this multiple of the read's duration. Otherwise they could starve the
 # application's other requests.
 _BACKOFF_FACTOR = 2.0
 
@@ -23,7 +23,7 @@ _MAX_QUEUES = 200
 
 @dataclass(slots=True)
 class LastKnown:
-    """When a store last responded, and the queue sizes last read from it. Timestamps are None until then."""
+    """The time of a store's last response, and the last queue sizes read. Timestamps are None until the first read."""
 
     responded_at: float | None = None
     queues: Sequence[QueueStatus] = ()
@@ -32,7 +32,7 @@ class LastKnown:
     _backoff_until: float = 0.0
 
     def keep(self, queues: Sequence[QueueStatus]) -> None:
-        """Cache the queues' status. If there are too many, keep those with the highest latency."""
+        """Cache the status of the queues. If there are too many, keep the queues with the highest latency."""
         latest = sorted(queues, key=lambda queue: -queue.waiting)[:_MAX_QUEUES]
         self.queues, self.queues_read = sorted(latest, key=lambda queue: queue.name), clock.now()
 

@@ -23,13 +23,13 @@ _DEPLOYS = 200
 # The width of a deploy's label, as a percentage of the chart's width.
 _LABEL_WIDTH = 28.0
 
-# The interval in seconds and the format of the time axis labels, by period.
+# Maps each period to the interval in seconds between its time axis labels, and to their format.
 _TIME_AXES = {"1h": (900, "%H:%M"), "1d": (6 * 3_600, "%H:%M"), "2w": (3 * 86_400, "%d %b")}
 
 
 @dataclass(frozen=True, slots=True)
 class Column:
-    """A column of the table. It also has a chart if it has a `chart` title."""
+    """A column of the table. If `chart` is set, the column also gets a chart with that title."""
 
     label: str
     format: Callable[[float], str]

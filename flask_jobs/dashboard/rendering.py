@@ -20,7 +20,7 @@ from ..operations.formatting import duration, iso, plain, relative, short
 from .fields import as_text
 
 ZONE_COOKIE = "flask_jobs_zone"
-"""The time zone of the browser, such as ``Europe/Berlin``. The script sets it."""
+"""The cookie in which the dashboard's JavaScript stores the browser's time zone, such as ``Europe/Berlin``."""
 
 PAGE_ROWS = 50
 """How many jobs or batches a page lists."""
@@ -103,7 +103,7 @@ def moment(at: float) -> Markup:
 
 
 def exact(at: float) -> str:
-    """Format a timestamp in the browser's time zone, or in UTC if that is unknown: ``2026-03-02 07:00:00 CET``."""
+    """Format a timestamp as ``2026-03-02 07:00:00 CET``, in the browser's time zone if known and otherwise in UTC."""
     local = clock.as_datetime(min(max(at, 0.0), _LAST)).astimezone(browser_zone())
     zone = f"{local:%Z}"
     return f"{local:%Y-%m-%d %H:%M:%S} {f'UTC{zone}' if zone[:1] in '+-' else zone}"

@@ -1,4 +1,4 @@
-"""Dashboard responses: an HTML page, or the document that the matching command prints with ``--json``."""
+"""Builds dashboard responses, either as HTML or as the JSON that the equivalent command prints with ``--json``."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ _MESSAGE_COOKIE = "flask_jobs_message"
 
 _ONE_YEAR = 31_536_000
 
-# Lists do not parse bodies longer than this, because fifty of them would slow the page down.
+# List pages do not parse bodies longer than this, because parsing fifty large bodies would be slow.
 _MAX_SUMMARIZED_BODY = 20_000
 
 _IGNORED_BY_ETAG = re.compile(r'(?<=">)[^<]*</time>|<input type="hidden"[^>]*>')
@@ -76,7 +76,7 @@ class DashboardRequest:
 
     @classmethod
     def from_request(cls, access: Access, state: AppState, last_known: dict[str, LastKnown]) -> DashboardRequest:
-        """Use the connection named in the URL, or else the first one that stores jobs."""
+        """Use the connection specified in the URL, defaulting to the first connection that stores jobs."""
         name = request.args.get("connection") or next(iter(state.stored_connections()), None)
         try:
             settings = state.connections.settings(name)
@@ -91,17 +91,17 @@ class DashboardRequest:
 
     @property
     def driver(self) -> Driver:
-        """The connection's driver. Except in a POST, this is the reader, whose queries have a short timeout."""
+        """The connection's driver. Requests other than POST use the reader, whose queries have a short timeout."""
         connections = self.state.connections
         return connections.driver(self.connection) if request.method == "POST" else connections.reader(self.connection)
 
     @property
     def bound(self) -> BoundConnection:
-        """The connection with `driver`. A missing capability results in a 404 response."""
+        """The connection, bound to `driver`. A missing capability results in a 404 response."""
         return _PageConnection(self.state, self.settings, self.driver)
 
     def search(self, text: str) -> Search:
-        """Parse a search query. Only users who may see fields can search by them."""
+        """Parse a search query. Searching by field requires permission to see job fields."""
         search = Search.parse(text, now=clock.now(), zone=browser_zone())
         return (
             search
@@ -126,7 +126,7 @@ class DashboardRequest:
         return {**document, **hidden}
 
     def summary(self, envelope: Envelope) -> str:
-        """Format a job's fields as one line for lists. Empty if the user may not see them, or the body is large."""
+        """Format a job's fields as one line. Return an empty string if they are hidden or the body is large."""
         if not self.access.may_act or len(envelope.body) > _MAX_SUMMARIZED_BODY:
             return ""
         return summary(self.state.serializer.describe(envelope)["fields"])
@@ -214,9 +214,9 @@ def page(
 
 
 def is_unchanged(current: DashboardRequest) -> bool:
-    """Whether the browser's copy is from the latest snapshot of queue sizes. This reads one row.
+    """Whether the browser's cached page reflects the latest snapshot of queue sizes. This reads one row.
 
-    Without a supervisor taking snapshots, only rendering the page can tell whether it has changed.
+    Without a supervisor taking snapshots, a change can only be detected by rendering the page.
     """
     counted = last_counted(current.driver) if request.if_none_match else None
     return counted is not None and _client_etag()[1] == str(counted)
@@ -254,7 +254,7 @@ def _etag(html: str) -> str:
 
 
 def _set_cookie(response: Response, name: str, value: str, *, seconds: int | None = None) -> None:
-    # Valid for all paths, because a proxy may serve the dashboard under a different one.
+    # The cookie is valid for all paths, because a proxy may serve the dashboard under a different path.
     response.set_cookie(name, value, max_age=seconds, secure=request.is_secure, httponly=True, samesite="Lax")
 
 

@@ -24,7 +24,7 @@ _JOBS_PER_CAUSE = 5
 
 
 def retries(current: DashboardRequest) -> Response:
-    """Show the jobs that are waiting to retry, grouped by cause, or list those of one cause."""
+    """Show the jobs that are waiting to be retried, either grouped by cause or listed for a single cause."""
     driver, text = current.bound.require(Inspectable), request.args.get("q", "").strip()
     cause = validation.cause(cause_key) if (cause_key := request.args.get("cause")) else None
     search, after = current.search(text), request.args.get("after") or None
@@ -62,7 +62,7 @@ def retries(current: DashboardRequest) -> Response:
 
 
 def counts(current: DashboardRequest) -> Response:
-    """Return the navigation badges. The script loads them separately, so that they do not delay the page."""
+    """Return the navigation badges. The browser loads them separately, so that they do not delay the page."""
     driver, now = current.driver, clock.now()
     recorded = recent_queue_sizes(driver, now=now)
     numbers = {"workers": sum(len(report.workers) for report in read_heartbeats(driver) if not report.is_silent)}
@@ -81,6 +81,6 @@ def counts(current: DashboardRequest) -> Response:
 
 
 def _queues_with_retries(driver: Inspectable) -> list[str]:
-    """Return the queues with recent retries, to suggest when other queues' delayed jobs exhaust the scan."""
+    """Return the queues with recent retries. They are suggested if other delayed jobs use up the scan limit."""
     recent = sum_stats(read_stats(driver, since=clock.now() - HOUR).values())
     return sorted({queue for queue, _, stats in recent if stats.outcomes[RETRIED]})

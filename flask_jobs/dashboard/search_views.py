@@ -18,7 +18,7 @@ from .failure_views import failed_rows
 from .job_views import finished_rows, queued_rows, url_for_id
 from .responses import DashboardRequest
 
-# Limits for each of the three sections. Together they cost about as much as searching one list.
+# The row and time limits for each of the three sections. Together they cost about as much as one list search.
 _ROWS, _SECONDS = 20, 0.05
 
 # Shorter text, such as "feed" or "4711", is more likely a word than an id.
@@ -54,6 +54,6 @@ def search(current: DashboardRequest) -> Response:
 
 
 def _is_foreign_id(driver: Inspectable, text: str) -> bool:
-    """Whether a UUID is one of the app's own, such as a partition key. Generated job ids have version 7."""
+    """Whether a UUID belongs to the app, such as a partition key, rather than to a job. Generated ids are UUIDv7."""
     parsed = uuid.UUID(text)
     return parsed.version != 7 and not (find_stored_job(driver, str(parsed)) or trace_job(driver, str(parsed)))

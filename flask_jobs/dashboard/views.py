@@ -43,14 +43,14 @@ _NEXT = 10
 """The number of upcoming jobs shown for a queue."""
 
 _LOCKS = 20
-"""The maximum number of locks, and of rate-limited jobs, shown. Each costs a job lookup."""
+"""The maximum number of locks and of rate-limited jobs to show. Each entry requires a job lookup."""
 
 _ACTIONS = 50
 """The page size of the audit log."""
 
 
 def overview(current: DashboardRequest) -> Response:
-    """Show what needs attention, then the queues."""
+    """Show the current alerts, followed by the queues."""
     driver = current.bound.require(Inspectable)
     store_findings = check_server(current.connection, driver)
     notes = NoteStore(driver, {**STATUS_NOTES, DEPLOYS: READ_DEPLOYS})
@@ -146,7 +146,7 @@ def queue(current: DashboardRequest, queue: str) -> Response:
 
 
 def workers(current: DashboardRequest) -> Response:
-    """Show the workers by host, with the jobs that they run."""
+    """Show the workers by host, with their current jobs."""
     supervisors = read_heartbeats(current.driver)
     hosts = [(host, list(group)) for host, group in groupby(supervisors, key=lambda supervisor: supervisor.host)]
     document = {"supervisors": [asdict(supervisor) for supervisor in supervisors]}

@@ -24,14 +24,14 @@ from .queues import QueueStatus
 from .schedules import ScheduleStatus
 
 STATES = {State.READY: "ready", State.DELAYED: "delayed", State.RESERVED: "running", State.WAITING: "waiting"}
-"""The display names of the states. A job that is reserved for a worker counts as running."""
+"""The display names of the states. A job reserved by a worker counts as running."""
 
 FINISHED = "finished"
 """The state of a job that finished without an error."""
 
 
 def stored_job(job: StoredJob) -> dict[str, Any]:
-    """A stored job without its fields and history."""
+    """Serialize a stored job, omitting its fields and history."""
     return {
         **_summary(job),
         **{name: iso(timestamp) for name, timestamp in timestamps(job).items()},
@@ -42,7 +42,7 @@ def stored_job(job: StoredJob) -> dict[str, Any]:
 
 
 def failed_job(job: FailedJob) -> dict[str, Any]:
-    """A failed job without its fields, traceback and history, and with a shortened error message."""
+    """Serialize a failed job with a truncated error message, omitting its fields, traceback and history."""
     return {
         **_summary(job),
         **{name: iso(timestamp) for name, timestamp in timestamps(job).items()},
@@ -55,7 +55,7 @@ def failed_job(job: FailedJob) -> dict[str, Any]:
 
 
 def finished_job(job: EndedJob) -> dict[str, Any]:
-    """The retained details of a job that finished without an error."""
+    """Serialize the retained details of a job that finished without an error."""
     return {
         "id": job.id,
         "name": job.name,
@@ -73,7 +73,7 @@ def finished_job(job: EndedJob) -> dict[str, Any]:
 
 
 def failure_cause(cause: FailureCause) -> dict[str, Any]:
-    """A group of failed jobs with the same cause."""
+    """Serialize a group of failed jobs that share a cause."""
     return {
         "cause": cause.key,
         "name": cause.name,
@@ -87,7 +87,7 @@ def failure_cause(cause: FailureCause) -> dict[str, Any]:
 
 
 def job_details(job: StoredJob | FailedJob, description: Description) -> dict[str, Any]:
-    """A job with its fields, history and full error."""
+    """Serialize a job, including its fields, history and full error."""
     details = {
         "version": description["version"],
         "tags": description["tags"],
@@ -108,7 +108,7 @@ def job_details(job: StoredJob | FailedJob, description: Description) -> dict[st
 
 
 def job_explanation(job: StoredJob | FailedJob, sentence: str) -> dict[str, Any]:
-    """A job with the sentence that explains its state, and its history."""
+    """Serialize a job, including the explanation of its state and its history."""
     return {
         "id": job.envelope.id,
         "name": job.envelope.name,
@@ -121,7 +121,7 @@ def job_explanation(job: StoredJob | FailedJob, sentence: str) -> dict[str, Any]
 
 
 def job_report(report: JobReport) -> dict[str, Any]:
-    """The keys that `flask jobs explain` and the job's page add to a job."""
+    """Return the extra keys that `flask jobs explain` and the job's page add to a job's document."""
     return {
         "explanation": report.explanation.sentence,
         "served": report.is_served,
@@ -131,7 +131,7 @@ def job_report(report: JobReport) -> dict[str, Any]:
 
 
 def chain(stored: StoredChain, job: StoredJob | FailedJob | None) -> dict[str, Any]:
-    """A chain with its current job and its remaining links."""
+    """Serialize a chain, including its current job and its remaining links."""
     return {
         "chain": stored.id,
         "link": stored.link,
@@ -144,7 +144,7 @@ def chain(stored: StoredChain, job: StoredJob | FailedJob | None) -> dict[str, A
 
 
 def batch(stored: StoredBatch) -> dict[str, Any]:
-    """A batch with its counts."""
+    """Serialize a batch and its job counts."""
     return {
         "id": stored.id,
         "name": stored.name,
@@ -161,7 +161,7 @@ def batch(stored: StoredBatch) -> dict[str, Any]:
 
 
 def queue(read: QueueStatus) -> dict[str, Any]:
-    """The state of a queue."""
+    """Serialize the state of a queue."""
     return {
         "queue": read.name,
         "ready": read.size.ready,
@@ -177,7 +177,7 @@ def queue(read: QueueStatus) -> dict[str, Any]:
 
 
 def rates(read: QueueRates) -> dict[str, Any]:
-    """The jobs per minute that enter and leave a queue."""
+    """Serialize the number of jobs that enter and leave a queue per minute."""
     return {
         "in_a_minute": None if read.added is None else round(read.added, 1),
         "out_a_minute": round(read.ended, 1),
@@ -185,7 +185,7 @@ def rates(read: QueueRates) -> dict[str, Any]:
 
 
 def stats(counted: JobStats) -> dict[str, Any]:
-    """Outcome counts, and the 95th percentiles of wait and run time in seconds."""
+    """Serialize the outcome counts, and the 95th percentiles of wait time and run time in seconds."""
     waits, runs = counted.waits.quantile(0.95), counted.runs.quantile(0.95)
     return {
         **{outcome: counted.outcomes[outcome] for outcome in OUTCOMES},
@@ -195,7 +195,7 @@ def stats(counted: JobStats) -> dict[str, Any]:
 
 
 def finding(found: Finding) -> dict[str, Any]:
-    """A finding."""
+    """Serialize a `Finding`."""
     return {
         "kind": found.kind,
         "subject": found.subject,
@@ -207,12 +207,12 @@ def finding(found: Finding) -> dict[str, Any]:
 
 
 def stopping(stop: StopRequest | None) -> dict[str, str]:
-    """Who requested that a running job be stopped. Empty without a stop request."""
+    """Return who asked to stop a running job. The result is empty if there is no stop request."""
     return {} if stop is None else {"stopped_by": stop.by}
 
 
 def action(done: Action) -> dict[str, Any]:
-    """An audit log entry. "why" and "refused" are None if empty."""
+    """Serialize an audit log entry. Empty "why" and "refused" values become None."""
     return {
         "key": done.key,
         "at": iso(done.at),
@@ -227,7 +227,7 @@ def action(done: Action) -> dict[str, Any]:
 
 
 def schedule(status: ScheduleStatus, outcomes: Mapping[Tick, str], *, last: int = 3) -> dict[str, Any]:
-    """A schedule with its upcoming ticks and recent outcomes."""
+    """Serialize a schedule, including its upcoming ticks and recent outcomes."""
     stored = status.stored
     return {
         "name": status.name,
@@ -243,7 +243,7 @@ def schedule(status: ScheduleStatus, outcomes: Mapping[Tick, str], *, last: int 
 
 
 def ties(held: Ties | None) -> dict[str, object]:
-    """The unique key, chain, batch and partition of a job. Keys that do not apply are left out."""
+    """Serialize a job's unique key, chain, batch and partition, omitting any that do not apply."""
     if held is None:
         return {}
     chain = None if held.chain is None else {"chain": held.chain, "link": "catch" if held.is_callback else held.link}
@@ -254,7 +254,7 @@ def ties(held: Ties | None) -> dict[str, object]:
 
 
 def counters(counted: Counters) -> dict[str, int]:
-    """The counters of a job."""
+    """Serialize a job's counters."""
     return {
         "attempts": counted.attempts,
         "errors": counted.errors,
@@ -264,7 +264,7 @@ def counters(counted: Counters) -> dict[str, int]:
 
 
 def timestamps(job: StoredJob | FailedJob) -> dict[str, float | None]:
-    """A job's timestamps by name."""
+    """Return a job's timestamps, keyed by name."""
     if isinstance(job, FailedJob):
         return {"pushed_at": job.pushed_at, "failed_at": job.failed_at}
     return {
@@ -276,7 +276,7 @@ def timestamps(job: StoredJob | FailedJob) -> dict[str, float | None]:
 
 
 def state_text(job: StoredJob | FailedJob, now: float, stop: StopRequest | None = None) -> str:
-    """The state of a job with its most important time, such as ``due in 5 min``."""
+    """Describe a job's state with the most relevant time, such as ``due in 5 min``."""
     if isinstance(job, FailedJob):
         return f"failed {relative(job.failed_at, now)}"
     if stop is not None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-# Jobs are lost, fail or do not run. A cause ranks above its symptoms.
+# Findings that mean jobs are lost, failing or not running. Root causes rank above their symptoms.
 _URGENT = {
     "store": "The store needs attention",
     "unserved-queue": "A queue has no workers",
@@ -35,10 +35,10 @@ KINDS = tuple(_TITLES)
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """A problem in one or two sentences, with what to do about it. `str()` gives both together.
+    """A short description of a problem, with advice on fixing it. `str()` returns both.
 
-    `kind` is the stable name of the rule that found it. `subject` is a job's name or id, a queue or an option. `title`
-    is a short headline, which defaults to the kind's. `affected` is the number of jobs or attempts, if known.
+    `kind` is the stable name of the rule that found the problem. `subject` is a job name, job id, queue or option.
+    `title` is a short headline that defaults to the title for `kind`. `affected` counts the jobs or attempts, if known.
     """
 
     kind: str
@@ -53,7 +53,7 @@ class Finding:
         object.__setattr__(self, "title", self.title or _TITLES.get(self.kind, "Configuration problem"))
 
     def __str__(self) -> str:
-        """The problem and the advice."""
+        """Return the problem followed by the advice."""
         return f"{self.problem} {self.advice}".rstrip()
 
     @property
@@ -63,7 +63,7 @@ class Finding:
 
 
 def worst_first(findings: Iterable[Finding]) -> list[Finding]:
-    """Rank findings about a running system: the store first, then by urgency, number of affected jobs, and kind."""
+    """Sort runtime findings with store problems first, then by urgency, number of affected jobs, and kind."""
     return sorted(
         findings, key=lambda one: (one.kind != "store", not one.is_urgent, -one.affected, KINDS.index(one.kind))
     )

@@ -23,7 +23,7 @@ def relative(timestamp: float, now: float) -> str:
 
 
 def duration(seconds: float) -> str:
-    """A duration in a suitable unit: "45 s", "5 min", "3 h", "12 d"."""
+    """Format a duration in a suitable unit: "45 s", "5 min", "3 h", "12 d"."""
     seconds = max(seconds, 0.0)
     if round(seconds) < 100:
         return f"{round(seconds)} s"

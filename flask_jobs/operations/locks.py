@@ -25,7 +25,7 @@ _PAGE = 1_000
 
 @dataclass(frozen=True, slots=True)
 class LockStatus:
-    """A held slot of a lock. `key` is readable if the holder's job reveals it; `job` is None if it has ended."""
+    """A held lock slot. `key` is in readable form if it can be recovered. `job` is None if the holder has finished."""
 
     key: str
     hold: Hold
@@ -34,7 +34,7 @@ class LockStatus:
 
 @dataclass(frozen=True, slots=True)
 class TurnStatus:
-    """A job that is waiting for a rate limit. `key` is readable, as in `LockStatus`."""
+    """A job that is waiting for a rate limit. `key` is in readable form if it can be recovered from the job."""
 
     key: str
     turn: BookedTurn
@@ -42,7 +42,7 @@ class TurnStatus:
 
 
 def lock_connection(state: AppState) -> str:
-    """Return the connection that stores the app's locks, unless a middleware names another one."""
+    """Return the default connection for the app's locks. A middleware may specify a different connection."""
     store = state.config.store
     return state.config.default if store is None or store == MEMORY else store
 
@@ -55,7 +55,7 @@ def inspectable_store(bound: BoundConnection) -> InspectableStore:
 
 
 def read_locks(bound: BoundConnection, *, after: tuple[str, int] = ("", -1), limit: int = 50) -> list[LockStatus]:
-    """Return a page of held locks. `after` is the `key` and `place` of the last `hold` on the previous page."""
+    """Return a page of held locks. `after` is the ``(key, place)`` of the last `hold` on the previous page."""
     # Read one extra, because the leader election lock is filtered out.
     holds = inspectable_store(bound).holds(after=after, limit=limit + 1)
     held_by_jobs = [hold for hold in holds if hold.job_id != SUPERVISOR][:limit]
@@ -89,9 +89,9 @@ def find_locks(bound: BoundConnection, key: str) -> list[LockStatus]:
 def free_locks(
     bound: BoundConnection, locks: Sequence[LockStatus], *, by: str | None = None, why: str = ""
 ) -> list[LockStatus]:
-    """Release these slots on behalf of their holders, and return those that were still held.
+    """Release these slots on behalf of their holders, and return the slots that were still held.
 
-    A holder may still be running, so another job may then run concurrently with it.
+    If a holder is still running, another job may then run concurrently with it.
     """
     store = inspectable_store(bound)
     freed = [lock for lock in locks if store.free(lock.hold)]
@@ -102,7 +102,7 @@ def free_locks(
 
 
 def _find(bound: BoundConnection, job_id: str) -> StoredJob | None:
-    """Find the job on the lock's connection, or else on the default connection."""
+    """Find the job on the lock's connection, falling back to the default connection."""
     default = bound.state.config.default
     for each in (bound.driver,) if bound.name == default else (bound.driver, bound.state.connections.reader(default)):
         if isinstance(each, Inspectable) and (job := each.find(job_id)) is not None:
@@ -111,7 +111,7 @@ def _find(bound: BoundConnection, job_id: str) -> StoredJob | None:
 
 
 def _find_redacted(bound: BoundConnection, key: str) -> Iterator[LockStatus]:
-    """Yield the locks that are displayed under this redacted key, which ends with the id of their holder."""
+    """Yield the locks that are displayed under this redacted key. The key ends with the holder's job id."""
     store, after = inspectable_store(bound), ("", -1)
     while page := store.holds(after=after, limit=_PAGE):
         for hold in page:
@@ -126,7 +126,7 @@ def _display_key(state: AppState, key: str, job: StoredJob | None) -> str:
 
 
 def _redact_key(state: AppState, key: str, job: StoredJob | None) -> str:
-    """Hide the job's sensitive values in the key. The job's id then tells apart keys that would look the same."""
+    """Hide the job's sensitive values in the key. The job id is added to distinguish otherwise identical keys."""
     if job is None or (redact := state.serializer.redactor(job.envelope)) is None or redact(key) == key:
         return key
     return f"{redact(key)}@{job.envelope.id}"
@@ -140,7 +140,7 @@ def _readable(state: AppState, key: str, job: StoredJob | None) -> str:
         with state.isolated_context():
             found = state.serializer.decode(job.envelope, restores=True)
             return next((text for text in _keys_of(state, found) if stored_key(text) == key), key)
-    except Exception:  # the job's own code: its rows may be gone, and `middleware()` may raise anything
+    except Exception:  # application code: its models may have been deleted, and `middleware()` may raise anything
         return key
 
 

@@ -31,15 +31,15 @@ PAUSED_AFTER = 3_600.0
 # Minimum similarity of a suggested queue name, from 0 to 1. "hihg" and "high" score 0.75.
 _MIN_SIMILARITY = 0.7
 
-# Ready jobs read to find the oldest due one. They are sorted by id, which differs from due order after a delay.
+# How many ready jobs are read to find the oldest. They are sorted by id, so delayed jobs are not in due order.
 _READ_JOBS = 20
 
 
 @dataclass(frozen=True, slots=True)
 class Pause:
-    """A queue's pause. `until` is a timestamp, or None if it lasts until the queue is resumed.
+    """A pause on a queue. `until` is a timestamp, or None if the pause lasts until the queue is resumed.
 
-    `by` is who paused the queue and why, or empty if unknown.
+    `by` says who paused the queue and why. It is empty if that is unknown.
     """
 
     until: float | None = None
@@ -50,11 +50,11 @@ class Pause:
 class QueueStatus:
     """The state of one queue.
 
-    `waiting` is its latency: the seconds since its oldest job became due, or 0. `is_served` is whether a live worker
-    serves it, or None if the driver cannot tell. `paused_until` is None for an indefinite pause, and `paused_by` is who
-    paused it and why, if known. `has_paused_workers` means that all of its workers are paused, and
-    `has_draining_workers` that some are finishing their last jobs. If it has no workers, `similar` is a served queue
-    with a similar name.
+    `waiting` is the latency in seconds since the oldest job became due, or 0. `is_served` indicates whether a live
+    worker serves the queue, and is None if the driver cannot tell. `paused_until` is None for an indefinite pause.
+    `paused_by` says who paused the queue and why, if known. `has_paused_workers` means that all its workers are paused.
+    `has_draining_workers` means that some are finishing their last jobs. If the queue has no workers, `similar` is a
+    served queue with a similar name.
     """
 
     name: str
@@ -171,7 +171,7 @@ def _check_queue(queue: QueueStatus, late_after: float, rates: QueueRates | None
 
 
 def _outlook(queue: QueueStatus, rates: QueueRates | None) -> str:
-    """Describe when the backlog will clear, or that it is growing. Empty if unknown."""
+    """Describe when the backlog will clear, or say that it is growing. Return an empty string if unknown."""
     if rates is None or rates.added is None:
         return ""
     trend = rates.added - rates.ended if rates.trend is None else rates.trend
@@ -191,12 +191,12 @@ def served_queues(supervisors: Sequence[SupervisorReport]) -> set[str]:
 
 
 def similar_served_queue(driver: Driver, queue: str) -> str | None:
-    """Return the served queue that was probably meant."""
+    """Return the served queue whose name `queue` is probably a misspelling of."""
     return similar_queue(queue, served_queues(read_heartbeats(driver)))
 
 
 def similar_queue(queue: str, known: Collection[str]) -> str | None:
-    """Return the known queue that was probably meant. Names that differ only in their digits are different queues."""
+    """Return the known queue that was probably intended. Names that differ only in digits do not count as typos."""
     others = [name for name in known if _without_digits(name) != _without_digits(queue)]
     return next(iter(difflib.get_close_matches(queue, others, n=1, cutoff=_MIN_SIMILARITY)), None)
 
@@ -209,7 +209,7 @@ def _are_served(
     driver: Driver, queues: Sequence[str], supervisors: Sequence[SupervisorReport]
 ) -> Mapping[str, bool | None]:
     reported = served_queues(supervisors)
-    # Workers of earlier releases, and those without a supervisor, only mark their queues.
+    # Standalone workers and workers from earlier releases send no heartbeat. They only mark their queues as served.
     others = [queue for queue in queues if queue not in reported]
     marked = served(driver.store, others) if isinstance(driver, KeepsLocks) else None
     return dict.fromkeys(reported, True) | {queue: None if marked is None else queue in marked for queue in others}
@@ -226,7 +226,7 @@ def _longest_wait(driver: Inspectable, queue: str) -> float:
 
 
 def _due_since(job: StoredJob) -> float:
-    """Return when a ready job became due: the end of its lease or delay, or when it was last queued."""
+    """Return when a ready job became due, which is when its lease or delay expired or when it was last queued."""
     if job.leased_until is not None:
         return job.leased_until
     if job.due is not None:

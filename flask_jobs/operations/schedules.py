@@ -28,7 +28,7 @@ from .notes.kinds import FAILED_RUNS, NoteStore
 # The number of upcoming ticks shown.
 _UPCOMING = 3
 
-# Seconds for which missed runs are reported after the schedule has resumed.
+# How long missed runs are still reported after the schedule has resumed, in seconds.
 _REPORT_GAPS_FOR = 3_600.0
 
 _WITHOUT_JOB = {
@@ -42,8 +42,8 @@ _WITHOUT_JOB = {
 class ScheduleStatus:
     """A schedule that is declared in code, stored, or both.
 
-    `schedule` is None if this code does not declare it, and `stored` is None if no worker has stored it yet. `timing`
-    is the effective timing, and `now` the store's time.
+    `schedule` is None if the running code does not declare it. `stored` is None if no worker has stored it yet.
+    `timing` is the effective timing, and `now` is the store's time.
     """
 
     name: str
@@ -59,7 +59,7 @@ class ScheduleStatus:
 
     @property
     def due_since(self) -> int | None:
-        """The tick that no worker has fired yet, or None if none is due."""
+        """The tick that is due but has not fired yet, or None."""
         is_due = self.stored is not None and self.stored.next <= self.now and not self.is_paused
         return self.stored.next if is_due and self.stored is not None else None
 
@@ -80,7 +80,7 @@ class ScheduleStatus:
 
     @property
     def words(self) -> str:
-        """When the schedule is due, as a phrase."""
+        """A human-readable description of when the schedule runs."""
         return f"{self.timing.in_words}, {self.timing.zone}"
 
     def local(self, tick: float) -> str:
@@ -130,7 +130,7 @@ def check_schedules(statuses: Sequence[ScheduleStatus], *, has_workers: bool = F
 
 
 def _find_recent_gap(ticks: Sequence[Tick], now: float) -> tuple[int, int] | None:
-    """Return the first missed tick and the one at which runs resumed, unless an operator has caught up since."""
+    """Return the first missed tick and the tick at which runs resumed, unless the job was run manually since."""
     for later, tick in pairwise(reversed(ticks)):
         if later.result is TickResult.RUN_NOW or (later is not ticks[-1] and now - later.at > _REPORT_GAPS_FOR):
             break
@@ -167,7 +167,7 @@ def _diagnose(status: ScheduleStatus, stored: StoredSchedule) -> tuple[str, str]
 
 
 def check_cron_steps(state: AppState) -> Iterator[Finding]:
-    """Warn of cron expressions that fire more often than they appear to, such as ``*/120`` for the minute."""
+    """Warn about cron expressions that fire more often than they appear to, such as ``*/120`` in the minute field."""
     for name, schedule in state.registry.schedules.by_name.items():
         for term, field, period in oversized_steps(schedule.cron or ""):
             problem = (
@@ -177,7 +177,7 @@ def check_cron_steps(state: AppState) -> Iterator[Finding]:
 
 
 def read_outcomes(driver: Driver, statuses: Iterable[ScheduleStatus], *, last: int) -> Mapping[Tick, str]:
-    """Return the outcome of each schedule's `last` ticks, in a few words."""
+    """Return a short description of the outcome of each schedule's `last` most recent ticks."""
     ticks = [tick for status in statuses for tick in status.last[:last]]
     states = _read_states(driver, {tick.job_id for tick in ticks if tick.job_id and tick.result not in _WITHOUT_JOB})
     return {tick: _WITHOUT_JOB.get(tick.result) or states.get(tick.job_id or "", "ended") for tick in ticks}
@@ -232,7 +232,7 @@ def pause_schedule(bound: BoundConnection, name: str, *, paused: bool, by: str |
             stored, _ = next_state(None, timing, now=now, started_at=now)
         has_changed = (stored.paused_since is not None) is not paused
         if has_changed and not paused:
-            # Skip the paused ticks up to now, because no supervisor may have been running to do so.
+            # Skip the ticks that fell due during the pause, in case no supervisor was running to skip them.
             stored, _ = next_state(stored, Timing.parse(stored.timing), now=now, started_at=now)
         elif (
             not paused
@@ -250,7 +250,7 @@ def pause_schedule(bound: BoundConnection, name: str, *, paused: bool, by: str |
 
 
 def _timing(schedule: Schedule | None, stored: StoredSchedule | None, zone: str) -> Timing | None:
-    """Return the effective timing. A newer release may have stored one that this code cannot parse."""
+    """Return the effective timing. The stored timing may be unparsable if a newer release wrote it."""
     if stored is not None:
         with suppress(InvalidArgument):
             return Timing.parse(stored.timing)
@@ -269,7 +269,7 @@ def _declared(state: AppState, connection: str, name: str) -> Schedule:
 
 
 def _read_states(driver: Driver, job_ids: Collection[str]) -> Mapping[str, str]:
-    """Return the states of those jobs that are stored or have failed."""
+    """Return the state of each of these jobs that is still stored or has failed."""
     if not job_ids or not isinstance(driver, Inspectable):
         return dict.fromkeys(job_ids, "dispatched")
     states = {note.key: "failed" for note in NoteStore(driver).newest(FAILED_RUNS, limit=FAILED_RUNS.keep)}

@@ -17,7 +17,7 @@ from ..notes.kinds import NoteStore
 from ..notes.stats import HOUR, MINUTE, Stats, read_stats, sum_stats
 
 MANY_FAILURES, TIMES_USUAL = 10, 5
-"""A spike is at least this many failures in ten minutes, and this multiple of the usual number."""
+"""A spike needs at least `MANY_FAILURES` failures in ten minutes, and `TIMES_USUAL` times the usual number."""
 
 TIMES_P95 = 10
 """A job is unusually long once it exceeds both `LONG_RUN` and this multiple of its p95 run time."""
@@ -35,7 +35,7 @@ _DAY = 24 * HOUR
 class Baseline:
     """Failure counts by cause for the last day (`failures`) and the last ten minutes (`recent`).
 
-    `runs_p95` is the run time by job name, in seconds. `known_before` are causes that predate the current deploy.
+    `runs_p95` maps job names to p95 run times in seconds. `known_before` holds the causes seen before the last deploy.
     """
 
     failures: Mapping[str, int] = field(default_factory=dict)
@@ -52,7 +52,7 @@ def read_anomalies(
     *,
     now: float,
 ) -> list[Finding]:
-    """Compare `minutes`, the statistics of the `RECENT` window, with the last day. `now` is the store's time."""
+    """Compare the `RECENT` window, whose statistics are in `minutes`, with the last day. `now` is the store's time."""
     recent = sum_stats(minutes.values())
     jobs = [
         job.seconds + report.seconds_ago for report in supervisors for worker in report.workers for job in worker.jobs
@@ -93,7 +93,7 @@ def deployed_ago(supervisors: Sequence[SupervisorReport]) -> float | None:
 def check_failures(
     causes: Sequence[FailureCause], baseline: Baseline, *, deployed: float | None, now: float
 ) -> Iterator[Finding]:
-    """Yield alerts for spikes and for failures new since the deploy `deployed` seconds ago, most frequent first."""
+    """Yield alerts for failure spikes and new failures, most frequent first. `deployed` is the last deploy's age."""
     for cause in sorted(causes, key=lambda cause: -baseline.recent.get(cause.key, 0)):
         recent = baseline.recent.get(cause.key, 0)
         # Exclude the recent window, which the day's count includes.

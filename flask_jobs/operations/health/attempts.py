@@ -33,7 +33,7 @@ class _LatestAttempts:
 def check_attempts(
     driver: Inspectable, queues: Sequence[QueueStatus], minutes: Mapping[float, Stats], *, now: float
 ) -> Iterator[Finding]:
-    """Yield an alert for each job name whose latest attempts mostly failed, while retries may be pending."""
+    """Yield an alert for each job name whose recent attempts mostly failed and that may have retries pending."""
     failing = {
         name: latest
         for name, latest in _count_latest(minutes).items()
@@ -51,7 +51,7 @@ def check_attempts(
 
 
 def _count_latest(minutes: Mapping[float, Stats]) -> Mapping[str, _LatestAttempts]:
-    """Go back only as many minutes as each name needs, so that outages and recoveries both show quickly."""
+    """Count attempts per job name over as few recent minutes as possible, to detect outages and recoveries quickly."""
     counts: defaultdict[str, _LatestAttempts] = defaultdict(_LatestAttempts)
     for minute in sorted(minutes, reverse=True):
         judged = {name for name, latest in counts.items() if max(latest.errors, latest.done) >= MIN_ATTEMPTS}
@@ -68,7 +68,7 @@ def _count_latest(minutes: Mapping[float, Stats]) -> Mapping[str, _LatestAttempt
 
 
 def _sample_delayed(driver: Inspectable, queues: Sequence[str]) -> list[dict[str, Any]]:
-    """Read one page of delayed jobs, however many queues are affected."""
+    """Read a single page of delayed jobs, regardless of how many queues are affected."""
 
     def convert(job: StoredJob) -> dict[str, Any]:
         return {"id": job.envelope.id, "name": job.name, "error": history.latest_failure(job.history)}
@@ -82,7 +82,7 @@ def _sample_delayed(driver: Inspectable, queues: Sequence[str]) -> list[dict[str
 
 
 def _describe(name: str, latest: _LatestAttempts, errors: Sequence[str]) -> Finding:
-    # Only the type, because a message may contain a job's arguments.
+    # Use only the error type, because the message may contain a job's arguments.
     types = Counter(match[1] for error in errors if (match := _ERROR_TYPE.match(error)))
     cause = f", most often with {types.most_common(1)[0][0]}" if types else ""
     problem = f"{name} failed {latest.errors:,} of its last {latest.errors + latest.done:,} attempts{cause}."

@@ -55,7 +55,7 @@ def check_app(
 
 
 def collect_warnings(state: AppState, *, grace: float | None = None) -> list[Finding]:
-    """Return what works but is probably a mistake, such as a timeout above `grace`. `flask jobs check` still passes."""
+    """Return likely mistakes, such as a timeout longer than `grace`. Warnings do not make `flask jobs check` fail."""
     warnings = [*(Finding("settings", message) for message in state.config.warnings()), *check_cron_steps(state)]
     for name, cls in state.registry.jobs().items():
         messages = (*find_misspellings(cls), *options.find_shadowed(cls), *options.find_invalid(cls, only_ignored=True))
@@ -66,7 +66,7 @@ def collect_warnings(state: AppState, *, grace: float | None = None) -> list[Fin
 
 
 def check_atomic_arguments(state: AppState) -> Iterator[Finding]:
-    """Warn of atomic jobs that take a row from a second database. Only running them shows whether they write to it."""
+    """Warn about atomic jobs that take a model from a second database. Whether they write to it cannot be checked."""
     for name, cls in state.registry.jobs().items():
         with suppress(Exception):  # other checks report misconfiguration, and `get_bind` may need a request
             record_options = options.record_options(cls)
@@ -77,14 +77,14 @@ def check_atomic_arguments(state: AppState) -> Iterator[Finding]:
 
 
 def check_grace(timeout: float, grace: float) -> Iterator[Finding]:
-    """Check that a shutdown waits as long as the workers' `--timeout` lets jobs run."""
+    """Check that the shutdown grace period is at least as long as the workers' `--timeout`."""
     if timeout > grace:
         problem = f"--timeout lets jobs run for {timeout:g} s, but a shutdown interrupts them after {grace:g} s."
         yield Finding("timeout", problem, f"Set --grace {timeout:g}, or lower --timeout.", "--grace")
 
 
 def check_jobs(state: AppState) -> Iterator[Finding]:
-    """Check options, queue, connection and limiters of the registered jobs."""
+    """Check the options, queue, connection and limiters of each registered job."""
     for name, cls in state.registry.jobs().items():
         checks: dict[str, Callable[[], object]] = {
             "options": partial(options.check, cls),
@@ -97,12 +97,12 @@ def check_jobs(state: AppState) -> Iterator[Finding]:
                 check()
             except (ConfigurationError, InvalidArgument) as error:
                 yield Finding(kind, f"The job {name} cannot be dispatched. {error}", subject=name)
-            except Exception:  # the job's own code may need real fields or a request; dispatch checks again
+            except Exception:  # application code may need real fields or a request; the check is repeated at dispatch
                 continue
 
 
 def check_record_options(state: AppState, connection: str, driver: Driver, *, connect: bool) -> Iterator[Finding]:
-    """Check that a connection supports `keep_result` and `atomic` for the jobs that use it by default."""
+    """Check that a connection supports `keep_result` and `atomic` if jobs that default to it use these options."""
     for name, cls in state.registry.jobs().items():
         if (options.read_or_default(cls, "connection") or state.config.default) != connection:
             continue
@@ -192,7 +192,7 @@ def _check_connection(state: AppState, cls: type[Job]) -> None:
 
 
 def _check_limiters(state: AppState, cls: type[Job]) -> None:
-    """Check limiters on a job with mocked fields. Errors that mocks may cause are ignored; dispatch checks again."""
+    """Check a job's limiters using mock fields. Errors that the mocks may cause are left to the check at dispatch."""
     if cls.middleware is Job.middleware:
         return
     from unittest.mock import MagicMock  # imported here, because workers should start fast

@@ -1,6 +1,6 @@
-"""The Prometheus exposition format. The only module that needs the `metrics` extra.
+"""Renders the Prometheus exposition format. This is the only module that needs the `metrics` extra.
 
-Labels contain no host, process or id, so deploys add no time series.
+Labels contain no host, process or id, so deploys do not create new time series.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ CONTENT_TYPE = CONTENT_TYPE_LATEST
 def exposition(
     stats: Stats, processes: Mapping[str, int], status: StoreStatus | None, *, expected: Sequence[tuple[str, str]] = ()
 ) -> str:
-    """Render all metrics as text. Store metrics are omitted without a `status`."""
+    """Render all metrics as text. Store metrics are omitted if `status` is None."""
     registry = CollectorRegistry()
     registry.register(_Collector([*_job_metrics(stats, expected), *_pool_metrics(processes), *_store_metrics(status)]))
     return generate_latest(registry).decode()

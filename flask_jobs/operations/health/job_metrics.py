@@ -33,7 +33,7 @@ Measures = dict[str, Any]
 def read_job_metrics(
     notes: NoteStore, period: Period, *, now: float, name: str | None = None
 ) -> tuple[Mapping[str, Measures], Mapping[float, Measures]]:
-    """Return the period's totals by job name, and the time series of one name or all, keyed by interval start."""
+    """Return the period's totals by job name, and a time series for `name` or all jobs, keyed by interval start."""
     start = (now // period.step - period.count + 1) * period.step
     by_name: defaultdict[str, list[Row]] = defaultdict(list)
     by_time: dict[float, list[Row]] = {start + index * period.step: [] for index in range(period.count)}

@@ -44,7 +44,7 @@ def metrics(
 ) -> ProbeResponse:
     """Render the metrics for Prometheus. `processes` is the target number of processes per pool.
 
-    The series of the `expected` pairs of queue and job name start at 0, so that their first increase is visible.
+    The series for each ``(queue, job name)`` pair in `expected` starts at 0, so that its first increase is visible.
     """
     try:
         from .exposition import CONTENT_TYPE, exposition
@@ -71,7 +71,7 @@ def metrics_of_all_hosts(bound: BoundConnection) -> ProbeResponse:
 
 
 def expected_series(bound: BoundConnection, queues: Collection[str] | None = None) -> list[tuple[str, str]]:
-    """Return the default queue and the name of the connection's registered jobs, optionally only for these queues."""
+    """Return ``(default queue, job name)`` for each job registered on the connection, optionally filtered by queue."""
     pairs = [
         (read_or_default(cls, "queue") or bound.settings.queue, name)
         for name, cls in bound.state.registry.jobs().items()
@@ -81,5 +81,5 @@ def expected_series(bound: BoundConnection, queues: Collection[str] | None = Non
 
 
 def pool_name(name: str | None, queues: tuple[str, ...]) -> str:
-    """Return the pool label of one `flask jobs work`: its `--name`, or else its queues."""
+    """Return the pool label of a `flask jobs work` command. This is its `--name`, defaulting to its queues."""
     return name or ",".join(queues)

@@ -18,22 +18,22 @@ from ..notes.kinds import STOPPED_PARTITIONS, NoteStore
 from ..queues import QueueStatus, read_queues
 
 SCANNED = 1_000
-"""If more jobs than this wait in partitions, pages and commands use the result of the leader's latest scan."""
+"""Above this many jobs waiting in partitions, the dashboard and CLI reuse the leader's latest scan."""
 
-# As many findings as fit into a note.
+# The number of findings that fit into one note.
 _MAX_QUEUES = 50
 
 
 def check_partitions(
     driver: Driver, queues: Sequence[QueueStatus], notes: NoteStore, *, now: float, is_leader: bool
 ) -> list[Finding]:
-    """Return one alert for each queue with stopped partitions. Its subject is the job that failed first."""
+    """Return one alert for each queue with blocked partitions. The alert's subject is the job that failed first."""
     waiting = sum(queue.size.waiting for queue in queues)
     if not waiting or not isinstance(driver, FindsStoppedPartitions):
         return []
     if waiting > SCANNED and not is_leader:
         for note in notes.newest(STOPPED_PARTITIONS, limit=1):
-            with suppress(ValueError, TypeError):  # written by another release
+            with suppress(ValueError, TypeError):  # written by a different release
                 return [Finding(**fields) for fields in json.loads(note.text)]
     stopped = sorted(driver.stopped_partitions(), key=attrgetter("queue", "failed_at", "job_id"))
     findings = [_describe([*group], now) for _, group in groupby(stopped, attrgetter("queue"))][:_MAX_QUEUES]
@@ -43,10 +43,10 @@ def check_partitions(
 
 
 def check_queue_partitions(driver: Inspectable, queue: QueueStatus, *, now: float) -> list[Finding]:
-    """Return the alert for one queue, if it has stopped partitions."""
+    """Return the alert for one queue, if it has blocked partitions."""
     if not queue.size.waiting or not isinstance(driver, StoresFailedJobs):
         return []
-    # A scan covers the whole store, so the sizes of all queues decide whether to use the leader's result.
+    # A scan covers the whole store, so whether to reuse the leader's result depends on the sizes of all queues.
     findings = check_partitions(driver, read_queues(driver), NoteStore(driver), now=now, is_leader=False)
     return [
         finding

@@ -26,7 +26,7 @@ from .attempts import check_attempts
 from .checks import compare_clocks
 from .partitions import check_partitions
 
-# What `read_findings` and `read_status` prefetch.
+# The notes that `read_findings` and `read_status` prefetch.
 FINDING_NOTES = {HEARTBEATS: READ_REPORTS, **prefetch_limits(MINUTE, 11)}
 STATUS_NOTES = {HEARTBEATS: READ_REPORTS, QUEUE_SIZES: 10, STOPPED_PARTITIONS: 1, **prefetch_limits(MINUTE, 61)}
 
@@ -51,7 +51,7 @@ class StoreStatus:
     def latest_failures(self) -> Mapping[str, int]:
         """Permanent failures in the last hour by job name, most frequent first.
 
-        Omits names that already have an alert. Empty if all failed jobs have been retried or deleted.
+        Job names that already have an alert are omitted. The result is empty if no failed jobs remain in the store.
         """
         alerted = {finding.problem.partition(" ")[0] for finding in self.findings if finding.kind.endswith("-failure")}
         counts = Counter[str]()
@@ -94,7 +94,7 @@ def read_findings(
     last_hour: bool = False,
     is_leader: bool = False,
 ) -> StoreStatus:
-    """Read only what alerts need, plus the last hour's statistics and all rates if `last_hour` is set.
+    """Read only the data needed for alerts. `last_hour` adds the last hour's statistics and all queue rates.
 
     `notes` should have prefetched `FINDING_NOTES`.
     """

@@ -1,6 +1,6 @@
-"""Operator actions on individual jobs, batches and queues. Each sends its signal and logs a line.
+"""Operator actions on individual jobs, batches and queues. Each action sends a signal and is logged.
 
-If `by` names an operator, the action is recorded in the audit log with the reason `why`.
+If an operator is passed as `by`, the action is also recorded in the audit log, with `why` as the reason.
 """
 
 from __future__ import annotations
@@ -30,9 +30,10 @@ IN_PARTITION = "The job is waiting for another one in its partition."
 
 @dataclass(slots=True)
 class ActionResult:
-    """Job ids by result: `done`, `unknown`, or `kept` unchanged for one of the `reasons`.
+    """The job ids of an action, grouped by outcome. `kept` jobs were left unchanged, and `reasons` says why.
 
-    After a retry, `new_ids` parallels `done`. Pass an instance to an action to see partial results if it raises.
+    After a retry, `new_ids` holds the new id of each job in `done`. Pass an instance to an action to get partial
+    results even if the action raises.
     """
 
     done: list[str] = field(default_factory=list)
@@ -138,10 +139,10 @@ def promote_jobs(bound: BoundConnection, ids: Iterable[str], *, by: str | None =
 
 
 def stop_jobs(bound: BoundConnection, ids: Iterable[str], *, by: str, why: str = "") -> ActionResult:
-    """Stop jobs that are running or between two attempts. Each fails permanently, with an error that names `by`.
+    """Stop jobs that are running or between attempts. Each job fails permanently, with an error that mentions `by`.
 
-    The current attempt of a job in `done` may still succeed before the request reaches it. Jobs in `kept` are waiting
-    for their first attempt.
+    A job in `done` may still succeed if its current attempt finishes before the request arrives. Jobs in `kept` are
+    waiting for their first attempt.
     """
     driver, notes = bound.require(Inspectable), bound.require(KeepsNotes, "stop running jobs")
     report, running = ActionResult(), list[StoredJob]()
@@ -157,7 +158,7 @@ def stop_jobs(bound: BoundConnection, ids: Iterable[str], *, by: str, why: str =
 
 
 def cancel_batch(bound: BoundConnection, batch_id: str, *, by: str | None = None, why: str = "") -> bool:
-    """Skip the batch's members that have not started. Return False if it is unknown, finished or cancelled."""
+    """Skip the batch's unstarted jobs. Return False if the batch is unknown, finished or already cancelled."""
     driver = bound.require(RunsBatches)
     is_cancelled = driver.cancel_batch(batch_id)
     if is_cancelled:
@@ -208,7 +209,7 @@ def _audited(
 
 
 def _stored(driver: Inspectable, ids: Iterable[str], result: ActionResult) -> Iterator[tuple[str, StoredJob]]:
-    """Yield each stored job with its current id, following manual retries. Other ids are reported as unknown."""
+    """Yield each stored job with its current id, following manual retries. Missing ids are reported as unknown."""
     for job_id in _valid(ids, result):
         if (job := find_latest(driver, job_id)) is None:
             result.unknown.append(job_id)

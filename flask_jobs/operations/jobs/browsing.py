@@ -28,10 +28,10 @@ J = TypeVar("J", StoredJob, FailedJob)
 PAGE = 20
 """The initial page size. It is small because a job body may be a megabyte."""
 
-# The estimated size limit of later pages, and the maximum growth factor per page.
+# The approximate size limit for later pages, and the maximum factor by which the page size grows each time.
 _PAGE_BYTES, _GROWTH = 10_000_000, 8
 
-# The time budget for grouping failed jobs. The next call continues.
+# The time budget for grouping failed jobs. Any remaining jobs are grouped by the next call.
 _GROUP_SECONDS = 0.5
 
 _CAUSE_LENGTH = 16
@@ -49,7 +49,7 @@ def stored_jobs(
 ) -> Iterator[dict[str, Any]]:
     """Yield up to `limit` jobs sorted by id, reading `page` jobs per queue at a time.
 
-    `convert` must return a dict with the "id" and without the body, to bound memory use.
+    `convert` must return a dict that has an "id" key. It must omit the job's body, to keep memory use bounded.
     """
     if state is None and len(queues) > 1 and isinstance(driver, ListsAllJobs):
         return _jobs_by_id(driver, set(queues), after, limit, convert)
@@ -70,9 +70,9 @@ def listed_jobs(
 ) -> Iterator[dict[str, Any]]:
     """Yield up to `limit` jobs in the order that is cheapest for the driver.
 
-    With `ListsInOrder`, a listing of one state or queue is in queue order, which `from_end` reverses. Pass the queue
-    `names` if they are already loaded. Each row from `convert` gains the key "after", the cursor for the next page. An
-    invalid cursor raises `InvalidArgument`.
+    A `ListsInOrder` driver lists a single state or queue in queue order, or in reverse if `from_end` is set. Pass the
+    queue names as `names` if they are already loaded. Each row from `convert` gets an "after" key, which holds the
+    cursor for the next page. An invalid cursor raises `InvalidArgument`.
     """
     is_by_id = after is not None and ":" not in after
     if (
@@ -100,7 +100,7 @@ def failed_jobs(
     convert: Callable[[FailedJob], T],
     cause: str | None = None,
 ) -> Iterator[T]:
-    """Up to `limit` failed jobs, newest first. `convert` returns a value without the job's body."""
+    """Yield up to `limit` failed jobs, newest first. The result of `convert` must not include the job's body."""
     failed = with_cause(driver.failed, cause)
 
     def read(before: int | None, size: int) -> list[tuple[int | None, FailedJob]]:
@@ -112,9 +112,9 @@ def failed_jobs(
 def _read_growing(
     read: Callable[[P, int], list[tuple[P, J]]], after: P, limit: int, convert: Callable[[P, J], T | None]
 ) -> Iterator[T]:
-    """Yield up to `limit` converted jobs, growing the page size as far as their sizes allow.
+    """Yield up to `limit` converted jobs, reading larger pages when the jobs are small enough.
 
-    `read` returns pairs of cursor and job. `convert` returns None to skip a job.
+    `read` returns ``(cursor, job)`` pairs. `convert` returns None to skip a job.
     """
     size = PAGE
     while limit > 0:
@@ -187,10 +187,10 @@ class Page:
 def first_matches(
     rows: Iterable[dict[str, Any]], *, limit: int, scan: int | None = None, seconds: float | None = None
 ) -> Page:
-    """Return up to `limit` rows whose "is_match" is true. Stops after `SEARCHED_JOBS` rows, and a search after 150 ms.
+    """Return up to `limit` rows whose "is_match" is true.
 
-    `scan` and `seconds` replace these limits. The first row may take longer, because some drivers need a page of every
-    queue.
+    The scan stops after `SEARCHED_JOBS` rows, or after 150 ms if any row failed to match. `scan` and `seconds` override
+    these limits. The time starts at the first row, because some drivers must first read a page of every queue.
     """
     matches: list[dict[str, Any]] = []
     read, last, deadline = 0, None, float("inf")
@@ -208,7 +208,7 @@ def first_matches(
 
 
 def read_causes(driver: Driver, *, limit: int = 50, with_latest: bool = True) -> list[FailureCause]:
-    """Return the failure causes, most recent first. `with_latest` groups new failures first, which writes."""
+    """Return the failure causes, newest first. `with_latest` first groups new failures, which writes to the store."""
     if not isinstance(driver, GroupsFailedJobs):
         return []
     try:
@@ -231,7 +231,7 @@ def group_new_failures(driver: Driver, *, seconds: float = _GROUP_SECONDS) -> in
 
 
 def resolve_cause(driver: Driver, cause: str | None) -> str | None:
-    """Group new failures and return the full key of `cause`. Raises if a prefix does not identify one cause."""
+    """Group new failures and return the full key of `cause`. Raises if the prefix is unknown or ambiguous."""
     if cause is None:
         return None
     if not isinstance(driver, GroupsFailedJobs):

@@ -1,7 +1,7 @@
-"""Bulk actions on all matching jobs, in chunks that keep each request or command step short.
+"""Bulk actions on all matching jobs. They run in chunks, so that each request or command step stays short.
 
-A `Selection` holds the filter and a cursor, so another process can continue with the next chunk. An interrupted action
-neither loses nor duplicates a job.
+A `Selection` holds the filter and a cursor, so a different process can continue with the next chunk. An interrupted
+action neither loses nor duplicates a job.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _MIN_SCANNED, _MAX_PAGE_BYTES = 100, 20_000_000
 # Bodies longer than this are dropped from memory before the job is cancelled and reported.
 _MAX_RETAINED_BODY = 100_000
 
-# A job moves only to a state that is read later, so that none is missed.
+# States are read in the order in which jobs pass through them, so that no job is missed.
 _IN_ORDER = (State.WAITING, State.DELAYED, State.READY)
 _STEPS = tuple(map(str, range(len(_IN_ORDER))))
 
@@ -42,7 +42,7 @@ ShouldContinue = Callable[[int], bool]
 
 
 def one_second_budget() -> ShouldContinue:
-    """Return a callback that continues for one second, the time budget of a dashboard request."""
+    """Return a callback that allows one second of work, which is the time budget of a dashboard request."""
     deadline = clock.monotonic() + 1.0
     return lambda done: clock.monotonic() < deadline
 
@@ -60,9 +60,9 @@ def retry_selected(
     by: str | None = None,
     why: str = "",
 ) -> tuple[Selection, list[tuple[str, str]]]:
-    """Retry selected jobs, by default for a second. Return the remaining selection and pairs of old and new ids.
+    """Retry the selected jobs, and return the remaining selection and the ``(old_id, new_id)`` pairs.
 
-    A job stays failed if another job holds its unique key.
+    By default this stops after one second. A job stays failed if another job holds its unique key.
     """
     driver = bound.require(StoresFailedJobs)
     events, pairs = bound.events.of_connection, list[tuple[str, str]]()
@@ -106,7 +106,7 @@ def forget_selected(
         )
         if count or current.is_by_age:
             return replace(current, is_over=not count).after_deleting(count)
-        # Flushing by age skips jobs that stop a partition, so delete those individually.
+        # Flushing by age skips jobs that block a partition, so delete them individually.
         current, ids = _next_failed(driver, current, bound.state.serializer.open_fields)
         return current.after_deleting(sum(map(driver.flush_job, ids[:limit])))
 
@@ -132,9 +132,10 @@ def cancel_selected(
     by: str | None = None,
     why: str = "",
 ) -> Selection:
-    """Delete selected waiting jobs, and return the remaining selection.
+    """Delete the selected waiting jobs, and return the remaining selection.
 
-    Jobs dispatched after the selection are kept, except when clearing a whole queue, which deletes any `total` jobs.
+    Jobs dispatched after the selection was made are kept. The exception is clearing a whole queue, which deletes up to
+    `total` jobs regardless of when they were dispatched.
     """
     driver = bound.driver
     action, events = Action(by or "", "cancel", selection.in_words("waiting"), why=why), bound.events
@@ -200,7 +201,7 @@ def _run(
     action: Action,
     report: Callable[[int], None] = lambda count: None,
 ) -> Selection:
-    """Process chunks until none remain or the callback stops it. Progress is reported even after an error."""
+    """Process chunks until none remain or `should_continue` returns False. Progress is reported even on an error."""
     if selection.search.problem:  # a partly parsed query would match unintended jobs
         raise InvalidArgument(selection.search.problem)
     proceed, current = should_continue or one_second_budget(), selection
@@ -218,7 +219,7 @@ def _run(
 
 
 def _retry_chunk(driver: StoresFailedJobs, selection: Selection) -> tuple[Selection, list[tuple[str, str]]]:
-    """Retry the next chunk, and return old and new ids."""
+    """Retry the next chunk, and return the old and new job ids."""
     upto, queue, name = selection.upto, selection.queue, selection.name
     retry_many = with_cause(driver.retry_many, selection.cause)
     if not selection.spread or not isinstance(driver, SpreadsRetries):
@@ -288,7 +289,7 @@ def _next_waiting(
 def _next_in_order(
     driver: ListsInOrder, selection: Selection, row: Callable[[StoredJob], dict[str, Any]]
 ) -> tuple[Selection, list[StoredJob]]:
-    """Like `_next_waiting`, for stores without an id index, which would scan whole queues for each page."""
+    """Like `_next_waiting`, for stores without an id index, where paging by id would scan whole queues."""
     step, _, cursor = selection.after.partition("/")
     number = int(step) if step in _STEPS else 0
     found = driver.jobs_in_order(queue=selection.queue, state=_IN_ORDER[number], after=cursor, limit=selection.page)
@@ -296,8 +297,8 @@ def _next_in_order(
     if len(read) < selection.page:
         after = f"{number + 1}/"
     else:
-        # A cursor refers to a job, and the store restarts from the first page if the caller has deleted that job. So
-        # use the last job that does not match, if there is one.
+        # A cursor refers to a job. If the caller deletes that job, the store restarts from the first page, so use the
+        # last non-matching job if there is one.
         kept = [each["cursor"] for each in read if each["job"] is None]
         after = f"{number}/{kept[-1] if kept else cursor}"
     is_over = after == f"{len(_IN_ORDER)}/"

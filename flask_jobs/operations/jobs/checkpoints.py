@@ -1,4 +1,4 @@
-"""Summarizes a job's steps, cursors and result for display, and discards them for a retry from the start."""
+"""Summarizes a job's steps, cursors and result for display, and discards them to retry the job from scratch."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from .lookup import find_record
 
 @dataclass(frozen=True, slots=True)
 class RecordSummary:
-    """The names of a job's completed steps, and its cursors and result as text. `problem` says why it is unreadable."""
+    """A job's completed steps, cursors and result, as text. If the record is unreadable, `problem` says why."""
 
     name: str | None = None
     steps: Sequence[str] = ()
@@ -32,7 +32,7 @@ class RecordSummary:
     problem: str | None = None
 
     def facts(self) -> list[tuple[str, str]]:
-        """Labels and values for display. Empty for a job without a record."""
+        """Return labels and values for display, or nothing if the job has no record."""
         facts = [
             ("completed steps", ", ".join(self.steps)),
             *((f"cursor {name}", value) for name, value in self.cursors.items()),
@@ -42,23 +42,23 @@ class RecordSummary:
         return [(label, value) for label, value in facts if value]
 
     def lines(self) -> list[str]:
-        """The facts, one per line."""
+        """Format the summary with one label and value per line."""
         return [f"{label[0].upper()}{label[1:]}: {value}" for label, value in self.facts()]
 
     def document(self) -> dict[str, Any]:
-        """The key that a job's JSON gains if it has a record."""
+        """Return the "record" entry of the job's JSON document, or an empty dict if there is no record."""
         if self.name is None and self.problem is None:
             return {}
         checkpoints = {"steps": list(self.steps), "cursors": dict(self.cursors)}
         return {"record": {**checkpoints, "finished": self.finished, "result": self.result, "problem": self.problem}}
 
     def explain_end(self) -> str:
-        """Explain a job of which only the record remains."""
+        """Describe the outcome of a job when only its record remains."""
         return "The job succeeded." if self.finished else "The job has ended, and no success was recorded."
 
 
 def summarize_record(bound: BoundConnection, job: AnyJob | str, *, hide_values: bool = False) -> RecordSummary:
-    """Read the record of a job, or of the id of one that has ended. Runs no application code."""
+    """Summarize a job's record without running application code. Pass the id if the job is no longer stored."""
     record = _own_record(bound.driver, job if isinstance(job, str) else job.envelope.id)
     try:
         data = RecordData() if record is None else bound.state.records.load(record)
@@ -79,18 +79,18 @@ def summarize_record(bound: BoundConnection, job: AnyJob | str, *, hide_values: 
 
 @contextmanager
 def discarding_checkpoints(driver: StoresFailedJobs, job_id: str) -> Iterator[None]:
-    """Empty the record of a failed job, and restore it unless the block retries the job.
+    """Clear a failed job's record, and restore it afterwards unless the block retries the job.
 
     A crash within the block leaves the failed job without its checkpoints.
     """
-    # In this order, a concurrent retry makes the write fail, so a running job never loses its checkpoints.
+    # Read the record first. A concurrent retry then makes the write fail, so a running job keeps its checkpoints.
     while (record := _own_record(driver, job_id)) is not None and driver.find_failed(job_id) is not None:
         assert isinstance(driver, KeepsRecords)
         if (emptied := driver.write_record(record, "", UNFINISHED_RECORD)) is not None:
             try:
                 yield
             finally:
-                driver.write_record(emptied, record.text, UNFINISHED_RECORD)  # no effect once a retry has moved it
+                driver.write_record(emptied, record.text, UNFINISHED_RECORD)  # a no-op if a retry moved the record
             return
     yield
 
@@ -103,7 +103,7 @@ def _own_record(driver: Driver, job_id: str) -> StoredRecord | None:
 def _name_redactor(
     bound: BoundConnection, job: AnyJob | str, *, record: StoredRecord, name: str
 ) -> Callable[[str], str]:
-    """Return a function that redacts step and cursor names. It hides them entirely if the arguments are unknown."""
+    """Return a function that redacts step and cursor names, entirely if the job's arguments are unknown."""
     body = finished_body(bound.driver, job) if isinstance(job, str) else job.envelope.body
     # A retry may have edited the arguments that the names were derived from.
     if body is None or record.first_id != record.job_id:

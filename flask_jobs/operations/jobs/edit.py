@@ -31,16 +31,16 @@ class EditedText:
 def retry_edited(
     bound: BoundConnection, job: FailedJob, fields: Mapping[str, object], *, by: str | None = None, why: str = ""
 ) -> str:
-    """Dispatch a failed job with these fields changed, delete the failed one, and return the new id.
+    """Dispatch a copy of a failed job with these fields changed, delete the original, and return the new id.
 
-    Values are as for `flask jobs dispatch --field`: rows, JSON values and `FieldText`. Each takes the type of the old
-    value, unless its annotation names one scalar type; an `EditedText` always does. The other fields, including hidden
-    ones, keep their values.
+    As with `flask jobs dispatch --field`, values may be model instances, JSON values or `FieldText`. A new value is
+    converted to the old value's type, unless the field is annotated with a single scalar type. An `EditedText` always
+    keeps the old type. All remaining fields keep their values, including hidden fields.
 
-    A crash between the two steps leaves both jobs. Repeating the call then deletes the failed one, and stores no second
-    job as long as the store remembers its id. A job that stops its partition is replaced atomically, in place.
+    A crash between the two steps leaves both jobs stored. Repeating the call then deletes the failed job, and creates
+    no duplicate as long as the store remembers the new id. A job that blocks its partition is replaced atomically.
 
-    Raises `InvalidArgument` if a field is unknown, if the job would lose its position in a chain, batch or stopped
+    Raises `InvalidArgument` if a field is unknown, if the job would lose its position in a chain, batch or blocked
     partition, or if it was retried or deleted concurrently. Raises `KeyHeld` if another job holds the unique key.
     """
     driver = bound.require(StoresFailedJobs)
@@ -49,7 +49,7 @@ def retry_edited(
         raise InvalidArgument(
             f"The job {old.id} belongs to a {whole}, and would lose its place there. Retry it without changes."
         )
-    # Use a separate context, so that the job's carried values do not leak to the caller.
+    # Use a separate context, so that the context values carried by the job do not leak to the caller.
     push = Context().run(_changed, bound, job, fields)
     if old.stops_partition and isinstance(driver, RetriesInPlace):
         _retry_in_place(driver, old, push.envelope)
@@ -64,7 +64,7 @@ def retry_edited(
 
 
 def _push_and_forget(driver: StoresFailedJobs, old: Envelope, push: Push) -> bool:
-    """Replace the failed job with a new one. Return False if an earlier call has already stored it."""
+    """Replace the failed job with a new job. Return False if an earlier call already stored the new job."""
     (pushed,) = driver.push([push])
     if pushed.holder not in (None, pushed.id):
         raise key_held(replace(push.envelope, id=old.id), pushed.holder)
@@ -100,7 +100,7 @@ def _already_handled(old: Envelope) -> InvalidArgument:
 
 
 def position_lost_by_editing(driver: Driver, envelope: Envelope) -> str | None:
-    """Return "chain", "batch" or "partition" if an edited job would lose its place there, else None."""
+    """Return "chain", "batch" or "partition" if editing would cost the job its position there, otherwise None."""
     ties = envelope.ties
     if ties is None:
         return None
@@ -111,7 +111,7 @@ def position_lost_by_editing(driver: Driver, envelope: Envelope) -> str | None:
 def _changed(bound: BoundConnection, job: FailedJob, fields: Mapping[str, object]) -> Push:
     builder = bound.state.dispatcher.builder
     with bound.state.isolated_context():
-        # Restore the carried values, so that the new job inherits them.
+        # Restore the context values carried by the job, so that the new job inherits them.
         found = bound.state.serializer_for(bound.driver).decode(job.envelope, restores=True)
         named = builder.connection_for(None, Options(connection=bound.name))
         return builder.build_changed(_with_fields(found, job.name, fields), named, job.envelope)

@@ -1,4 +1,4 @@
-"""Explains why a job is waiting, running or failed. Pure functions of the stored job and the time."""
+"""Explains why a job is waiting, running or failed. The functions are pure: they use only the job and the time."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ from ..queues import Pause
 
 @dataclass(frozen=True, slots=True)
 class Explanation:
-    """A sentence on the job's current state, its history (oldest first), and its latest error or traceback, if any."""
+    """A sentence describing a job's state, plus its history (oldest first) and any latest error or traceback."""
 
     sentence: str
     transitions: tuple[str, ...]
     error: str
 
     def past(self) -> Iterator[str]:
-        """The lines to print after the sentence."""
+        """The lines to print below the state description."""
         yield from (f"- {line}" for line in self.transitions)
         if self.error:
             yield from ("", *self.error.splitlines())
@@ -42,8 +42,8 @@ def explain(
 ) -> Explanation:
     """Explain the state of the job at `now`.
 
-    `is_served` is whether a live worker serves the job's queue, `similar` is a served queue with a similar name, and
-    `stopped_by` is who requested that the job be stopped.
+    `is_served` indicates whether a live worker serves the job's queue. `similar` is a served queue with a similar name.
+    `stopped_by` is the operator who asked to stop the job.
     """
     unserved = "no live worker serves this queue" if is_served is False else ""
     if unserved and similar is not None:
@@ -69,7 +69,7 @@ def explain_finished(job: EndedJob, now: float) -> str:
 
 
 def explain_unknown(ended_at: float | None, now: float) -> str:
-    """Describe a job that is not stored: when it ended, or that it may never have existed."""
+    """Describe a job that is not stored, by saying when it finished or that it may never have existed."""
     if ended_at is None:
         return "it has ended, or never existed"
     return f"it ended {relative(ended_at, now)}, and no details were kept"
@@ -88,7 +88,7 @@ def happened(entry: Entry) -> str:
 
 
 def batch_state(batch: StoredBatch, now: float) -> str:
-    """The state of a batch with its most important time, such as ``running for 5 min``."""
+    """Describe a batch's state with the most relevant time, such as ``running for 5 min``."""
     if batch.finished_at is not None:
         cancelled = "" if batch.cancelled_at is None else "cancelled, "
         return f"{cancelled}finished {relative(batch.finished_at, now)}"
@@ -100,7 +100,7 @@ def batch_state(batch: StoredBatch, now: float) -> str:
 
 
 def explain_batch_state(batch: StoredBatch, now: float) -> str:
-    """Explain how many members of a batch have ended, and how."""
+    """Describe how many jobs of a batch have finished, and their outcomes."""
     ended = batch.total - batch.pending
     return (
         f"{ended:,} of {batch.total:,} batch members have ended: {batch.done:,} done, {batch.failed:,} failed, "
@@ -181,7 +181,7 @@ def _in_line(job: StoredJob) -> str:
 
 
 def _ordinal(place: int) -> str:
-    """Format a position: "third", "number 21"."""
+    """Format a position as an ordinal, such as "third" or "number 21"."""
     return _ORDINALS[place] if place < len(_ORDINALS) else f"number {place:,}"
 
 

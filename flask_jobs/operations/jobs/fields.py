@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 
 def job_class(registry: Registry, name: str) -> type[Job]:
-    """The job class registered under this name. Raises `UnknownJob`, which suggests similar names."""
+    """Return the job class registered under this name, or raise `UnknownJob` with suggestions of similar names."""
     try:
         return registry.job_class(name)
     except UnknownJob as error:
@@ -39,7 +39,7 @@ def job_class(registry: Registry, name: str) -> type[Job]:
 
 
 def make_job(cls: type[Job], name: str, fields: Mapping[str, object]) -> Job:
-    """Create the job as application code does, from its class or its function."""
+    """Create the job the way application code would, by calling its class or task function."""
     values = converted(cls, name, fields)
     try:
         if issubclass(cls, TaskJob):
@@ -57,7 +57,7 @@ def _field_names(cls: type[Job]) -> list[str]:
 
 
 def load_model(registry: Registry, session: Callable[[], Session], text: str) -> object:
-    """Load the row that ``@model:key`` names. The parts of a composite key are separated by commas."""
+    """Load the model instance that ``@model:key`` refers to. The parts of a composite key are separated by commas."""
     name, colon, key = text.removeprefix("@").partition(":")
     if not colon:
         raise InvalidArgument(
@@ -94,7 +94,7 @@ def _identity(cls: type, name: str, key: str) -> tuple[object, ...]:
 def _key_part(column: sa.ColumnElement[Any], text: str) -> object:
     try:
         kind = column.type.python_type
-    except NotImplementedError:  # some column types, such as INET, name no Python type
+    except NotImplementedError:  # some column types, such as INET, have no Python type
         return text
     return kind(text) if kind in (int, str, float, uuid.UUID) else text
 
@@ -107,13 +107,13 @@ def _suggestion(name: str, known: Mapping[str, type[Job]]) -> str:
 
 @dataclass(frozen=True, slots=True)
 class FieldText:
-    """The text of a field on the command line: JSON, or plain text."""
+    """A field value as typed on the command line, which is either JSON or plain text."""
 
     text: str
 
     @property
     def value(self) -> object:
-        """The value without an annotation: parsed JSON, or the text if it is not valid JSON."""
+        """The value to use for an unannotated field. This is the parsed JSON, or the text if it is not valid JSON."""
         try:
             return json.loads(self.text)
         except (ValueError, RecursionError):
@@ -125,7 +125,7 @@ class _ConversionError(Exception):
 
 
 def converted(cls: type[Job], name: str, fields: Mapping[str, object]) -> dict[str, object]:
-    """Convert the fields to the types in the job's annotations. Raises `InvalidArgument`, which names the field."""
+    """Convert the fields to the types in the job's annotations. Raises `InvalidArgument`, naming the invalid field."""
     function = _function_of(cls)
     values: dict[str, object] = {}
     for field, value in fields.items():
@@ -137,14 +137,14 @@ def converted(cls: type[Job], name: str, fields: Mapping[str, object]) -> dict[s
 
 
 def converted_like(cls: type[Job], name: str, field: str, old: object, raw: object) -> object:
-    """Convert the new value of a field to the type of the old one, and likewise the values nested in it.
+    """Convert a field's new value to the type of its old value, recursing into nested values.
 
-    `raw` is `FieldText`, a value from JSON, or a row. Raises `InvalidArgument` if the value cannot have that type.
+    `raw` is a `FieldText`, a JSON value or a model instance. Raises `InvalidArgument` if it cannot be converted.
     """
     if old is None:
         return converted(cls, name, {field: raw})[field]
     if isinstance(old, dict) or type(old) in _COLLECTIONS:
-        # Only the annotation knows the type of items that are added to an empty collection.
+        # For items added to an empty collection, only the annotation can provide the type.
         with suppress(_ConversionError):
             return _keep_type(old, _convert(_annotation(_function_of(cls), field), raw))
     try:
@@ -154,7 +154,7 @@ def converted_like(cls: type[Job], name: str, field: str, old: object, raw: obje
 
 
 def is_annotated_as(cls: type[Job], field: str, value: object) -> bool:
-    """Whether the annotation determines this value's type: None for an optional field, or its only scalar type."""
+    """Whether the value has the field's only annotated scalar type, or is None for an optional field."""
     kind = _annotation(_function_of(cls), field)
     kinds = typing.get_args(kind) if typing.get_origin(kind) in (typing.Union, types.UnionType) else (kind,)
     if value is None:
@@ -173,7 +173,7 @@ def _keep_type(old: Any, raw: object) -> object:
         is_aligned = isinstance(old, list | tuple) and len(old) == len(value)
         return kind(map(_keep_type, old if is_aligned else repeat(_typical(old)), value))
     if kind is decimal.Decimal and isinstance(raw, float) and raw == float(old):
-        return old  # unchanged, but JSON has dropped digits
+        return old  # the value is unchanged, but JSON lost precision
     if is_dataclass(kind) and isinstance(value, dict):
         new = _convert(kind, value)
         return rebuild(kind, _keep_entry_types(attributes_of(old), attributes_of(new)))
@@ -190,14 +190,14 @@ def _keep_entry_types(old: Mapping[Any, object], new: Mapping[Any, object]) -> d
     entries = {}
     for text, item in new.items():
         key = keys[str(text)] if str(text) in keys else _keep_type(_typical(old), text)
-        # A dict's existing values only determine a new entry's type if JSON cannot express them.
+        # A new entry takes the type of the existing values only if JSON cannot represent them.
         like = old[key] if key in old else None if _is_json([*old.values()]) else _typical(old.values())
         entries[key] = _keep_type(like, item)
     return entries
 
 
 def _typical(values: abc.Collection[object]) -> object:
-    """Return a sample of the type for added items, or None to keep their JSON types. Raises if that is ambiguous."""
+    """Return an item whose type new items should take, or None to keep their JSON types. Raises if ambiguous."""
     by_type = {type(value): value for value in values if value is not None}
     if len(by_type) == 1:
         return by_type.popitem()[1]
@@ -215,7 +215,7 @@ def _is_json(value: object) -> bool:
 
 
 def _function_of(cls: type[Job]) -> Callable[..., object]:
-    """The function whose parameters are the fields."""
+    """Return the function whose parameters define the job's fields."""
     function: Callable[..., object] = inspect.unwrap(cls.function if issubclass(cls, TaskJob) else cls.__init__)
     return function
 
@@ -224,16 +224,16 @@ def _annotation(function: Callable[..., object], field: str) -> object:
     annotations = annotations_of(function)
     if field not in annotations:
         return Any
-    # Resolved one by one: a name that exists only for type checkers must not affect other fields.
+    # Resolve annotations individually, so that a name defined only for type checkers cannot break other fields.
     holder = type("Holder", (), {"__annotations__": {field: annotations[field]}})
     try:
         return typing.get_type_hints(holder, getattr(function, "__globals__", {}))[field]
-    except Exception:  # an annotation is any expression, and evaluating it may raise anything
+    except Exception:  # an annotation can be any expression, so evaluating it may raise anything
         return Any
 
 
 def _convert(kind: Any, raw: object) -> object:
-    """Convert the value to this type. A value from JSON that is not a string stays as it is if the type allows it."""
+    """Convert the value to this type. A non-string JSON value is left unchanged if the type accepts it."""
     kind = getattr(kind, "__supertype__", getattr(kind, "__value__", kind))
     origin, parts = typing.get_origin(kind), typing.get_args(kind)
     if origin in (typing.Union, types.UnionType):
@@ -276,7 +276,7 @@ def _convert_to_union(kinds: tuple[Any, ...], raw: object) -> object:
     if value is None and type(None) in kinds:
         return None
     expected: list[str] = []
-    # Every text is a valid str, so str is tried last.
+    # Any input is a valid str, so try str last.
     for kind in sorted((kind for kind in kinds if kind is not type(None)), key=lambda kind: kind is str):
         try:
             return _convert(kind, raw)
@@ -288,7 +288,7 @@ def _convert_to_union(kinds: tuple[Any, ...], raw: object) -> object:
 def _choose(
     choices: Sequence[tuple[object, object]], raw: object, names: Mapping[str, object] = types.MappingProxyType({})
 ) -> object:
-    """The choice whose key equals the value, whose key looks like the text, or whose name is the text."""
+    """Return the choice that matches the input by key, by the key's string form, or by name."""
     value = raw.value if isinstance(raw, FieldText) else raw
     text = raw.text if isinstance(raw, FieldText) else value
     for key, choice in choices:

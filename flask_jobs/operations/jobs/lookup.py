@@ -1,4 +1,4 @@
-"""Looks up a job by id, follows its retries, and collects the facts that commands and pages show about it."""
+"""Looks up a job by id, follows its retries, and collects the details shown by the CLI and the dashboard."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ from .browsing import AnyJob, failed_jobs, stored_jobs
 from .explain import Explanation, explain
 
 _SEARCHED_JOBS = 1_000
-"""The maximum number of stored jobs, and of failed jobs, that `first_newer` scans."""
+"""The maximum number of jobs that `first_newer` scans. It applies separately to stored and failed jobs."""
 
 _JOBS_PER_NOTE = 500
 
 
 @dataclass(frozen=True, slots=True)
 class JobReport:
-    """What `flask jobs explain` and the job's page show. `is_served` is None if the driver has no heartbeats."""
+    """The details shown by `flask jobs explain` and the job's page. `is_served` is None without heartbeat support."""
 
     explanation: Explanation
     is_served: bool | None
@@ -53,14 +53,14 @@ def report_on(driver: Driver, job: AnyJob) -> JobReport:
         similar=similar_served_queue(driver, queue) if served is False else None,
         stopped_by=None if stop is None else stop.by,
     )
-    # A retried job does not record when its original was dispatched.
+    # A retried job does not record when the original job was dispatched.
     since = None if retried_from else min([job.pushed_at, *(entry.at for entry in job.history)])
     actions = actions_on(driver, *filter(None, (job.envelope.id, retried_from)), since=since)
     return JobReport(explanation, served, stop, actions)
 
 
 def find_stop_request(driver: Driver, job: AnyJob) -> StopRequest | None:
-    """Return the pending request to stop the job, if it is running."""
+    """Return the pending stop request for a running job, or None."""
     return read_commands(driver).stop_of(job) if isinstance(job, StoredJob) and job.state is State.RESERVED else None
 
 
@@ -70,7 +70,7 @@ def find_stored_job(driver: Inspectable, job_id: str) -> AnyJob | None:
 
 
 def trace_job(driver: Inspectable, job_id: str) -> EndedJob | str | None:
-    """Return what became of a job that is no longer stored: its record if it finished, or its new id if retried."""
+    """Trace a job that is no longer stored. Return its details if it finished, or its new id if it was retried."""
     return find_finished(driver, job_id) or id_of_retry(driver, job_id)
 
 
@@ -80,7 +80,7 @@ def find_record(driver: Driver, job_id: str) -> StoredRecord | None:
 
 
 def chain_of(driver: Driver, job: AnyJob) -> StoredChain | None:
-    """Return the chain in which the job is a link."""
+    """Return the chain that the job belongs to."""
     ties = job.envelope.ties
     if ties is None or ties.chain is None or ties.is_callback or not isinstance(driver, RunsChains):
         return None
@@ -88,7 +88,7 @@ def chain_of(driver: Driver, job: AnyJob) -> StoredChain | None:
 
 
 def record_retries(driver: Driver, pairs: Sequence[tuple[str, str]]) -> None:
-    """Record the old and new ids of a bulk retry. Store errors are ignored: the retry already happened."""
+    """Record the old and new ids of a bulk retry. Store errors are ignored, because the retry already happened."""
     if not pairs:
         return
     chunks = (pairs[start : start + _JOBS_PER_NOTE] for start in range(0, len(pairs), _JOBS_PER_NOTE))

@@ -14,7 +14,7 @@ from ..formatting import iso
 from .browsing import listed_jobs
 from .search import ReadFields, Search
 
-# These history entries do not name an exception.
+# These history entries have no exception type.
 _ERROR_TYPES = {Event.TIMED_OUT: "Timeout", Event.WORKER_DIED: "Worker crash"}
 
 
@@ -66,7 +66,7 @@ class Retry:
 
 @dataclass(slots=True)
 class RetryCause:
-    """The number of retries with one cause, and the one that is due first."""
+    """The number of retries that share a cause, and the retry that is due first."""
 
     next: Retry
     count: int = 0
@@ -83,7 +83,7 @@ def latest_error(job: StoredJob) -> str:
 
 
 def error_text(error: ErrorRecord) -> str:
-    """Return the part of an error that a search covers."""
+    """Return the searchable text of an error."""
     return f"{error.type}: {error.message}"
 
 
@@ -97,9 +97,9 @@ def scan_retries(
     cause: str | None = None,
     after: str | None = None,
 ) -> Iterator[dict[str, Any]]:
-    """Scan up to `limit` delayed jobs, and yield a row for each, as `first_matches` expects.
+    """Scan up to `limit` delayed jobs, and yield one row per job in the format that `first_matches` expects.
 
-    Matching rows have a "retry" and an "envelope". `cause` may be a prefix. No store has an index of retries, because
+    Matching rows have "retry" and "envelope" keys. `cause` may be a prefix. No store has an index of retries, because
     maintaining one would slow down every failed attempt.
     """
 
@@ -128,7 +128,7 @@ def group_retries(retries: Iterable[Retry]) -> list[RetryCause]:
 
 def _latest_failure(job: StoredJob) -> tuple[float, ErrorRecord] | None:
     for entry in reversed(job.history):
-        if entry.event is Event.RETRIED:  # earlier entries belong to the failed job that this one replaces
+        if entry.event is Event.RETRIED:  # earlier entries belong to the original failed job
             return None
         if entry.event is Event.ERROR:
             kind, _, message = entry.reason.partition(":")

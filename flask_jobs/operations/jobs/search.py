@@ -20,10 +20,10 @@ from ..notes.heartbeats import read_heartbeats
 from ..queues import served_queues, similar_queue
 
 ReadFields = Callable[[Envelope], Mapping[str, JSON]]
-"""Returns the stored fields of a job without the sensitive ones: `Serializer.open_fields`."""
+"""Returns a job's stored fields, excluding sensitive fields. See `Serializer.open_fields`."""
 
 QUALIFIERS = ("name", "queue", "error", "tag", "partition", "batch", "since", "until")
-"""The prefixes that may precede a colon."""
+"""The search qualifiers, which are written with a colon, as in ``queue:mail``."""
 
 _MAX_QUERY_LENGTH = 200
 
@@ -75,7 +75,7 @@ class Search:
 
     @classmethod
     def parse(cls, text: str, *, now: float, zone: dt.tzinfo = dt.UTC) -> Search:
-        """Parse any input without raising. Durations count back from `now`; times and dates are in `zone`."""
+        """Parse a query without ever raising. Durations are relative to `now`, and times and dates are in `zone`."""
         search = cls(problem=_LENGTH_ADVICE if len(text.strip()) > _MAX_QUERY_LENGTH else "")
         for quoted in _WORD.findall(text.strip()[:_MAX_QUERY_LENGTH]):
             if word := quoted.replace('"', ""):
@@ -97,12 +97,12 @@ class Search:
         return self.since is not None and at < self.since - _CLOCK_STEP
 
     def without_fields(self, problem: str) -> Search:
-        """Drop any field filters and ignore partition keys, giving `problem` as the reason."""
+        """Remove any field filters and stop matching partition keys. `problem` is the reason to report."""
         is_affected = self.fields or any(word.startswith("partition:") for word in self.words)
         return replace(self, fields=(), covers_partitions=False, problem=problem if is_affected else self.problem)
 
     def matches(self, envelope: Envelope, error: str = "", *, at: float, read_fields: ReadFields) -> bool:
-        """Whether the job matches. `error` is its error text; `at` is when it was dispatched, failed or finished."""
+        """Whether the job matches. `error` is its error text, and `at` is its dispatch, failure or finish time."""
         if (self.since is not None and at < self.since) or (self.until is not None and at > self.until):
             return False
         partition = envelope.partition.said.lower() if envelope.partition and self.covers_partitions else ""
@@ -197,7 +197,7 @@ def misspelt_queues(bound: BoundConnection, queues: Collection[str]) -> dict[str
 
 
 def queue_typo_hint(queue: str, suggestion: str) -> str:
-    """Return the sentence about a queue that is probably misspelt."""
+    """Return the hint for a queue name that is probably misspelt."""
     return f"There are no jobs in queue {queue!r}. Did you mean {suggestion!r}?"
 
 

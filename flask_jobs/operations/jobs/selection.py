@@ -26,14 +26,14 @@ class Selection:
 
     - `text`: a search query, with times in the time zone `zone`.
     - `queue`, `name` and `cause`: exact filters.
-    - `total`: the number of matches at that time, or None if counting needs a scan. The confirmation shows this number,
-      so no more jobs are deleted, even if it comes from an outdated count.
+    - `total`: the number of matches at `asked_at`, or None if counting needs a scan. The user confirms this number,
+      so it caps how many jobs are deleted, even if the count is outdated.
     - `done`: the number of jobs processed so far.
     - `upto`: the position of the newest failed job included.
-    - `older_than`: the minimum age of a failed job at that time, in seconds, or None.
+    - `older_than`: the minimum age of a failed job at `asked_at`, in seconds, or None.
     - `after`: the cursor, for actions that scan jobs.
-    - `page`: the page size for waiting jobs, adapted to the size of those already read.
-    - `spread`: the seconds over which retried jobs are evenly spread; 0 makes them due immediately.
+    - `page`: the page size for waiting jobs, adapted to the size of the jobs already read.
+    - `spread`: the seconds over which retried jobs are evenly spread. 0 makes them due immediately.
     - `due`: when the next retried job is due.
     - `key`: the key of the audit log entry.
     """
@@ -94,7 +94,7 @@ class Selection:
 
     @property
     def is_by_age(self) -> bool:
-        """Whether jobs are selected for being old. Deleting them then skips those that stop a partition."""
+        """Whether jobs are selected by age. Deleting by age skips jobs that block a partition."""
         return self.older_than is not None or self.search.until is not None
 
     @property
@@ -103,7 +103,7 @@ class Selection:
         return PORTION if self.total is None else min(max(self.total - self.done, 0), PORTION)
 
     def after_deleting(self, count: int) -> Selection:
-        """Return the selection with `count` more jobs done. It is over once `total` is reached."""
+        """Return the selection with `count` more jobs done. The selection is complete once `total` is reached."""
         rest = replace(self, done=self.done + count)
         return rest if rest.chunk_size else replace(rest, is_over=True)
 
@@ -120,7 +120,7 @@ class Selection:
 
 
 def _zone(name: str) -> dt.tzinfo:
-    """Return the named time zone. UTC works even without a time zone database."""
+    """Return the time zone with this name. UTC works even without a time zone database."""
     return dt.UTC if name == _UTC else ZoneInfo(name)
 
 
@@ -167,7 +167,7 @@ def select_waiting(driver: Inspectable | Clearable, *, text: str = "", queue: st
 
 
 def selected_queues(driver: Driver, queue: str | None) -> list[str]:
-    """Return the given queue, or all queues for None."""
+    """Return the given queue, or all queues if `queue` is None."""
     if queue is not None:
         return [queue]
     return driver.queues() if isinstance(driver, Inspectable) else []

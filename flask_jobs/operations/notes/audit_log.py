@@ -30,9 +30,10 @@ _MAX_NAME_LENGTH, _MAX_REASON_LENGTH = 200, 500
 class Action:
     """An audit log entry.
 
-    `who` is a dashboard user, or ``user@host`` for a command. `what` is a verb (``retry``), `subject` its object
-    (``queue mail``) and `why` the operator's reason. `count` is the number of affected jobs, if any; `ids` lists the
-    first of them, and `new_ids` their ids after a retry. `refused` explains why the action had no effect.
+    `who` is a dashboard user, or ``user@host`` for a CLI command. `what` is a verb such as ``retry``, and `subject` is
+    its object, such as ``queue mail``. `why` is the operator's reason. `count` is the number of affected jobs, if any.
+    `ids` lists the first few of those jobs, and `new_ids` holds their ids after a retry. `refused` explains why the
+    action had no effect.
     """
 
     who: str
@@ -48,7 +49,7 @@ class Action:
 
 
 def record_action(driver: Driver, action: Action) -> None:
-    """Write an entry, replacing any with the same `key`. Store errors are only logged: the action already happened."""
+    """Write or replace the entry for this `key`. Store errors are only logged, because the action already happened."""
     short = replace(
         action,
         who=action.who[:_MAX_NAME_LENGTH],
@@ -92,7 +93,7 @@ def latest_pauses(driver: Driver) -> Mapping[str, Action]:
 
 
 def subject_of(ids: Collection[str]) -> str:
-    """Return the subject of an action on these jobs: the id of a single job."""
+    """Return the audit log subject for an action on these jobs. For a single job, this is its id."""
     return f"job {next(iter(ids))}" if len(ids) == 1 else "jobs"
 
 

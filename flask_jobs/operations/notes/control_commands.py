@@ -1,6 +1,6 @@
 """Remote control: commands to pause, resume, shut down or restart workers, and requests to stop a job.
 
-A command is a note that expires after a minute; a stop request lasts until its job has ended. Supervisors poll for
+A command is a note that expires after a minute. A stop request lasts until its job has finished. Supervisors poll for
 both every two seconds.
 """
 
@@ -42,9 +42,9 @@ class ControlCommand(Enum):
 
 @dataclass(frozen=True, slots=True)
 class ReceivedCommand:
-    """A command for a supervisor, or for its worker with this `pid`.
+    """A command for a supervisor, or for one of its workers if `pid` is set.
 
-    `id` is unique per command, `supervisor` is a heartbeat key or `EVERY_SUPERVISOR`, and `age` is in seconds.
+    `id` is unique per command. `supervisor` is a heartbeat key or `EVERY_SUPERVISOR`. `age` is in seconds.
     """
 
     id: tuple[str, float]
@@ -70,7 +70,7 @@ class Commands:
 
 @dataclass(frozen=True, slots=True)
 class ChosenWorkers:
-    """All workers of a supervisor, or one of them."""
+    """The target of a command, which is either a single worker or all workers of a supervisor."""
 
     supervisor: SupervisorReport
     worker: WorkerReport | None = None
@@ -104,7 +104,7 @@ def choose_workers(driver: Driver, text: str) -> list[ChosenWorkers]:
 def send_command(
     driver: KeepsNotes, chosen: Sequence[ChosenWorkers], command: ControlCommand, *, by: str, why: str = ""
 ) -> None:
-    """Send a command. A single worker that shuts down is replaced; a supervisor exits with all its workers."""
+    """Send a command. A worker shut down individually is replaced, whereas a supervisor exits with all its workers."""
     text = json.dumps({"order": command.value, "by": by})
     driver.write_notes([CONTROL_COMMANDS.note(_address(each), text) for each in chosen])
     for each in chosen:
@@ -112,7 +112,7 @@ def send_command(
 
 
 def broadcast_restart(driver: Driver, *, by: str) -> None:
-    """Ask all running supervisors to exit gracefully. They see this sooner than `worker.stopping.request_restart`."""
+    """Ask all running supervisors to exit gracefully. This is faster than `worker.stopping.request_restart`."""
     text = json.dumps({"order": ControlCommand.RESTART.value, "by": by})
     NoteStore(driver).write_if_possible(CONTROL_COMMANDS, {f"{EVERY_SUPERVISOR}/all": text})
 
@@ -130,19 +130,19 @@ def request_stops(driver: KeepsNotes, jobs: Sequence[StoredJob], *, by: str) -> 
     if jobs:
         driver.write_notes([StopRequest(job.envelope.id, by, job.pushed_at).to_note() for job in jobs])
     if isinstance(driver, Promotable):
-        # After the write, and for running jobs too: a worker may just have released one with a long backoff.
+        # Promote after the write. Include running jobs, as a worker may just have released one with a long backoff.
         for job in jobs:
             driver.promote(job.envelope.id)
 
 
 def find_stopped_jobs(driver: Driver, commands: Commands) -> dict[str, StoredJob]:
-    """Return by id the jobs that have a stop request and have not ended."""
+    """Return the unfinished jobs that have a stop request, keyed by id."""
     found = map(driver.find_in_store, commands.stops) if isinstance(driver, Inspectable) else ()
     return {job.envelope.id: job for job in found if job is not None and commands.stop_of(job)}
 
 
 def follow_up_stops(driver: KeepsNotes, jobs: Iterable[StoredJob], *, ended: Collection[str]) -> None:
-    """Make stopped jobs due, so that a worker fails them now, and delete the requests for the `ended` job ids."""
+    """Make stopped jobs due so that a worker fails them promptly. Delete the stop requests for the ids in `ended`."""
     for job in jobs:
         if job.state is State.DELAYED and isinstance(driver, Promotable):
             driver.promote(job.envelope.id)

@@ -1,4 +1,4 @@
-"""Deploys: when workers of each version of the application's code (`JOBS_VERSION`) first started."""
+"""Tracks deploys by recording when workers first start with each application version (`JOBS_VERSION`)."""
 
 from __future__ import annotations
 
@@ -15,19 +15,19 @@ from .kinds import DEPLOYS, NoteStore, store_time
 from .stats import HOUR, Stats
 
 READ_DEPLOYS = 20
-"""How many deploys a page reads."""
+"""The number of deploys that a dashboard page reads."""
 
 
 @dataclass(frozen=True, slots=True)
 class Deploy:
-    """The first start of workers with this version, by the store's clock."""
+    """A version, and the store's time when workers first started with it."""
 
     version: str
     at: float
 
 
 class DeployLog:
-    """Records each new version. Only the leader calls it."""
+    """Records each new version. Only the leader uses this class."""
 
     def __init__(self, driver: Driver) -> None:
         self._driver = driver
@@ -51,9 +51,9 @@ def read_deploys(source: Driver | NoteStore, *, limit: int = READ_DEPLOYS) -> li
 
 
 def version_since(cause: FailureCause, deploys: Sequence[Deploy], hours: Mapping[float, Stats]) -> str | None:
-    """Return the version that introduced a failure cause, or None if the cause is older or that is unknown.
+    """Return the version that introduced a failure cause, or None if the cause is older or the version is unknown.
 
-    Only deploys within the hourly statistics `hours` are considered.
+    Only deploys in the period covered by the hourly statistics in `hours` are considered.
     """
     before = [deploy for deploy in deploys if min(hours, default=cause.first_at) <= deploy.at <= cause.first_at]
     latest = max(before, key=lambda deploy: deploy.at, default=None)

@@ -71,7 +71,7 @@ class FinishedNotes:
         self._keep = keep
         self._keep_fields = keep_fields
         self._number = 0
-        # JSON fragments of the current note, and its number of jobs.
+        # The JSON fragments of the current note, and the number of jobs in it.
         self._parts: list[str] = []
         self._size = 0
         self._first = self._last = 0.0
@@ -82,7 +82,7 @@ class FinishedNotes:
         self._names: Counter[str] = Counter()
 
     def add(self, attempts: Iterable[EndedAttempt]) -> list[Note]:
-        """Return the notes to write for those attempts that finished their jobs."""
+        """Record the attempts that finished their jobs, and return the notes to write."""
         now = clock.monotonic()
         refill = (now - self._refilled_at) * self.max_jobs / 2 / self._keep
         self._tokens, self._refilled_at = min(self._tokens + refill, self.max_jobs / 2), now
@@ -104,7 +104,7 @@ class FinishedNotes:
         return f"{self._source}:{self._number}"
 
     def _add(self, chosen: Sequence[EndedAttempt]) -> int:
-        """Add as many jobs as fit and return their number. Starts a new note if the current one is full or old."""
+        """Add as many jobs as fit, and return the count. Starts a new note if the current note is full or too old."""
         first = _ended_at(chosen[0])
         if self._size >= _JOBS_PER_NOTE or (self._size and first - self._first > _SECONDS_PER_NOTE):
             self._number, self._size = self._number + 1, 0
@@ -116,7 +116,7 @@ class FinishedNotes:
         self._size += len(fitting)
         self._last = max(self._last, *map(_ended_at, fitting))
         self._names.update(attempt.name for attempt in fitting)
-        # Integers, because formatting floats would dominate the cost.
+        # Use integers, because formatting floats would dominate the cost.
         rows = [
             (*attempt[:5], int(attempt.due * 1e6), int(attempt.started * 1e6), int(attempt.seconds * 1e6))
             for attempt in fitting
@@ -142,7 +142,7 @@ def _ended_at(attempt: EndedAttempt) -> float:
 
 
 def sample_jobs(finished: Sequence[EndedAttempt], limit: int, known: Counter[str]) -> Sequence[EndedAttempt]:
-    """Return up to `limit` jobs, preferring the slowest of each name, and names that are rare in `known`."""
+    """Return up to `limit` jobs, preferring the slowest job of each name and the names that are rare in `known`."""
     if len(finished) <= limit:
         return finished
     by_name: defaultdict[str, list[EndedAttempt]] = defaultdict(list)
@@ -164,7 +164,7 @@ def finished_jobs(
     # A note's timestamp is the end time of its last job.
     before = None if after is None else (after.ended_at + _SECONDS_PER_NOTE + 1.0, "")
     for note in NoteStore(driver).scan(FINISHED_JOBS, page_size=_PAGE_SIZE, before=before):
-        # All jobs of this note and the next ones ended at `note.at` or before.
+        # All jobs in this note and the remaining notes finished at or before `note.at`.
         while waiting and -waiting[0][0] >= note.at:
             yield heapq.heappop(waiting)[-1]
         for job in _parse(note):
@@ -192,19 +192,19 @@ def ended_at(driver: Driver, job_id: str) -> float | None:
 
 
 def finished_body(driver: Driver, job_id: str) -> str | None:
-    """Return the signed body of a finished job, if the connection keeps the fields of jobs (`keep_fields`)."""
+    """Return the signed body of a finished job, if `keep_fields` is enabled for the connection."""
     note = NoteStore(driver).find(FINISHED_BODIES, job_id)
     return None if note is None else str(json.loads(note.text))
 
 
 class FinishedBodies:
-    """Streams the signed bodies of finished jobs. Look them up newest first."""
+    """Streams the signed bodies of finished jobs. Jobs must be looked up newest first."""
 
     def __init__(self, driver: Driver) -> None:
         self._driver = driver
         self._notes: Iterator[StoredNote] | None = None
         self._read_until = float("inf")
-        # Bodies read ahead, newest first.
+        # Prefetched bodies, newest first.
         self._bodies: dict[str, StoredNote] = {}
 
     def of(self, job: EndedJob) -> str:

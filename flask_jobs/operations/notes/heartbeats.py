@@ -1,4 +1,4 @@
-"""Heartbeats: each supervisor's periodic report on its workers, and expiring marks on the queues being served."""
+"""Heartbeats, in which each supervisor reports on its workers, and expiring marks on the queues being served."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ SILENT_AFTER = 45.0
 """Seconds without a heartbeat after which a supervisor is presumed dead."""
 
 OLD_CODE_AFTER = 600.0
-"""Seconds for which workers may run older code than others, as during a deploy."""
+"""How long workers may run outdated code before an alert is raised, in seconds. This allows time for a deploy."""
 
 MANY_DEATHS, DEATHS_WITHIN = 3, 600.0
-"""This many worker deaths on one host within this many seconds raise an alert."""
+"""An alert is raised if `MANY_DEATHS` workers die on one host within `DEATHS_WITHIN` seconds."""
 
 LONG_RUN = 60.0
-"""Seconds after which a job may be unusually long."""
+"""The minimum run time, in seconds, before a job can be reported as unusually long."""
 
 
 # Seconds between heartbeats, and between checks for changed workers.
@@ -41,7 +41,7 @@ READ_REPORTS = 1_000
 """The maximum number of heartbeats read."""
 
 MARK_SECONDS = 60.0
-"""How long a queue counts as served, at most, after its last worker was killed."""
+"""The maximum time, in seconds, that a queue still counts as served after its last worker is killed."""
 
 # Seconds between marks.
 _MARK_INTERVAL = MARK_SECONDS / 4
@@ -52,7 +52,7 @@ _EXPIRY_TOLERANCE = 1.0
 
 @dataclass(frozen=True, slots=True)
 class RunningJob:
-    """A running job. `seconds` is its run time so far, and `limit` its timeout in seconds, or 0 for none."""
+    """A running job. `seconds` is its run time so far. `limit` is its timeout in seconds, where 0 means no timeout."""
 
     id: str
     name: str
@@ -64,9 +64,9 @@ class RunningJob:
 
 @dataclass(frozen=True, slots=True)
 class WorkerReport:
-    """A worker process. `is_ready` is false during startup; `is_stopping` is true during graceful shutdown.
+    """A worker process. `is_ready` is false during startup, and `is_stopping` is true during graceful shutdown.
 
-    `memory` is its resident size in bytes and `done` its job count, or None if not reported.
+    `memory` is its resident size in bytes, and `done` is its job count. Either is None if it was not reported.
     """
 
     number: int
@@ -89,7 +89,7 @@ class WorkerDeath:
 
 @dataclass(frozen=True, slots=True)
 class SupervisorReport:
-    """The heartbeat of one `flask jobs work`. Its durations were measured `seconds_ago`.
+    """The heartbeat of one `flask jobs work` command. `seconds_ago` is the age of the durations it contains.
 
     `version` is the app's `JOBS_VERSION`. `most_workers` is set if the pool autoscales.
     """
@@ -128,7 +128,7 @@ class SupervisorReport:
 
 
 class SupervisorHeartbeat(RunsPeriodically):
-    """Writes a heartbeat every ten seconds and whenever the workers change, and deletes it on exit."""
+    """Writes a heartbeat every ten seconds and whenever the workers change. Deletes the heartbeat on exit."""
 
     def __init__(self, driver: KeepsNotes, report: Callable[[], SupervisorReport]) -> None:
         self._driver = driver
@@ -153,7 +153,7 @@ class SupervisorHeartbeat(RunsPeriodically):
         changing = (report.is_paused, len(report.deaths), states, long)
         if changing == self._written and now - self._written_at < _REPORT_INTERVAL:
             return
-        # A failed write is retried at the normal interval, because an outage may last.
+        # A failed write is retried at the normal interval, because the outage may be a long one.
         self._written, self._written_at = changing, now
         if NoteStore(self._driver).write_if_possible(HEARTBEATS, {report.key: _text(report)}):
             self._key = report.key
@@ -283,14 +283,14 @@ def _worker(values: dict[str, Any]) -> WorkerReport:
 
 
 class Marks:
-    """One command's queue marks. Each increments a shared counter, so it can be removed independently.
+    """Marks queues as served by one command. Each mark increments a shared counter, so it can be removed separately.
 
     Workers of earlier releases increment the same counters but never decrement them.
     """
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        # By key: the counter's expiry, and this command's share of it.
+        # Maps each key to the counter's expiry and the amount that this command has added.
         self._added: dict[str, tuple[float, int]] = {}
 
     def add(self, queue: str) -> None:
@@ -317,7 +317,7 @@ class Marks:
 
 
 def is_served(store: Store, queue: str) -> bool:
-    """Whether a live worker serves the queue, or one was killed within the last minute."""
+    """Whether a live worker serves the queue, or its last worker was killed within the past minute."""
     return queue in served(store, [queue])
 
 

@@ -1,7 +1,8 @@
-"""Notes are expiring records in the store. A new kind needs no migration and no driver code.
+"""Notes are expiring records in the store. Adding a kind of note requires no migration or driver code.
 
-Most kinds are declared below, each with the module that parses it. Two more carry delivery guarantees and call the
-driver directly: ``schedule`` (`scheduling.scheduler`) and ``sent-and-stored`` (`drivers.brokers`).
+Most kinds are declared below, each with a comment naming the module that parses it. The kinds ``schedule``
+(`scheduling.scheduler`) and ``sent-and-stored`` (`drivers.brokers`) affect delivery guarantees, so those modules call
+the driver directly.
 """
 
 from __future__ import annotations
@@ -53,9 +54,9 @@ HOUR_STATS = NoteKind("figures-3600", 14 * _DAY)  # stats
 
 
 class NoteStore:
-    """Best-effort access to notes: a driver or schema without them behaves like an empty store.
+    """Best-effort access to notes. A driver or schema that does not support notes behaves like an empty store.
 
-    `prefetch` maps kinds to how many of their newest notes to load up front, in one round trip.
+    `prefetch` maps each kind to the number of its newest notes to load up front, in one round trip.
     """
 
     def __init__(self, driver: Driver, prefetch: Mapping[NoteKind, int] | None = None) -> None:
@@ -70,7 +71,7 @@ class NoteStore:
 
     @property
     def store_now(self) -> float | None:
-        """The store's time at the prefetch, or None if it returned no notes."""
+        """The store's time when the notes were prefetched, or None if the prefetch returned no notes."""
         return next((note.at + note.age for notes in self._prefetched.values() for note in notes), None)
 
     def newest(self, kind: NoteKind, *, limit: int, since: float | None = None) -> Sequence[StoredNote]:

@@ -1,4 +1,4 @@
-"""Snapshots of queue sizes, and the arrival rates derived from them. Dispatching itself counts nothing."""
+"""Snapshots of queue sizes. Arrival rates are derived from them, so dispatching does not have to count jobs."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from .kinds import QUEUE_SIZES, NoteStore
 from .stats import MINUTE, Stats, read_stats, sum_stats
 
 COUNTED = 10_000
-"""The maximum jobs per state that a command or page counts, across queues. Longer queues use the latest snapshot."""
+"""How many jobs per state the CLI or dashboard counts across queues. Longer queues use the latest snapshot."""
 
 _MIN_COUNTED = 100
 
@@ -30,7 +30,7 @@ _MAX_SNAPSHOT_AGE = 120.0
 _FAILED = ""
 
 
-# The snapshot interval: in seconds, or as a multiple of the counting time if that is longer.
+# The snapshot interval in seconds. If this multiple of the counting time is longer, it is used instead.
 _SNAPSHOT_INTERVAL, _COST_MULTIPLIER = 28.0, 50.0
 
 _MAX_QUEUES = 500
@@ -75,7 +75,7 @@ class QueueSizeRecorder:
         self._due = began + max(_SNAPSHOT_INTERVAL, _COST_MULTIPLIER * (clock.monotonic() - began))
         text = json.dumps(snapshots if failed <= COUNTED else {**snapshots, _FAILED: [failed]})
         if len(text) <= LONGEST_NOTE:
-            # One key per minute, so its last snapshot wins.
+            # There is one key per minute, so the last snapshot of each minute wins.
             driver.write_notes([QUEUE_SIZES.note(f"{clock.now() // MINUTE:.0f}", text)])
 
 
@@ -100,7 +100,7 @@ def read_rates(
 ) -> Mapping[str, QueueRates]:
     """Return the rates of recently active queues, excluding the time before any supervisor ran.
 
-    `now` is the store's time. Pass `minutes` (statistics) and `snapshots` if they are already loaded.
+    `now` is the store's time. Pass the per-minute statistics and the snapshots if they are already loaded.
     """
     first = _rate_window_start(now)
     minutes = read_stats(driver, since=first) if minutes is None else minutes
@@ -150,8 +150,8 @@ def measure_queues(
 ) -> Mapping[str, Levels | None]:
     """Return each queue's size and latency, or None if the driver cannot measure them.
 
-    A long queue's size comes from the latest snapshot; it is counted in full only if that is missing or outdated. Pass
-    `recent_queue_sizes()` as `recorded` if it is already loaded.
+    A long queue's size comes from the latest snapshot. The queue is only counted in full if the snapshot is missing or
+    outdated. Pass `recent_queue_sizes()` as `recorded` if it is already loaded.
     """
     if not isinstance(driver, MeasuresQueues):
         return dict.fromkeys(queues)
@@ -168,7 +168,7 @@ def measure_queues(
 
 
 def _complete(counted: Sizes, recorded: Sizes, upto: int) -> Sizes | None:
-    """Fill in counts capped at `upto` from a snapshot. Return None if the snapshot is clearly outdated."""
+    """Replace counts that were capped at `upto` with the snapshot's. Return None if the snapshot is clearly stale."""
     pairs = list(zip(astuple(counted), astuple(recorded), strict=True))
     if any(before < upto <= now for now, before in pairs):
         return None
@@ -201,5 +201,5 @@ def _parse(note: StoredNote) -> Mapping[str, Sizes]:
     known = len(fields(Sizes))
     try:
         return {str(queue): Sizes(*map(int, counts[:known])) for queue, counts in json.loads(note.text).items()}
-    except (ValueError, TypeError, AttributeError):  # written by another release
+    except (ValueError, TypeError, AttributeError):  # written by a different release
         return {}

@@ -28,7 +28,7 @@ BOUNDS = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 6
 """Upper bounds of the histogram buckets, in seconds. A final bucket holds the overflow."""
 
 OTHERS = "others"
-"""The queue and name of jobs beyond the first `MAX_JOBS` pairs of queue and name."""
+"""The placeholder queue and job name used once there are more than `MAX_JOBS` distinct pairs."""
 
 MAX_JOBS = 200
 
@@ -41,10 +41,10 @@ Row = Sequence[Any]
 
 _ROLLUPS = {MINUTE: MINUTE_STATS, HOUR: HOUR_STATS}
 
-# A total lists its latest sources, which makes an interrupted roll-up safe to repeat. This bounds that list.
+# Each total lists the raw notes it last merged, so an interrupted roll-up is safe to repeat. This caps the list.
 _ROLLUP_CHUNK = 300
 
-# Skipped and released attempts say nothing about the time that a job takes.
+# Skipped and released attempts do not reflect how long a job takes.
 _TIMED = {DONE, FAILED, RETRIED}
 
 
@@ -52,7 +52,7 @@ _TIMED = {DONE, FAILED, RETRIED}
 class Histogram:
     """The number of values in each bucket of `BOUNDS`, with their sum and maximum in seconds.
 
-    `longest` is infinite if it is unknown, because an earlier release recorded some of the values.
+    `longest` is infinite if some values were recorded by an earlier release, which did not track the maximum.
     """
 
     counts: list[int] = field(default_factory=lambda: [0] * (len(BOUNDS) + 1))
@@ -77,7 +77,7 @@ class Histogram:
         self.longest = max(self.longest, other.longest)
 
     def quantile(self, share: float) -> float | None:
-        """Estimate a quantile by interpolation, in seconds. None if there are no values."""
+        """Estimate a quantile in seconds by interpolation. Return None if there are no values."""
         # The values in a bucket cannot exceed its lower bound by more than the combined excess of all values.
         excess = self.seconds - sum(map(mul, self.counts, (0.0, *BOUNDS)))
         rank, low = math.ceil(share * self.total), 0.0
@@ -110,12 +110,12 @@ class JobStats:
 
     @property
     def failure_rate(self) -> float | None:
-        """The share of attempts that failed, not counting skipped and released ones. None without attempts."""
+        """The fraction of attempts that failed, excluding skipped and released attempts. None if there were none."""
         attempts = self.errors + self.outcomes[DONE]
         return self.errors / attempts if attempts else None
 
     def merge(self, other: JobStats) -> None:
-        """Add other stats."""
+        """Add the statistics in `other` to this instance."""
         self.outcomes.update(other.outcomes)
         self.waits.merge(other.waits)
         self.runs.merge(other.runs)
@@ -133,11 +133,11 @@ class Stats:
         self._jobs: dict[tuple[str, str], JobStats] = {}
 
     def __iter__(self) -> Iterator[tuple[str, str, JobStats]]:
-        """Yield queue, name and stats."""
+        """Yield ``(queue, name, stats)`` tuples."""
         return iter([(queue, name, stats) for (queue, name), stats in list(self._jobs.items())])
 
     def add(self, attempts: Iterable[EndedAttempt]) -> None:
-        """Count attempts."""
+        """Add these attempts to the statistics."""
         last, outcomes, waits, runs = None, Counter[str](), Histogram(), Histogram()
         # Inlined, because the supervisor runs this for every job.
         for _, name, queue, outcome, _, due, started, seconds, cause, _ in attempts:
@@ -161,7 +161,7 @@ class Stats:
                 self.causes[cause] += 1
 
     def merge(self, other: Stats) -> None:
-        """Add other stats."""
+        """Add the statistics in `other` to this instance."""
         self.lost += other.lost
         self.causes.update(other.causes)
         for queue, name, stats in other:
@@ -176,9 +176,9 @@ class Stats:
         return total
 
     def text(self, *sources: str) -> str:
-        """Serialize to JSON. If it is too long for a note, the least frequent jobs are merged into `OTHERS`.
+        """Serialize to JSON. If the result is too long for a note, the least frequent jobs are merged into `OTHERS`.
 
-        `sources` are the keys of the raw notes included.
+        `sources` are the keys of the raw notes that these statistics include.
         """
         rows = sorted(self, key=lambda row: -row[2].outcomes.total())
         max_rows = len(rows)
@@ -242,7 +242,7 @@ def _parse(note: StoredNote) -> tuple[Stats, list[str]]:
 
 
 def _load_row(outcomes: Mapping[str, int], *numbers: Any) -> JobStats:
-    """Convert the columns after queue and name. Rows of earlier releases lack the two maximums."""
+    """Parse the columns that follow the queue and job name. Rows from earlier releases lack the two maximums."""
     return JobStats(Counter(outcomes), _histogram(*numbers[:2], *numbers[4:5]), _histogram(*numbers[2:4], *numbers[5:]))
 
 
@@ -276,7 +276,7 @@ def _rolled_up(driver: KeepsNotes, rows: Sequence[StoredNote], span: float) -> I
 
 
 def prefetch_limits(span: float, count: int) -> Mapping[NoteKind, int]:
-    """Return what a `NoteStore` must prefetch to cover the last `count` minutes or hours."""
+    """Return the `NoteStore` prefetch limits that cover the last `count` minutes or hours."""
     return {RAW_STATS: PORTION, _ROLLUPS[span]: count + 1}
 
 
@@ -300,7 +300,7 @@ def _read(reader: NoteStore, span: float, *, since: float, rows: Sequence[Stored
 
 
 def read_rows(reader: NoteStore, *, since: float, span: float) -> Iterator[tuple[float, Row]]:
-    """Yield the stored rows behind `read_stats`, each with its timestamp. Add them up with `sum_rows`."""
+    """Yield the stored rows that `read_stats` is based on, with their timestamps. Add them up with `sum_rows`."""
     raw, rolled_up = reader.newest(RAW_STATS, since=since, limit=PORTION), set()
     for note in (*reader.newest(_ROLLUPS[span], since=since, limit=PORTION), *raw):
         with suppress(ValueError, KeyError, TypeError, AttributeError):  # an unknown format
