@@ -27,23 +27,23 @@ from .state import ON_TIME, StoredSchedule, Tick, TickResult, next_state
 logger = logging.getLogger(__name__)
 
 KIND = "schedule"
-"""The kind of the notes that hold schedules. Each is keyed by its schedule's name."""
+"""The note kind under which schedules are stored, keyed by schedule name."""
 
 POLL_INTERVAL = 30.0
 """The maximum polling interval for stored schedules, in seconds."""
 
 CONSTRUCTOR_HANGS = "TimeoutError: the constructor has not returned"
-"""The stored problem of a schedule whose job has been under construction for `_HANGS_AFTER` seconds."""
+"""The problem that is stored when a scheduled job's constructor has run for `_HANGS_AFTER` seconds."""
 
 _HANGS_AFTER = 10.0
 
 # Seconds between checks of a constructor that is still running.
 _CONSTRUCTOR_POLL_INTERVAL = 0.25
 
-# Seconds until a note expires. It must outlast any downtime, unless its schedule was removed from the code.
+# Note lifetimes in seconds. A note must outlast any downtime, unless its schedule was removed from the code.
 _LIFETIME, _LIFETIME_IF_REMOVED = 10 * 365 * 86_400.0, 7 * 86_400.0
 
-# If no supervisor claims the stored timing for this many seconds, another one declares its own.
+# If no supervisor claims the stored timing for this many seconds, a supervisor with a different timing replaces it.
 _UNCLAIMED = 3 * POLL_INTERVAL
 
 # Backoff limits after a constructor error, in seconds.
@@ -58,7 +58,7 @@ _MAX_PROBLEM_LENGTH = 500
 # Retry delays after a store error and after a conflict, in seconds.
 _AFTER_ERROR, _AFTER_CONFLICT = 1.0, 0.05
 
-# Timeouts in seconds: the first poll at startup, then the last poll and signal receivers at shutdown.
+# Timeouts in seconds for the first poll at startup, the last poll at shutdown, and signal receivers at shutdown.
 _FIRST_POLL_TIMEOUT, _LAST_POLL_TIMEOUT, _REPORTS_TIMEOUT = 5.0, 1.0, 1.0
 
 # Seconds by which a slow constructor may delay the other schedules.
@@ -68,7 +68,7 @@ _CONSTRUCTOR_WAIT = 0.25
 class ScheduleKeeper:
     """Fires the schedules of one connection, reloading their state every `read_every` seconds.
 
-    `build` constructs a tick's push with the given id, which runs application code. `report` receives each push and its
+    `build` runs application code to construct a tick's push with the given id. `report` receives each push and its
     result. `zone` is the default time zone. `missed` overrides the schedules' catch-up policy.
     """
 
@@ -99,9 +99,9 @@ class ScheduleKeeper:
         return any(entry.build is not None for entry in self._entries)
 
     def fire(self, *, timeout: float | None = None) -> bool:
-        """Fire all due ticks. Return False if another process fired one of them first; then call this again.
+        """Fire all due ticks. Return False after a conflict with a different process, in which case call this again.
 
-        With a `timeout`, constructors run in threads, and a later call fires the ticks of those that exceed it.
+        With a `timeout`, constructors run in threads. If a constructor times out, a later call fires its tick.
         """
         is_done = False
         try:
@@ -135,7 +135,7 @@ class ScheduleKeeper:
             entry.expires_soon = note is not None and _expires_soon(note)
 
     def _steps(self, entry: _Entry, now: float, timeout: float | None) -> Iterator[_Step]:
-        """Yield the steps that the schedule needs now."""
+        """Yield the updates that the schedule currently needs."""
         if clock.monotonic() < entry.retry_at:
             return
         schedule, timing = entry.schedule, entry.timing
@@ -192,7 +192,7 @@ class _Build:
         self.began = clock.monotonic()
 
     def start(self, make: Callable[[int], Push], timeout: float | None) -> None:
-        """Construct the jobs in a thread and wait up to `timeout` seconds; without one, in the calling thread."""
+        """Construct the jobs in a thread, waiting up to `timeout` seconds. Without a timeout, construct them inline."""
         if timeout is None:
             self._run(make)
             return
@@ -217,9 +217,9 @@ class _Build:
 class _Entry:
     """A declared schedule with its note, as last read or written.
 
-    `unclaimed` holds the note's `unclaimed_since`, and the monotonic time when this process first saw it. No job is
-    constructed before `retry_at`, on the same clock; `pause` is the last backoff delay. There is at most one `build`,
-    so a hung constructor occupies only one thread.
+    `unclaimed` holds the note's `unclaimed_since`, and the monotonic time when this process first saw that value. No
+    job is constructed before the monotonic time `retry_at`. `pause` is the last backoff delay. There is at most one
+    `build`, so a hung constructor occupies only one thread.
     """
 
     schedule: Schedule
@@ -239,7 +239,7 @@ class _Entry:
         return self.stored.next if is_own and self.stored is not None else math.inf
 
     def is_idle(self, now: float) -> bool:
-        """Whether the schedule only waits for its next tick."""
+        """Whether the schedule has nothing to do until its next tick."""
         return self.build is None and now < self.next_tick < math.inf
 
     def read(self, text: str | None, *, at: float) -> None:
@@ -271,7 +271,7 @@ class _Step:
 
 
 def _tick_steps(entry: _Entry, build: _Build, stored: StoredSchedule, ticks: Sequence[int]) -> Iterator[_Step]:
-    """Yield a step for each tick whose job is constructed, or one that records why it is not."""
+    """Yield a step for each tick whose job is ready. If a constructor fails or hangs, record the problem instead."""
     if not build.ended.is_set():
         entry.retry_at = clock.monotonic() + _CONSTRUCTOR_POLL_INTERVAL
         if clock.monotonic() - build.began >= _HANGS_AFTER and stored.problem != CONSTRUCTOR_HANGS:
@@ -306,7 +306,7 @@ def _log_irregularities(step: _Step) -> None:
 
 
 def report_tick(events: JobEvents, push: Push, result: Pushed) -> None:
-    """Report the job of a tick, as a dispatch would."""
+    """Report a scheduled job in the same way as a dispatched job."""
     if result.holder is not None:
         events.discarded_duplicate(push.envelope, holder=result.holder, is_expected=True)
     elif result.stored:
@@ -314,7 +314,7 @@ def report_tick(events: JobEvents, push: Push, result: Pushed) -> None:
 
 
 def read_notes(driver: KeepsSchedules, now: float | None = None) -> tuple[float, Mapping[str, StoredNote]]:
-    """Return the store's time, which the caller may know already, and the notes of all schedules by name."""
+    """Return the store's time and all schedule notes by name. Pass `now` if the store's time is already known."""
     notes: dict[str, StoredNote] = {}
     before: tuple[float, str] | None = None
     while page := driver.notes(KIND, before=before, limit=PORTION):
@@ -328,7 +328,7 @@ def read_notes(driver: KeepsSchedules, now: float | None = None) -> tuple[float,
 def expire_removed(driver: KeepsSchedules, declared: Collection[str]) -> None:
     """Set the notes of overdue, undeclared schedules to expire in a week. Paused schedules are kept.
 
-    A supervisor that declares one of them within the week renews its note.
+    If a supervisor declares the schedule within that week, the note is renewed.
     """
     now, notes = read_notes(driver)
     for name, note in notes.items():
@@ -341,7 +341,7 @@ def expire_removed(driver: KeepsSchedules, declared: Collection[str]) -> None:
 
 
 def _expires_soon(note: StoredNote) -> bool:
-    """Whether the note was last written by `expire_removed`, or by an earlier release, which keeps it for a week."""
+    """Whether the note has the one-week lifetime set by `expire_removed` or by an earlier release."""
     return note.until - note.at < _LIFETIME / 2
 
 
@@ -374,7 +374,7 @@ def _schedule_step(name: str, before: str | None, stored: StoredSchedule, push: 
 
 
 def _written_text(step: ScheduleStep, result: Pushed | bool) -> str:
-    """Return the text that the note has after the step."""
+    """Return the note's text after the step."""
     is_dropped = isinstance(result, Pushed) and result.holder is not None
     return step.if_held if is_dropped else step.note.text
 
@@ -385,7 +385,10 @@ def _tick_id(name: str, tick: int) -> str:
 
 
 class Scheduler:
-    """Runs a `ScheduleKeeper` in a thread, so busy workers delay no tick. `make` builds it from a report callback."""
+    """Runs a `ScheduleKeeper` in a thread, so that busy workers never delay a tick.
+
+    `make` takes a report callback and returns the keeper.
+    """
 
     def __init__(self, make: Callable[[Callable[[Push, Pushed], None]], ScheduleKeeper], events: JobEvents) -> None:
         self._events = events
@@ -419,7 +422,7 @@ class Scheduler:
     def _poll(self) -> float:
         try:
             wait = self._keeper.wait() if self._keeper.fire(timeout=_CONSTRUCTOR_WAIT) else _AFTER_CONFLICT
-        except SchemaMissing as error:  # until someone updates the tables, perhaps while this supervisor runs
+        except SchemaMissing as error:  # the tables may be updated while this supervisor is running
             if not self._lacks_tables:
                 log.write(logger, logging.WARNING, "Schedules cannot be fired: %s", error)
             self._lacks_tables = True

@@ -15,10 +15,10 @@ from typing import Any
 from .._internal.cron import Timing
 
 KEPT_TICKS = 20
-"""The length of a schedule's history."""
+"""The number of ticks kept in a schedule's history."""
 
 MAX_CATCH_UP = 100
-"""The maximum number of missed ticks to catch up on. The newest are fired."""
+"""The maximum number of missed ticks to catch up on. If there are more, only the most recent are fired."""
 
 ON_TIME = 60.0
 """Seconds that a tick may be late before it counts as missed."""
@@ -39,7 +39,7 @@ _RESULTS = frozenset(result.value for result in TickResult)
 
 @dataclass(frozen=True, slots=True)
 class Tick:
-    """A past tick. `job_id` is None if no job was dispatched. `DROPPED` means another job held the unique key."""
+    """A past tick. `job_id` is None if no job was dispatched. `DROPPED` means that the unique key was already held."""
 
     at: int
     result: TickResult
@@ -50,11 +50,11 @@ class Tick:
 class StoredSchedule:
     """The stored state of a schedule.
 
-    `timing` is the active timing as text, and `declared_at` the start time of the supervisor that declared it.
+    `timing` is the active timing as text, and `declared_at` is the start time of the supervisor that declared it.
     `replaced` holds the previous timing and its next tick until a tick passes, so that a rollback can resume there.
-    `unclaimed_since`: since when no supervisor has confirmed that its code has this timing. `problem` explains why the
-    next tick's job cannot be constructed. `fired_early` are ticks that had already fired when the clock was set back;
-    they never fire again. `rest` holds the keys that a newer release has added.
+    `unclaimed_since` is the time since which no supervisor has confirmed that its code uses this timing. `problem`
+    explains why the next tick's job cannot be constructed. `fired_early` lists ticks that fired before the clock was
+    set back, and must not fire again. `rest` holds the keys that a newer release has added.
     """
 
     timing: str
@@ -125,11 +125,12 @@ class StoredSchedule:
 
     def is_ahead(self, timing: Timing, now: float) -> bool:
         """Whether waiting for the next tick would skip earlier ones, because the clock was set back."""
-        # A host with different time zone data may also store an unexpected tick, but not one of this timing's.
+        # Different time zone data on another host can also cause an unexpected tick, but it would not match this
+        # timing.
         return self.restarted(timing, now + ON_TIME).next < self.next and timing.after(self.next - 1) == self.next
 
     def has_history_since(self, timestamp: float) -> bool:
-        """Whether the history reaches back to this timestamp, so that it lists every tick that fired after it."""
+        """Whether the history is complete from this timestamp onward."""
         is_complete = len(self.ticks) < KEPT_TICKS
         return not self.ticks or self.ticks[0].at <= timestamp or (is_complete and self.declared_at <= timestamp)
 
@@ -145,11 +146,11 @@ def next_state(
     grace: float | None = None,
     begun: Sequence[int] = (),
 ) -> tuple[StoredSchedule, Sequence[int]]:
-    """Return the schedule's up-to-date state for code with this timing, and the ticks to fire.
+    """Return the schedule's updated state and the ticks to fire, given the timing declared in the code.
 
-    `started_at` is when the supervisor with this code started: the newest declaration wins. `is_unclaimed`: no live
-    supervisor has code with the stored timing. `begun` are ticks whose jobs are already being constructed: newer ticks
-    do not supersede them, or a constructor that is slower than the interval would never dispatch a job.
+    `started_at` is when the declaring supervisor started. The newest declaration wins. `is_unclaimed` means that no
+    live supervisor declares the stored timing. `begun` lists ticks whose jobs are already being constructed. Newer
+    ticks do not supersede them, because a constructor slower than the interval would then never dispatch a job.
     """
     if stored is None:
         return StoredSchedule(str(timing), timing.after(now), started_at), ()
@@ -181,7 +182,7 @@ def _corrected(stored: StoredSchedule, timing: Timing, now: float) -> StoredSche
 
 
 def _redeclared(stored: StoredSchedule, timing: Timing, *, now: float, started_at: float) -> StoredSchedule:
-    """Return the schedule with a new timing, which counts from now, or from an overdue tick of the old timing.
+    """Return the schedule with a new timing that starts now, or at an overdue tick of the old timing.
 
     After a rollback, the restored timing resumes at its pending tick, unless the other timing has fired meanwhile.
     """
@@ -201,12 +202,12 @@ def _redeclared(stored: StoredSchedule, timing: Timing, *, now: float, started_a
 
 
 def _tick_lost_by_change(old: StoredSchedule, timing: Timing, now: float) -> int | None:
-    """Return the overdue tick of the old timing, or else the latest tick of the new one since the last run."""
+    """Return the old timing's overdue tick, falling back to the new timing's latest tick since the last run."""
     if old.next <= now:
         return old.next
     last_run = old.ticks[-1].at if old.ticks else int(old.declared_at)
     passed = next(iter(timing.newest(last_run + 1, now, 1)), None)
-    # A tick that is closer to the last run than to the pending one is just the new time of that last run.
+    # A tick that is closer to the last run than to the pending tick is treated as that same run, rescheduled.
     return passed if passed is not None and (not old.ticks or old.next - passed < passed - last_run) else None
 
 

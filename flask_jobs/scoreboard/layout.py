@@ -60,7 +60,7 @@ RUN = struct.Struct("<BHddH")
 CHECKSUM = struct.Struct("<I")
 
 BACKENDS_SIZE = 1_024
-"""The space for the database backends of one thread: a checksum, and text that ends with a null byte."""
+"""The bytes reserved for one thread's database backends, stored as a checksum and null-terminated text."""
 
 # A record, by offsets from its start.
 
@@ -94,7 +94,7 @@ class JobStage(IntEnum):
     HELD = 0
     """Reserved, but not started."""
     ENTERED = 1
-    """The worker decodes the job or runs its middleware."""
+    """The worker is decoding the job or running its middleware."""
     STARTED = 2
     """The worker has called `handle()`."""
     DONE = 3
@@ -126,7 +126,7 @@ class ControlFlag(IntEnum):
     STOP = 4
     """Stop after the current job and the requested `failed()` calls."""
     RESTART = 8
-    """The stop is part of a restart."""
+    """The requested stop is part of a restart."""
     TIME_IS_UP = 16
     """The command has reached its `--max-time`."""
 
@@ -145,10 +145,11 @@ class HeldEntry:
 
 @dataclass(frozen=True, slots=True)
 class Running:
-    """The running attempt: the position of its job in the pop, its start, its time limit (0: none) and its options.
+    """The running attempt, with its job's position in the pop, start time, time limit and options.
 
-    `limit` counts from `began`, on the monotonic clock that all processes of a host share. `limit` is `TIMER_STOPPED`
-    once middleware and `handle()` have returned. `options` is text for `JobOptions.from_json`, empty if too long.
+    `limit` counts from `began`, on the monotonic clock that all processes of a host share. It is 0 if there is no
+    limit, and `TIMER_STOPPED` once middleware and `handle()` have returned. `options` is the input for
+    `JobOptions.from_json`, or empty if the text was too long.
     """
 
     position: int
@@ -162,9 +163,9 @@ class ThreadView:
     """A snapshot of one worker thread's scoreboard section, as read by the supervisor.
 
     `pending_token` is the token of a pop whose reply has not arrived. `token` and `fetched_at` (monotonic clock) belong
-    to the pop that reserved `held`. `is_busy`: the thread is running application code. `renewed_at` is when the worker
-    itself last sent a renewal that the store confirmed. `not_fetching_at` is when the thread last skipped a fetch,
-    because it was paused or had reached its job limit.
+    to the pop that reserved `held`. `is_busy` is true while the thread runs application code. `renewed_at` is when the
+    worker itself last sent a renewal that the store confirmed. `not_fetching_at` is when the thread last skipped a
+    fetch, because it was paused or had reached its job limit.
     """
 
     number: int
@@ -180,7 +181,7 @@ class ThreadView:
 
     @property
     def current_job(self) -> HeldEntry | None:
-        """The job that the thread has entered and that has no outcome yet."""
+        """The job that the thread has started and not yet finished."""
         for held in self.held:
             if held.stage in (JobStage.ENTERED, JobStage.STARTED):
                 return held
@@ -188,14 +189,14 @@ class ThreadView:
 
     @property
     def running_job(self) -> HeldEntry | None:
-        """The job to which `running` belongs. It may have an outcome by now."""
+        """The job that `running` describes. It may have finished by now."""
         if self.running is None or self.running.position >= len(self.held):
             return None
         return self.held[self.running.position]
 
     @property
     def has_work(self) -> bool:
-        """Whether the thread runs the application's code or holds a job."""
+        """Whether the thread is running application code or holds a job."""
         return self.is_busy or bool(self.unsettled)
 
     @property

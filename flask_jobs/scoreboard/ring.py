@@ -8,13 +8,13 @@ import zlib
 from .layout import Memory
 
 RING_SIZE = 262_144
-"""The size of a ring in bytes: what a busy worker writes in a few tenths of a second."""
+"""The size of a ring in bytes. A busy worker fills it in a few tenths of a second."""
 
 # The total bytes written and read. Only the writer updates the first number, and only the reader the second.
 _POSITIONS = struct.Struct("<QQ")
 _POSITION = struct.Struct("<Q")
 
-# Before each message: its checksum and its length.
+# The header of each message, which holds its checksum and length.
 _HEAD = struct.Struct("<II")
 
 
@@ -54,7 +54,7 @@ class MessageRing:
         while read < written:
             checksum, length = _HEAD.unpack(self._bytes(read, _HEAD.size))
             message = self._bytes(read + _HEAD.size, min(length, self._size))
-            if zlib.crc32(message) != checksum:  # a job has written to this memory
+            if zlib.crc32(message) != checksum:  # a job has corrupted this memory
                 read = written
                 break
             messages.append(message)

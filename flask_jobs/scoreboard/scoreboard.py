@@ -54,7 +54,7 @@ from .ring import RING_SIZE, MessageRing
 from .writer import ScoreboardWriter
 
 PopRecord = tuple[str, float, list[tuple[str, str, str, str, int]]]
-"""The token of a pop, when it was sent, and the id, receipt, queue, name and attempt of each of its jobs."""
+"""A pop's token, the time it was sent, and each job's id, receipt, queue, name and attempt."""
 
 
 class Scoreboard:
@@ -67,7 +67,7 @@ class Scoreboard:
         self._memory = memory
         self._threads = threads
         self.messages = MessageRing(memory, _size(threads)) if len(memory) > _size(threads) else None
-        """The worker's messages to its supervisor; None if the other process runs a release without them."""
+        """The worker's messages to its supervisor, or None if the other process's release does not support them."""
         # The last consistent view of each thread, returned while the thread is writing.
         self._views: dict[int, ThreadView] = {}
         # The last pop of each thread by serial number, so that its JSON is parsed once.
@@ -75,7 +75,7 @@ class Scoreboard:
 
     @classmethod
     def create(cls, threads: int) -> tuple[Scoreboard, int]:
-        """Create an empty scoreboard. Returns it with the file descriptor of its memory, which the caller closes."""
+        """Create an empty scoreboard, and return it with its file descriptor. The caller must close the descriptor."""
         size = _size(threads) + RING_SIZE + threads * BACKENDS_SIZE
         descriptor = open_shared_memory(size)
         memory = mmap.mmap(descriptor, size)
@@ -84,7 +84,7 @@ class Scoreboard:
 
     @classmethod
     def open(cls, descriptor: int, threads: int) -> Scoreboard:
-        """Open, in a worker process, the scoreboard that the supervisor has created."""
+        """Open the scoreboard that the supervisor created. Called in the worker process."""
         # A supervisor from an earlier release allocates no space for messages or backends.
         memory = mmap.mmap(descriptor, os.fstat(descriptor).st_size)
         if memory[: len(MAGIC)] != MAGIC:
@@ -97,7 +97,7 @@ class Scoreboard:
             self._memory.close()
 
     def writer(self, number: int) -> ScoreboardWriter:
-        """Return the writer for one worker thread, counted from 0."""
+        """Return the writer for the worker thread with this zero-based number."""
         return ScoreboardWriter(self._memory, number, self._backends_at(number))
 
     # Written by the worker process
@@ -139,7 +139,7 @@ class Scoreboard:
         self._memory[FLAGS] = flags | flag if enabled else flags & ~flag
 
     def hold_back(self, threads: int) -> None:
-        """Keep this many threads from fetching jobs, counted from the last. The first thread always runs."""
+        """Stop the last `threads` threads from fetching jobs. The first thread is never held back."""
         self._memory[HELD_BACK : HELD_BACK + COUNT.size] = COUNT.pack(threads)
 
     def record_renewal(self, view: ThreadView, sent: float) -> None:
@@ -161,7 +161,7 @@ class Scoreboard:
 
     @property
     def hook_calls(self) -> int:
-        """How many requested `failed()` methods the worker process has called."""
+        """How many of the requested `failed()` hooks the worker process has called."""
         return int(COUNT.unpack_from(self._memory, HOOK_CALLS)[0])
 
     @property
@@ -217,7 +217,7 @@ class Scoreboard:
         )
 
     def _pop(self, number: int, record: int) -> PopRecord | None:
-        """Read the jobs of the thread's last pop; None if the thread is writing them."""
+        """Read the jobs of the thread's last pop. Return None if the thread is writing them."""
         stored_sum, serial, _, length = RECORD.unpack_from(self._memory, record)
         known = self._pops.get(number)
         if known is not None and known[0] == serial:

@@ -1,4 +1,4 @@
-"""What a worker thread writes to its section of the scoreboard: one method for each event of a job."""
+"""Writes a worker thread's section of the scoreboard, with one method for each job lifecycle event."""
 
 from __future__ import annotations
 
@@ -44,63 +44,63 @@ _NO_CHECKSUM = bytes(CHECKSUM.size)
 
 
 class NullWriter:
-    """The writer of a worker without a supervisor: each method does nothing."""
+    """A no-op writer for workers without a supervisor."""
 
     is_supervised = False
 
     def fetching(self, token: str) -> None:
-        """The worker is about to send a pop with this token."""
+        """Record that the worker is about to send a pop with this token."""
 
     def fetched(self, token: str, reservations: Sequence[Reservation]) -> None:
-        """The pop has reserved these jobs. All jobs from the previous pop are settled."""
+        """Record the jobs that the pop reserved. All jobs from the previous pop must already be settled."""
 
     def clear(self) -> None:
-        """The worker holds no jobs and has no pop in flight."""
+        """Record that the worker holds no jobs and has no pop in flight."""
 
     def busy(self) -> None:
-        """The worker starts running application code."""
+        """Record that the worker has started running application code."""
 
     def job_entered(self, position: int) -> None:
-        """The worker starts the job at this position in the pop."""
+        """Record that the worker has started the job at this position in the pop."""
 
     def timer_started(self, limit: float, options: str) -> None:
-        """The current job's timer starts."""
+        """Record that the current job's timer has started."""
 
     def body_started(self) -> None:
-        """The worker calls `handle()` of the current job."""
+        """Record that the worker is calling the current job's `handle()`."""
 
     def limit_changed(self, seconds: float) -> None:
-        """Another call for the current job, such as `failed()`, begins with its own time limit (0: none)."""
+        """Record the time limit of a further call for the current job, such as `failed()`. 0 means no limit."""
 
     def timer_stopped(self) -> None:
-        """The time limit of the current job no longer applies."""
+        """Record that the current job's time limit no longer applies."""
 
     def job_done(self, *, skipped: bool = False) -> None:
-        """The current job has succeeded or was skipped, so it must not run again."""
+        """Record that the current job succeeded or was skipped, so that it does not run again."""
 
     def job_settled(self, position: int) -> None:
-        """The outcome of the job at this position has been stored."""
+        """Record that the outcome of the job at this position has been stored."""
 
     def idle(self) -> None:
-        """The worker is no longer running application code."""
+        """Record that the worker is no longer running application code."""
 
     def leases_renewed(self, sent: float) -> None:
-        """The store has confirmed a renewal that the worker itself sent at this time."""
+        """Record that the store confirmed the renewal that the worker sent at time `sent`."""
 
     def not_fetching(self) -> None:
-        """The worker is not fetching, because it is paused or has reached its job limit."""
+        """Record that the worker skipped a fetch because it is paused or has reached its job limit."""
 
     def backends_changed(self, backends: str) -> None:
-        """The worker now uses these database backends, separated by spaces."""
+        """Record the database backends that the worker is using, as a space-separated string."""
 
     @property
     def supervisor_renewed_at(self) -> float:
-        """When the supervisor sent its last confirmed renewal of all jobs held here; minus infinity if it sent none."""
+        """When the supervisor sent its last confirmed renewal of all this thread's jobs, or `-inf` if it never did."""
         return float("-inf")
 
 
 class ScoreboardWriter(NullWriter):
-    """Writes the section of one worker thread, in an order that keeps the section readable if the process is killed."""
+    """Writes one worker thread's section. The write order keeps the section readable if the process is killed."""
 
     is_supervised = True
 
@@ -115,7 +115,6 @@ class ScoreboardWriter(NullWriter):
         self._options = b""
 
     def fetching(self, token: str) -> None:
-        """The worker is about to send a pop with this token."""
         text = token.encode()
         if len(text) > MAX_TOKEN_LENGTH:
             raise ValueError(f"The token of a pop has {len(text)} bytes; the maximum is {MAX_TOKEN_LENGTH}.")
@@ -124,7 +123,6 @@ class ScoreboardWriter(NullWriter):
         self._memory[at : at + len(body)] = body
 
     def fetched(self, token: str, reservations: Sequence[Reservation]) -> None:
-        """The pop has reserved these jobs. All jobs from the previous pop are settled."""
         sent = TOKEN.unpack_from(self._memory, self._start + PENDING + CHECKSUM.size)[0]
         jobs = [
             [job.id[:MAX_ID_LENGTH], held.receipt, job.queue, job.name[:MAX_NAME_LENGTH], held.attempt]
@@ -146,17 +144,14 @@ class ScoreboardWriter(NullWriter):
         memory[self._start + CURRENT] = unused
 
     def clear(self) -> None:
-        """The worker holds no jobs and has no pop in flight."""
         length = CHECKSUM.size + TOKEN.size
         self._memory[self._start + PENDING : self._start + PENDING + length] = bytes(length)
         self.fetched("", ())
 
     def busy(self) -> None:
-        """The worker starts running application code."""
         self._memory[self._start + BUSY] = 1
 
     def job_entered(self, position: int) -> None:
-        """The worker starts the job at this position in the pop."""
         memory, start = self._memory, self._start
         memory[start + BUSY] = 1
         # Invalidate the previous job's time limit and options. A valid checksum is never 0.
@@ -165,17 +160,14 @@ class ScoreboardWriter(NullWriter):
         self._position = position
 
     def timer_started(self, limit: float, options: str) -> None:
-        """The current job's timer starts."""
         text = options.encode()
         self._options = text if len(text) <= MAX_OPTIONS_LENGTH else b""
         self.limit_changed(limit)
 
     def body_started(self) -> None:
-        """The worker calls `handle()` of the current job."""
         self._memory[self._stages + self._position] = JobStage.STARTED
 
     def limit_changed(self, seconds: float) -> None:
-        """Another call for the current job, such as `failed()`, begins with its own time limit (0: none)."""
         self._run = (self._run + 1) & 0xFF
         text = self._options
         body = with_checksum(RUN.pack(self._run, self._position, clock.monotonic(), seconds, len(text)) + text)
@@ -183,39 +175,31 @@ class ScoreboardWriter(NullWriter):
         self._memory[at : at + len(body)] = body
 
     def timer_stopped(self) -> None:
-        """The time limit of the current job no longer applies."""
         # Write the run number, so that this cannot apply to the next run.
         self._memory[self._start + STOPPED_TIMER] = self._run
 
     def job_done(self, *, skipped: bool = False) -> None:
-        """The current job has succeeded or was skipped, so it must not run again."""
         self._memory[self._stages + self._position] = JobStage.SKIPPED if skipped else JobStage.DONE
 
     def job_settled(self, position: int) -> None:
-        """The outcome of the job at this position has been stored."""
         self._memory[self._stages + position] = JobStage.SETTLED
 
     def idle(self) -> None:
-        """The worker is no longer running application code."""
         self._memory[self._start + BUSY] = 0
 
     def leases_renewed(self, sent: float) -> None:
-        """The store has confirmed a renewal that the worker itself sent at this time."""
         self._write_timestamp(RENEWED_HERE, sent)
 
     def not_fetching(self) -> None:
-        """The worker is not fetching, because it is paused or has reached its job limit."""
         self._write_timestamp(NOT_FETCHING, clock.monotonic())
 
     def backends_changed(self, backends: str) -> None:
-        """The worker now uses these database backends, separated by spaces."""
         at, body = self._backends_at, with_checksum(backends.encode()) + b"\0"
         if at is not None and len(body) <= BACKENDS_SIZE:
             self._memory[at : at + len(body)] = body
 
     @property
     def supervisor_renewed_at(self) -> float:
-        """When the supervisor sent its last confirmed renewal of all jobs held here; minus infinity if it sent none."""
         at = self._start + RENEWED
         first = RENEWAL.unpack_from(self._memory, at)
         if first != RENEWAL.unpack_from(self._memory, at + RENEWAL.size) or first[0] != self._serial:

@@ -26,13 +26,13 @@ from .slots import ProcessSlot
 logger = logging.getLogger(__name__)
 
 SCALE_DOWN_AFTER = 60
-"""Seconds for which fewer workers must have sufficed before idle ones are stopped."""
+"""How long the pool must be larger than needed before idle workers are stopped, in seconds."""
 
 # Seconds between backlog checks while all threads are busy.
 _POLL_INTERVAL = 1.0
 
-# With a limit across all hosts: seconds between heartbeat reads, and before the first one. The delay gives supervisors
-# that started at the same time a chance to send theirs.
+# Seconds between heartbeat reads, and before the first read, when there is a process limit across all hosts. The
+# initial delay lets supervisors that started at the same time send their heartbeats.
 _READ_HEARTBEATS_EVERY, _READ_HEARTBEATS_AFTER = 5.0, 3.0
 
 
@@ -59,7 +59,7 @@ class Autoscaler:
         self._is_stopped = False
         self._has_been_idle = False
         self._desired = rules.min_processes
-        # Limits on active slots: this supervisor's share of the total, and what the others' processes leave free.
+        # Two limits on active slots: this supervisor's share of the total, and the capacity that its peers leave free.
         self._share = self._room = rules.max_processes if rules.total is None else 0
         self._next_poll, self._next_heartbeats = -math.inf, math.inf
         if rules.total is not None:
@@ -83,7 +83,7 @@ class Autoscaler:
         self._run_times.add(read_attempts(message)[1])
 
     def adjust(self) -> None:
-        """Scale up if the workers cannot keep up, and down if there are too many."""
+        """Scale up if the workers cannot keep up, and scale down if there are more than needed."""
         now, active_slots = clock.monotonic(), self._active_slots()
         views = [view for slot in active_slots if slot.process and slot.process.is_ready for view in slot.views()]
         busy = [view for view in views if view.has_work]
@@ -121,10 +121,10 @@ class Autoscaler:
         return BusyThread(0.0 if running is None else now - running.began, self._run_times.of_name(job.name))
 
     def _poll(self, busy_threads: Sequence[BusyThread] | None, held: Sequence[HeldEntry], *, must_wait: bool) -> None:
-        """Read the other supervisors' heartbeats and, given `busy_threads`, update the desired process count."""
+        """Read the peers' heartbeats. If `busy_threads` is given, also update the desired process count."""
         began = clock.monotonic()
         try:
-            with suppress(ConnectionLost, StoreRefused):  # the pool stays as it is; fetching jobs logs the error
+            with suppress(ConnectionLost, StoreRefused):  # keep the pool size; the workers log the error
                 peers = self._read_peers()
                 if busy_threads is not None:
                     self._desired = self._decide(peers, busy_threads, held, must_wait=must_wait)
@@ -156,7 +156,7 @@ class Autoscaler:
     def _decide(
         self, peers: Peers, busy_threads: Sequence[BusyThread], held: Sequence[HeldEntry], *, must_wait: bool
     ) -> int:
-        """Count the due jobs, and return this supervisor's share of the processes they need."""
+        """Count the due jobs, and return this supervisor's share of the required processes."""
         limit = min(peers.combined_max, self._rules.total or peers.combined_max)
         combined = replace(self._rules, min_processes=0, max_processes=limit)
         backlogs = self._backlogs(combined, held)
@@ -197,9 +197,9 @@ class Autoscaler:
             slot.is_inactive = True
 
     def _scale_down(self, started: int) -> None:
-        """Stop idle workers if fewer have sufficed for a minute, and any that exceed this supervisor's share.
+        """Stop workers that exceed this supervisor's share, and idle workers that were not needed for a minute.
 
-        The newest are stopped first. A busy worker finishes its job.
+        The newest workers are stopped first. A busy worker finishes its job.
         """
         has_full_window = len(self._needed) == SCALE_DOWN_AFTER
         surplus = started - max(self._rules.min_processes, *self._needed) if has_full_window else 0

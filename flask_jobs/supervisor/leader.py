@@ -28,10 +28,10 @@ from ..operations.notes.stats import roll_up
 from ..scheduling.scheduler import expire_removed
 
 ROUND_EVERY = 10.0
-"""Seconds between rounds. Alerts are due within 15 seconds, and their data may reach the store three seconds late."""
+"""Seconds between rounds. An alert must fire within 15 seconds, and its data may reach the store 3 seconds late."""
 
 
-# The leader lock, and the seconds after which another supervisor can take it over.
+# The name of the leader lock, and the seconds until a different supervisor can take it over.
 _LOCK, _LOCK_SECONDS = "supervisor/duty", 20.0
 
 _KEY = "open"
@@ -52,14 +52,15 @@ _EXPIRE_SCHEDULES_EVERY = 3_600.0
 # Seconds between sweeps of expired job records, and the maximum duration of a sweep.
 _SWEEP_RECORDS_EVERY, _SWEEP_RECORDS_FOR = 60.0, 2.0
 
-# Seconds for which the leader serves a status in its metrics.
+# How long the leader's metrics may serve a cached status, in seconds.
 _STATUS_VALID_FOR = 3 * ROUND_EVERY
 
 
 class LeaderElection(RunsPeriodically):
-    """Competes for the leader lock, and runs the tasks in each round in which it holds the lock.
+    """Competes for the leader lock, and runs the tasks once per round while holding the lock.
 
-    An error is logged and skips the rest of the round. `last` runs on exit, even before the first round.
+    After an error, which is logged, the rest of the round is skipped. The leader calls `last` on exit, even if no round
+    has run yet.
     """
 
     def __init__(

@@ -1,6 +1,7 @@
-"""The entry point of a supervisor or standalone worker: starts heartbeats, scheduler, leader election and recorder.
+"""The entry point of a supervisor or standalone worker.
 
-Supervised workers must not import this module, which would slow down their startup.
+Starts the heartbeats, scheduler, leader election and recorder. Supervised workers must not import this module, because
+it would slow down their startup.
 """
 
 from __future__ import annotations
@@ -50,7 +51,7 @@ logger = logging.getLogger(__name__)
 # Seconds between checks for a restart request.
 _CHECK_RESTART_EVERY = 2.0
 
-# The same, for requests made by an earlier release's `flask jobs restart`.
+# Seconds between checks for a restart request from an earlier release's `flask jobs restart`.
 _CHECK_OLD_RESTART_EVERY = 10.0
 
 
@@ -80,7 +81,7 @@ def run(
 
 
 def _prepare_store(bound: BoundConnection, settings: WorkerSettings) -> StopReason | None:
-    """Prepare the store, retrying only while it is unavailable. Return a stop reason if that takes too long."""
+    """Prepare the store, retrying only while it is unavailable. Return a stop reason on timeout."""
     outage, began = Outage(), clock.monotonic()
 
     def stop_reason() -> StopReason | None:
@@ -104,7 +105,7 @@ def _prepare_store(bound: BoundConnection, settings: WorkerSettings) -> StopReas
 
 
 def log_findings(bound: BoundConnection, settings: WorkSettings, *, grace: float | None) -> None:
-    """Log what `flask jobs check` finds in the settings, the jobs, the time limits and the clock."""
+    """Log the problems that `flask jobs check` finds with the settings, jobs, time limits and clock."""
     state, driver = bound.state, bound.driver
     findings = [*check_jobs(state), *collect_warnings(state)]
     findings += check_time_limits(bound, timeout=settings.worker.defaults.timeout, grace=grace)
@@ -164,7 +165,7 @@ def _run_standalone_worker(bound: BoundConnection, settings: WorkSettings) -> in
     reporter = SignalReporter(events, settings.worker.queues, running=lambda: sum(flag.is_busy for flag in flags))
     with (
         closing(reporter),
-        # A broker's driver receives in a thread. It reconnects on its next use.
+        # Broker drivers receive messages in a thread. A closed driver reconnects on its next use.
         closing(bound.driver) if bound.settings.driver in ("rabbitmq", "sqs") else nullcontext(),
         PauseSignals(reporter.report_pause) as pauses,
         _queue_heartbeat(bound, settings, lambda: restart() is None),
@@ -222,8 +223,8 @@ def _restart_request(bound: BoundConnection, every: float = _CHECK_RESTART_EVERY
             if before is None:
                 before = stopping.restart_mark(store)
             return StopReason.RESTART if stopping.is_restart_requested(store, before) else None
-        except (ConnectionLost, StoreRefused):  # fetching jobs hits the same error, and logs it
+        except (ConnectionLost, StoreRefused):  # the workers hit the same error and log it
             return None
 
-    check()  # earlier requests were for earlier workers
+    check()  # ignore requests made before this process started
     return clock.cached_for(check, every=every if isinstance(driver, KeepsNotes) else _CHECK_RESTART_EVERY)

@@ -1,4 +1,4 @@
-"""Serves health probes over HTTP, with limits on request size and time, and through the heartbeat file."""
+"""Serves health probes over HTTP and through the heartbeat file. HTTP requests are limited in size and duration."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ logger = logging.getLogger(__name__)
 # Limits on request size in bytes, open connections, and seconds per connection.
 _MAX_REQUEST, _MAX_CONNECTIONS, _TIMEOUT = 8_192, 50, 3.0
 
-# Seconds between touches of the heartbeat file: normally, and after an error, which is logged each time.
+# Seconds between touches of the heartbeat file. The longer interval applies after an error, as each one is logged.
 _TOUCH_EVERY, _TOUCH_AGAIN_AFTER = 2.0, 30.0
 
 
@@ -97,7 +97,7 @@ class ProbeServer:
 
 @contextmanager
 def serve_probes(probes: Probes, listener: socket.socket | None, heartbeat: Path | None) -> Iterator[None]:
-    """Within the block, serve probes on the socket, and touch the file while workers fetch or run jobs."""
+    """Within the block, serve probes on the socket. Touch the heartbeat file while workers fetch or run jobs."""
     pages = {
         "/live": probes.live,
         "/ready": probes.ready,

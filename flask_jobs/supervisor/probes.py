@@ -21,7 +21,7 @@ STORE_WITHIN = 30.0
 """Seconds without a response from the store after which a supervisor is not ready."""
 
 FETCH_WITHIN = 10.0
-"""Seconds by which a worker's next fetch may exceed `--sleep`."""
+"""Seconds beyond `--sleep` by which a worker's next fetch may be late."""
 
 # Seconds between reads of the scoreboards.
 _POLL_INTERVAL = 1.0
@@ -31,8 +31,8 @@ _POLL_INTERVAL = 1.0
 class _Workers:
     """The state of the workers at the last poll.
 
-    `active_at`: by slot and thread number, when each thread last fetched jobs, ran one within its time limit, or had a
-    reason to do neither. `pausing`: the slots of workers that are temporarily not fetching.
+    `active_at` maps slot and thread number to the time the thread was last healthy: fetching jobs, running a job within
+    its time limit, or legitimately idle. `pausing` lists the slots whose workers are temporarily not fetching.
     """
 
     active_at: dict[tuple[int, int], float] = field(default_factory=dict)
@@ -41,9 +41,9 @@ class _Workers:
 
 
 class Probes:
-    """Records what the supervisor observes of its workers and the store, and serves probes from any thread.
+    """Records the state of the workers and the store, and answers health probes from any thread.
 
-    `sleep`: the maximum time that an idle worker waits between fetches, in seconds.
+    `sleep` is the maximum time that an idle worker waits between fetches, in seconds.
     """
 
     def __init__(self, *, sleep: float) -> None:
@@ -72,7 +72,7 @@ class Probes:
             self._poll_workers(slots, rules, is_stopping=is_stopping)
 
     def live(self) -> ProbeResponse:
-        """Whether the supervisor is responsive. If not, it may be restarted."""
+        """Report whether the supervisor is responsive. An unresponsive supervisor may be restarted."""
         if self._last_round_at is None:
             return ProbeResponse("The command is starting.")
         silent = clock.monotonic() - self._last_round_at
@@ -81,7 +81,7 @@ class Probes:
         return ProbeResponse("The supervisor is running.")
 
     def ready(self) -> ProbeResponse:
-        """Whether a worker has started, and the store is available."""
+        """Report whether a worker has started and the store is available."""
         if not self._has_started:
             return _unhealthy("No worker has started yet.")
         silent = clock.monotonic() - max(self._fetched_at, self._responded_at or -math.inf)
@@ -90,7 +90,7 @@ class Probes:
         return ProbeResponse("A worker has started, and the store is available.")
 
     def popping(self) -> ProbeResponse:
-        """Whether each worker fetches jobs, or runs one within its time limit. A pause counts as healthy."""
+        """Report whether every worker is fetching, paused, or running a job within its time limit."""
         workers, now = self._workers, clock.monotonic()
         if workers.is_stopping:
             return ProbeResponse("The command is stopping.")

@@ -1,4 +1,4 @@
-"""Records job outcomes in the store: finished jobs every second, statistics at least every ten seconds."""
+"""Writes finished jobs to the store every second, and statistics at least every ten seconds."""
 
 from __future__ import annotations
 
@@ -35,7 +35,8 @@ _MAX_FAILED_IDS = 10_000
 class Recorder(RunsPeriodically):
     """Records attempts in a background thread.
 
-    Finished jobs are retained for `keep_finished` seconds (0 disables this), with their bodies if `keep_fields` is set.
+    Finished jobs are retained for `keep_finished` seconds, or not at all if it is 0. If `keep_fields` is set, their
+    bodies are retained too.
     """
 
     def __init__(
@@ -44,7 +45,7 @@ class Recorder(RunsPeriodically):
         self.totals = Stats()
         """The stats since the start of this supervisor."""
         self._driver = driver
-        # Not the pid, which another supervisor may have had an hour ago.
+        # The pid would not be unique, because an earlier supervisor may have had the same one.
         self._source = new_id()
         self._finished = (
             FinishedNotes(self._source, host=host, keep=keep_finished, keep_fields=keep_fields)
@@ -94,7 +95,7 @@ class Recorder(RunsPeriodically):
         self._record()
 
     def _drain_messages(self) -> list[EndedAttempt]:
-        """Count and return the attempts that have finished since the last call."""
+        """Add the attempts that finished since the last call to the statistics, and return them."""
         all_attempts: list[EndedAttempt] = []
         added: defaultdict[float, Stats] = defaultdict(Stats)
         while self._messages:

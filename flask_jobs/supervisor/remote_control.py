@@ -35,9 +35,10 @@ _STOP_REASONS = {ControlCommand.LEAVE: StopReason.LEAVE, ControlCommand.RESTART:
 
 
 class RemoteControl:
-    """One supervisor's remote control state. Only `read` blocks on the store; other methods use its last result.
+    """The remote control state of one supervisor.
 
-    `is_paused` applies to all workers. `stop_reason` is set once a shutdown or restart was requested.
+    Only `read` blocks on the store. The other methods use its last result. `is_paused` applies to all workers.
+    `stop_reason` is set once a shutdown or restart has been requested.
     """
 
     def __init__(self, driver: Driver) -> None:
@@ -51,20 +52,20 @@ class RemoteControl:
         self._applied: set[tuple[str, float]] = set()
         # Per-worker overrides of `is_paused`, by pid.
         self._paused_workers: dict[int, bool] = {}
-        # By receipt, when each job was told to stop, on the monotonic clock.
+        # Maps each receipt to the monotonic time when its job was told to stop.
         self._stopped_at: dict[str, float] = {}
 
     def read(self) -> bool:
-        """Poll for commands. Return False if the store is unavailable or has no notes."""
+        """Poll for commands. Return False if the store is unavailable or does not support notes."""
         if not isinstance(self._driver, KeepsNotes):
             return False
-        with suppress(ConnectionLost, StoreRefused):  # fetching jobs hits the same error, and logs it
+        with suppress(ConnectionLost, StoreRefused):  # the workers hit the same error and log it
             # Measured first, so that a slow response cannot make a command from before startup look recent.
             uptime = clock.monotonic() - self._started_at
             commands = read_commands(self._driver)
             jobs = find_stopped_jobs(self._driver, commands)
             self._last_result = replace(commands, stops={job_id: commands.stops[job_id] for job_id in jobs}), uptime
-            # Last, because on SQLite these writes may wait for the very job that is to be stopped.
+            # Do this last, because on SQLite these writes may be blocked by the job that is being stopped.
             follow_up_stops(self._driver, jobs.values(), ended=commands.stops.keys() - jobs.keys())
             return True
         return False
@@ -77,7 +78,7 @@ class RemoteControl:
     def apply_commands(self, processes: Sequence[WorkerProcess]) -> list[str]:
         """Apply new commands. Return the operators who paused or resumed all workers."""
         commands, uptime = self._last_result
-        # In a container the supervisor before this one may have had the same host and pid.
+        # In a container, the previous supervisor may have had the same host name and pid.
         own = [
             command for command in commands.workers if command.supervisor in self._addresses and command.age < uptime
         ]
@@ -93,9 +94,9 @@ class RemoteControl:
         return self._paused_workers.get(process.pid, self.is_paused)
 
     def stop_jobs(self, process: WorkerProcess, *, grace: float) -> bool:
-        """Tell the worker to interrupt jobs that operators have stopped. Return whether any has exceeded `grace`."""
+        """Tell the worker to interrupt jobs that operators have stopped. Return True if a job has outlasted `grace`."""
         stops, is_late = self._last_result[0].stops, False
-        # A prefetched job returns to its queue without a history, so no worker would check it.
+        # A requeued prefetched job looks new, so workers would not otherwise check it for a stop request.
         process.announce_stops(stops)
         for view in process.views() if stops else ():
             job = view.current_job
@@ -130,5 +131,5 @@ def _log_line(command: ReceivedCommand) -> str:
 
 
 def _has_returned(view: ThreadView, job: HeldEntry) -> bool:
-    """Whether the job's `handle()` and middleware have returned, so that only its outcome is missing."""
+    """Whether the job's `handle()` and middleware have returned, and only the outcome remains to be recorded."""
     return view.running_job is job and view.running is not None and view.running.limit == TIMER_STOPPED

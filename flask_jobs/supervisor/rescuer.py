@@ -47,9 +47,9 @@ logger = logging.getLogger(__name__)
 class Rescuer:
     """Rescues the jobs of dead workers, one worker at a time, in a thread that waits out store outages.
 
-    `request_hook` receives the id of each permanently failed job, so that a live worker calls its `failed()`. That
-    includes failures that the dead worker stored itself without calling `failed()`. `reports` sends the job signals, so
-    that a hung receiver cannot delay the next rescue. `attempt_log` records the outcomes.
+    `request_hook` receives the id of each permanently failed job, so that a live worker calls its `failed()`. This
+    includes failures that the dead worker stored without calling `failed()`. `reports` sends the job signals, so that a
+    hung receiver cannot delay the next rescue. `attempt_log` records the outcomes.
     """
 
     def __init__(
@@ -72,7 +72,7 @@ class Rescuer:
         self._attempt_log = attempt_log
         self._queue: queue.SimpleQueue[DeadWorker] = queue.SimpleQueue()
         self._dead_workers: list[DeadWorker] = []
-        # By thread of the current dead worker. A settlement whose reply was lost is resent unchanged, then reported.
+        # Keyed by the dead worker's thread number. If a reply is lost, the same settlement is resent and then reported.
         self._decisions: dict[int, list[AttemptAndSettlement]] = {}
         self._unanswered_pops = UnansweredPops()
         self._outage = Outage()
@@ -111,7 +111,7 @@ class Rescuer:
             self._dead_workers.remove(dead_worker)
 
     def _next_dead_worker(self) -> DeadWorker | None:
-        """Wait for a dead worker. Return None when it is time to recover the jobs of unanswered pops."""
+        """Wait for a dead worker. Return None when pops whose reply was lost are due for recovery."""
         due = self._unanswered_pops.next_due
         try:
             return self._queue.get(timeout=None if due is None else max(0.0, due - clock.monotonic()))
@@ -151,7 +151,7 @@ class Rescuer:
         views = [view for view in dead_worker.threads if view.unsettled]
         for view in views:
             yield partial(self._settle_thread, dead_worker, view)
-        # Only after every thread's jobs are settled, because one pop may have reserved jobs for several threads.
+        # Do this only after all threads' jobs are settled, because one pop may reserve jobs for several threads.
         started = [job.id for view in views for job in view.unsettled if dead_worker.outcome_of(view, job) is not None]
         for token in dict.fromkeys(view.token for view in views):
             yield partial(self._driver.recover, token, started)
@@ -174,7 +174,7 @@ class Rescuer:
                 self._request_hook_once(settlement.reservation.envelope.id)
         if self._attempt_log is not None:
             self._attempt_log.add(decisions, settled)
-        # Reported once, even if a later step has to be repeated.
+        # Clear the decisions so that they are reported only once, even if a later step is retried.
         self._decisions[view.number] = []
         self._reports.call(partial(self._reporter.report_all, decisions, settled))
 
@@ -216,12 +216,13 @@ class Rescuer:
         return Attempt(outcome, options, None, seconds, started_at=started_at), settlement
 
     def _has_finished(self, reservation: Reservation) -> bool:
-        """Whether the worker died after it had stored the job's result. The claim waits for a commit in flight."""
+        """Whether the worker stored the job's result before it died. Blocks while a commit is in flight."""
         if not isinstance(self._driver, KeepsRecords):
             return False
         record = self._driver.claim_record(reservation, create=False)
         try:
-            # Not verified: the worker may have a newer key, and whoever can forge this flag can also delete the job.
+            # The signature is not verified, because the worker may have a newer key. Anyone who can forge this flag can
+            # also delete the job.
             data = None if record is None else load_record(record, Unsigned())
         except (MalformedEnvelope, NewerVersion):
             return False
@@ -247,7 +248,7 @@ class Rescuer:
         failed_job = self._driver.find_failed(job.id)
         if failed_job is None or failed_job.hook is not Hook.PENDING:
             return False
-        # After a later attempt, that attempt's worker is responsible for `failed()`, and may be running it now.
+        # If there was a later attempt, its worker is responsible for `failed()` and may be running it now.
         return failed_job.counters.attempts <= job.attempt
 
 
@@ -255,9 +256,9 @@ class Rescuer:
 class DeadWorker:
     """The final scoreboard state of a dead worker process, and its cause of death.
 
-    `cause` completes the sentence "The worker process …". `was_killed`: by the supervisor; `has_lost_lease`: because a
-    lease could not be renewed. `timed_out`: the threads whose job exceeded its time limit. `stopped` maps the receipts
-    of stopped jobs to the operators who stopped them. `died_at` is on the monotonic clock.
+    `cause` completes the sentence "The worker process …". `was_killed` means that the supervisor killed it, and
+    `has_lost_lease` that the reason was a failed lease renewal. `timed_out` lists the threads whose job exceeded its
+    time limit. `stopped` maps the receipts of stopped jobs to the operators who stopped them. `died_at` is monotonic.
     """
 
     threads: tuple[ThreadView, ...]
@@ -301,11 +302,11 @@ class DeadWorker:
                 return None
 
     def views(self) -> Sequence[ThreadView]:
-        """Return what each thread held. The leases are renewed until the jobs are settled."""
+        """Return the final view of each thread. The jobs' leases are renewed until the jobs are settled."""
         return self.threads
 
     def record_renewal(self, view: ThreadView, sent: float, lost: Sequence[HeldEntry]) -> None:
-        """Do nothing: the store rejects the settlement of a job whose lease is lost."""
+        """Do nothing, because the store rejects the settlement of a job whose lease is lost."""
 
 
 def _may_miss_hook(view: ThreadView, job: HeldEntry) -> bool:
@@ -334,12 +335,12 @@ class HookQueue:
         self._job_ids.extend(job_ids)
 
     def send_to(self, process: WorkerProcess) -> None:
-        """Send ids to this worker until its pipe is full. The rest stays in the queue."""
+        """Send ids to this worker until its pipe is full. The remaining ids stay queued."""
         while self._job_ids and process.request_hook(self._job_ids[0]):
             self._job_ids.popleft()
 
     def send_to_one_of(self, processes: Iterable[WorkerProcess]) -> None:
-        """Send ids to an idle worker, or after a second to the busy one that is likely to call `failed()` soonest."""
+        """Send ids to an idle worker. After a second, fall back to the busy worker that is likely to finish first."""
         processes = list(processes)
         # A starting process will be idle soon, and its startup time is limited.
         if not self._job_ids or not all(process.has_been_ready for process in processes):

@@ -20,7 +20,7 @@ _SMOOTHING = 0.05
 # The minimum fraction of a thread that a job is assumed to need.
 _MIN_THREAD_FRACTION = 1e-6
 
-# After this many later runs in its queue, a run barely affects the average.
+# After this many further runs in the same queue, a run barely affects the average.
 _FORGOTTEN_AFTER = 100
 
 
@@ -38,13 +38,13 @@ class Backlog:
 
     @property
     def max_concurrency(self) -> int:
-        """How many of the jobs can run concurrently: each partition that can proceed has one due or reserved job."""
+        """How many of the jobs can run concurrently. Each unblocked partition has one due or reserved job."""
         return self.jobs + self.reserved
 
 
 @dataclass(frozen=True, slots=True)
 class BusyThread:
-    """A thread that is running a job: the elapsed seconds, and the usual run time of jobs with that name."""
+    """A thread that is running a job, with the elapsed time and the job's usual run time in seconds."""
 
     seconds: float
     usual: float = UNKNOWN_SECONDS
@@ -69,7 +69,7 @@ def desired_processes(
 
 
 def saturating_jobs(rules: PoolRules, seconds: float, *, threads: int = 1) -> int:
-    """Return how many due jobs of this duration require the whole pool. Counting can stop there."""
+    """Return how many due jobs of this duration saturate the pool. There is no need to count beyond that."""
     return math.ceil(rules.max_processes * threads / max(_MIN_THREAD_FRACTION, _threads_per_job(rules, seconds)))
 
 
@@ -79,9 +79,9 @@ def _threads_per_job(rules: PoolRules, seconds: float) -> float:
 
 
 def share(total: int, limits: Mapping[str, int]) -> dict[str, int]:
-    """Divide `total` processes evenly between supervisors, up to each one's limit.
+    """Divide `total` processes evenly between supervisors, without exceeding any supervisor's limit.
 
-    The remainder goes to the first in key order, so all supervisors compute the same result.
+    The remainder is assigned in key order, so that all supervisors compute the same result.
     """
     shares = dict.fromkeys(sorted(limits), 0)
     while total > 0 and (below_limit := [key for key in shares if shares[key] < limits[key]]):
@@ -95,7 +95,7 @@ def share(total: int, limits: Mapping[str, int]) -> dict[str, int]:
 
 @dataclass(frozen=True, slots=True)
 class Peers:
-    """This supervisor and its process limit, with the live supervisors whose pools serve the same work.
+    """This supervisor, its process limit, and the live supervisors that share its workload.
 
     `own` is this supervisor's heartbeat key, and `others` are the other supervisors' reports.
     """
@@ -106,7 +106,7 @@ class Peers:
 
     @property
     def combined_max(self) -> int:
-        """The sum of all their process limits."""
+        """The sum of the process limits of this supervisor and its peers."""
         return self.max_processes + sum(report.most_workers or 0 for report in self.others)
 
     @property
@@ -120,10 +120,10 @@ class Peers:
         return share(total, self._limits)[self.own]
 
     def share_of_free(self, total: int, *, running: int) -> int:
-        """Return how many more processes this supervisor may start now, given that it has `running`.
+        """Return how many more processes this supervisor may start, in addition to the `running` ones.
 
         A worker that is finishing its last job still counts. Free capacity is divided between the supervisors that are
-        below their share, so that two of them never claim the same slot.
+        below their share, so that no two supervisors claim the same slot.
         """
         runs = {report.key: len(report.workers) for report in self.others} | {self.own: running}
         missing = {key: max(0, part - runs[key]) for key, part in share(total, self._limits).items()}
@@ -141,7 +141,7 @@ class MeanRunTimes:
         self._queues: dict[str, float] = {}
         self._names: dict[str, float] = {}
         self._runs: Counter[str] = Counter()
-        # By queue and name: the queue's run count when that name last ran.
+        # Maps a queue and job name to the queue's run count when that job last ran.
         self._latest_runs: dict[tuple[str, str], int] = {}
 
     def add(self, attempts: Iterable[EndedAttempt]) -> None:
@@ -156,8 +156,8 @@ class MeanRunTimes:
     def of_queue(self, queue: str, names: Collection[str] = ()) -> float:
         """Return the expected run time of a job waiting in this queue, in seconds.
 
-        `names` are the jobs most recently fetched from the queue. The mean does not cover names that have not run
-        recently; the jobs behind those are probably new too, and are assumed to take a second.
+        `names` are the jobs most recently fetched from the queue. If some have not run recently, the mean does not
+        reflect them. The same fraction of the waiting jobs is then assumed to be new, and to take one second each.
         """
         mean = self._queues.get(queue, UNKNOWN_SECONDS)
         if not names or mean >= UNKNOWN_SECONDS:
@@ -166,7 +166,7 @@ class MeanRunTimes:
         return mean + (UNKNOWN_SECONDS - mean) * new / len(names)
 
     def of_name(self, name: str) -> float:
-        """Return the mean for a job with this name, in seconds."""
+        """Return the mean run time of jobs with this name, in seconds."""
         return self._names.get(name, UNKNOWN_SECONDS)
 
     def _has_run_recently(self, queue: str, name: str) -> bool:

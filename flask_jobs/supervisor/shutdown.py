@@ -44,7 +44,7 @@ class Shutdown:
         self._kill_at = float("inf")
 
     def begin(self, reason: StopReason, *, grace: float | None) -> None:
-        """Ask all workers to stop after their current jobs, which are interrupted after `grace` seconds, if given."""
+        """Ask all workers to stop after their current jobs. If `grace` is given, interrupt the jobs when it expires."""
         running, self.reason = len(running_jobs(self._processes())), reason
         self._interrupt_at = float("inf") if grace is None else clock.monotonic() + grace
         if grace is not None:
@@ -62,7 +62,7 @@ class Shutdown:
             log.write(logger, logging.INFO, stop_message(running, grace=grace, why=why, again=by_signal))
 
     def advance(self, *, is_urgent: bool) -> None:
-        """Interrupt the jobs if `is_urgent` or the grace period has expired, and later kill any remaining workers."""
+        """Interrupt the jobs if `is_urgent` or the grace period has expired. Later, kill any remaining workers."""
         now = clock.monotonic()
         is_grace_over = now >= self._interrupt_at
         if not self.is_immediate and (is_urgent or is_grace_over):

@@ -24,10 +24,10 @@ logger = logging.getLogger(__name__)
 # The restart delay in seconds, which doubles with each consecutive restart.
 _FIRST_DELAY, _MAX_DELAY = 0.5, 30.0
 
-# By this count, the delay has reached its maximum.
+# After this many restarts, the delay has reached its maximum.
 _MAX_DELAYED_RESTARTS = 10
 
-# A process that dies within this many seconds of starting, with no job to blame, is likely to die again.
+# A process that dies within this many seconds of starting is likely to die again, unless a job caused the crash.
 _MIN_UPTIME = 2.0
 
 # The command gives up after this many consecutive failed starts.
@@ -47,8 +47,8 @@ class Restart(Enum):
 class ProcessSlot:
     """The slot occupied by one worker process and its successive replacements.
 
-    `not_before`: when the next process may start, on the monotonic clock. `is_closed`: no further process will start.
-    `is_inactive`: none is needed for now. `draining`: replaced processes that are still finishing their jobs.
+    `not_before` is the earliest monotonic time for the next start. A closed slot never starts a process again, and an
+    inactive slot needs none for now. `draining` lists replaced processes that are still finishing their jobs.
     """
 
     number: int
@@ -65,7 +65,7 @@ class ProcessSlot:
         return [process for process in (*self.draining, self.process) if process is not None]
 
     def draining_threads(self) -> list[ThreadView]:
-        """Read the threads of replaced processes that still have a job. Each holds back one thread of `process`."""
+        """Read the busy threads of draining processes. For each, one thread of `process` is kept from fetching."""
         return [view for process in self.draining for view in process.views() if view.has_work]
 
     def views(self) -> list[ThreadView]:
@@ -86,7 +86,7 @@ class ProcessSlot:
 
 
 def next_restart(*, stop_reason: StopReason | None, was_ready: bool, lived: float, had_work: bool) -> Restart:
-    """Decide when to replace a process that ran for `lived` seconds. `stop_reason` is None if it recorded none."""
+    """Decide when to replace a process that ran for `lived` seconds. `stop_reason` is None if not recorded."""
     if stop_reason is None:
         is_likely_healthy = was_ready and (had_work or lived >= _MIN_UPTIME)
         return Restart.IMMEDIATELY if is_likely_healthy else Restart.LATER
@@ -111,7 +111,7 @@ class WorkerStarter:
         shutdown: Shutdown,
     ) -> None:
         self.has_been_ready = False
-        """Whether any worker has started, or none was needed."""
+        """Whether any worker has become ready. Also true if no worker was needed."""
         self._slots = slots
         self._command = command
         self._settings = settings
@@ -123,7 +123,7 @@ class WorkerStarter:
         self._max_starting = usable_cores()
         self._failed_starts = 0
         self._last_failed_start = float("-inf")
-        # Per slot: the number of spawn errors since a process was last created.
+        # The number of consecutive spawn errors in each slot.
         self._spawn_errors: Counter[int] = Counter()
 
     def start_if_due(self, slot: ProcessSlot) -> None:
@@ -158,9 +158,9 @@ class WorkerStarter:
                 slot.schedule(Restart.IMMEDIATELY, clock.monotonic())
 
     def count_failed_start(self, process: WorkerProcess, *, has_exited: bool) -> None:
-        """Stop the command if retrying is pointless: the first worker exited by itself, or too many starts failed.
+        """Count a failed start. Stop the command if the first worker exited by itself, or too many starts failed.
 
-        A process that was killed by a signal (not `has_exited`) may start successfully next time.
+        `has_exited` is false for a process that was killed by a signal, which may start successfully next time.
         """
         # Processes that started at the same time and died together count once.
         if process.started_at < self._last_failed_start:
@@ -211,5 +211,5 @@ class WorkerStarter:
             self._handle_spawn_error(slot, error)
         else:
             self._spawn_errors.clear()
-            # Before the process first reads its pipe, so that it does not exit for lack of work.
+            # Send the ids before the process first reads its pipe, so that it does not exit for lack of work.
             self._hook_queue.send_to(slot.process)

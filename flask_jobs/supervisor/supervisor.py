@@ -45,7 +45,7 @@ _WITHOUT_GRACE = (None, StopReason.RESTART, StopReason.MAX_TIME, StopReason.LEAV
 # Kill reasons that do not indicate an unhealthy worker. None means that the supervisor did not kill it.
 _EXPECTED_KILL_REASONS = (None, KillReason.STOP, KillReason.STOPPED_JOB)
 
-# Not MEMORY: a second process would use even more.
+# MEMORY is excluded, because a second process would use even more memory.
 _REPLACED_WHILE_DRAINING = (StopReason.TIMED_OUT, StopReason.RECYCLED, StopReason.CODE_CHANGED, StopReason.SIGNAL)
 
 # Exit codes of a process that was asked to stop before it had installed its signal handlers.
@@ -60,7 +60,7 @@ STORE_POLL_INTERVAL = 2.0
 # How long the supervisor waits, in seconds, for rescued jobs and `failed()` hooks when no worker is left.
 RESCUE_SECONDS = 30.0
 
-# Seconds for the rescuer's final try if the store was already waited for, in case it has recovered.
+# Seconds for the rescuer's final try after the wait for the store has timed out, in case the store has recovered.
 _LAST_TRY_SECONDS = 1.0
 
 
@@ -98,7 +98,7 @@ class Supervisor:
         )
         self._check_stop_request = stop_reason
         self._requested_stop: StopReason | None = None
-        # In a separate thread, because the store may be slow.
+        # Poll in a separate thread, because the store may be slow.
         self._poller = PeriodicThread(
             self._poll_store,
             every=STORE_POLL_INTERVAL,
@@ -229,7 +229,7 @@ class Supervisor:
         if slot.process is not None:
             slot.process.scoreboard.hold_back(len(slot.draining_threads()))
             self._replace_if_draining(slot, slot.process)
-        # In the same iteration: a dead worker's job may be waiting for the new process.
+        # Restart in the same iteration, because a dead worker's job may be waiting for the new process.
         if slot.process is None:
             self._starter.start_if_due(slot)
 
@@ -253,7 +253,7 @@ class Supervisor:
             self._record(message)
             if self._autoscaler is not None:
                 self._autoscaler.record_attempts(message)
-        # Even if the process became ready and died since the last check.
+        # This also covers a process that became ready and died since the last check.
         if process.has_been_ready:
             self._on_ready()
         if exited is not None:
@@ -308,7 +308,7 @@ class Supervisor:
             self._fork_server.discard()
 
     def _dead_worker(self, process: WorkerProcess, exited: ProcessExit) -> DeadWorker:
-        """Read from the scoreboard what the dead process held."""
+        """Read the dead process's jobs from its scoreboard."""
         now, views, reason = clock.monotonic(), tuple(process.views()), process.kill_reason
         timed_out = [view.number for view in views if has_timed_out(view, self._rules, now=now)]
         return DeadWorker(
@@ -346,7 +346,7 @@ class Supervisor:
         self._starter.record_ready()
 
     def _stop_if_requested(self) -> None:
-        """Begin a shutdown on a signal, a stored request or a time limit, and advance one that is in progress."""
+        """Begin a shutdown on a signal, a stored request or a time limit. Advance a shutdown that is in progress."""
         now, max_time = clock.monotonic(), self._settings.worker.max_time
         # A signal also puts a deadline on a shutdown that was waiting indefinitely for running jobs.
         if self._signals.stops and self._shutdown.reason in _WITHOUT_GRACE:
@@ -388,7 +388,7 @@ class Supervisor:
             self._reports.call(lambda: self._connection_events.workers_resumed(queues))
 
     def _is_finished(self) -> bool:
-        """Whether no worker is running or due to start, and the rescue of dead ones has finished or timed out."""
+        """Whether no worker is running or due to start, and all rescues have finished or timed out."""
         if self._processes() or not (self._shutdown.reason is not None or self._needs_no_more_workers):
             return False
         self._without_workers_since = min(self._without_workers_since, clock.monotonic())
@@ -421,7 +421,7 @@ class Supervisor:
             _warn("failed() was not called for %d failed job(s): no workers remained.", len(self._hook_queue))
 
     def _lease_holders(self) -> list[LeaseHolder]:
-        """Return the live and dead workers whose leases are renewed. A suspended process must not keep its jobs."""
+        """Return the live and dead workers whose leases must be renewed. Suspended processes lose their leases."""
         return [*(process for process in self._processes() if not process.is_suspended), *self._rescuer.dead_workers]
 
 

@@ -73,7 +73,7 @@ _START_EXTENSION, _EXTEND_EVERY = 60.0, 10.0
 class SystemdNotifier:
     """Reports the service's state to systemd. Does nothing unless systemd started this process.
 
-    `watchdog`: seconds without a heartbeat after which systemd restarts the service.
+    systemd restarts the service after `watchdog` seconds without a heartbeat.
     """
 
     def __init__(self, address: str | None = None, *, watchdog: float | None = None) -> None:
@@ -145,12 +145,12 @@ def usable_cores() -> int:
 
 
 class AdoptedProcesses:
-    """Reaps orphaned processes that were reparented to this one.
+    """Reaps orphaned processes that were reparented to this process.
 
     This applies to PID 1 in a container, and to a supervisor with a fork server.
 
-    Only the main thread adopts processes. A process that this program started itself, in any thread, is left alone: the
-    code that started it waits for its exit code. `adopted` are the processes that were already adopted.
+    Only the main thread adopts processes. Children that this program started itself, in any thread, are not reaped,
+    because the code that started them needs their exit codes. `adopted` lists the children adopted earlier.
     """
 
     def __init__(self, *, has_fork_server: bool = False, adopted: Collection[int] = ()) -> None:

@@ -1,4 +1,4 @@
-"""Decides when a worker process must be killed. Pure functions of what its scoreboard shows."""
+"""Pure functions that decide from a worker's scoreboard whether its process must be killed."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class KillReason(Enum):
     STOPPED_JOB = "a job did not end when an operator stopped it"
 
 
-# Extra seconds for code that runs around a job, so that any time limit of the code's own expires first.
+# Extra seconds for code that runs around a job, so that the code's own timeouts expire first.
 _EXTRA_SECONDS = 5.0
 
 
@@ -30,9 +30,9 @@ _EXTRA_SECONDS = 5.0
 class HealthRules:
     """Time limits for worker processes, all in seconds.
 
-    `retry_after`: the lease duration. `timeout`: the default job time limit; `timeouts` overrides it by job name; 0
-    means no limit. `overtime`: how long a job may exceed its limit before its process is killed. `start_timeout`: how
-    long a process may take to become ready.
+    `retry_after` is the lease duration. `timeout` is the default job time limit, which `timeouts` overrides by job
+    name. 0 means no limit. `overtime` is how long a job may exceed its limit before its process is killed.
+    `start_timeout` is how long a process may take to become ready.
     """
 
     retry_after: float
@@ -43,11 +43,11 @@ class HealthRules:
 
     @property
     def margin(self) -> float:
-        """How long before a lease expires its worker is killed, so that no second attempt overlaps the first."""
+        """How long before a lease expires the worker is killed, so that two attempts never overlap."""
         return safety_margin(self.retry_after)
 
     def limit_around(self, job: HeldEntry | None) -> float:
-        """Return the time limit for code around the job, such as loading it. It exceeds the job's own limit."""
+        """Return the time limit for code around the job, such as loading it. This is longer than the job's limit."""
         limits = [self.timeout, self.timeout if job is None else self.timeouts.get(job.name, self.timeout)]
         return max(limits) + _EXTRA_SECONDS if all(limits) else math.inf
 
@@ -56,9 +56,9 @@ class HealthRules:
 class Observation:
     """What the supervisor knows about one worker thread at monotonic time `now`.
 
-    `lease_began`: when its leases were last granted or renewed. `unchanged_for`: seconds since its scoreboard entry
-    changed. `has_lost_lease`: the store reported that the worker no longer holds the current job. `is_suspended`: the
-    process was stopped by SIGSTOP.
+    `lease_began` is when its leases were last granted or renewed. `unchanged_for` is the age of its scoreboard entry in
+    seconds. `has_lost_lease` means that the store reported the current job as no longer held by the worker.
+    `is_suspended` means that the process was stopped by SIGSTOP.
     """
 
     view: ThreadView
@@ -70,7 +70,7 @@ class Observation:
 
 
 def reason_to_kill(seen: Observation, rules: HealthRules) -> KillReason | None:
-    """Return why this thread's state requires killing the process, or None if the process may continue."""
+    """Return the reason to kill this thread's process, or None if the thread is healthy."""
     view, now = seen.view, seen.now
     # Unless it is suspended, a worker settles its finished jobs itself, and detects when a settlement is too late.
     needs_lease = bool(view.unsettled) if seen.is_suspended else view.is_busy and view.current_job is not None
@@ -90,7 +90,7 @@ def has_timed_out(view: ThreadView, rules: HealthRules, *, now: float) -> bool:
 
 
 def is_running_in_time(view: ThreadView, rules: HealthRules, *, now: float) -> bool:
-    """Whether the thread runs a job, or a method such as `failed()`, and is within its time limit."""
+    """Whether the thread is running a job or a hook such as `failed()` within its time limit."""
     has_timer = view.running is not None and view.running.limit != TIMER_STOPPED
     return view.is_busy and has_timer and not _is_past_limit(view, rules, now)
 

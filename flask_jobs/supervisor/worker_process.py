@@ -1,4 +1,4 @@
-"""One worker process as its supervisor sees it, and the command line that starts it."""
+"""The supervisor's handle on a worker process, and the command line that starts the process."""
 
 from __future__ import annotations
 
@@ -40,13 +40,13 @@ class StartedProcess(Protocol):
         """The process id."""
 
     def poll(self) -> int | None:
-        """Return None while the process runs."""
+        """Return the exit code, or None while the process is running."""
 
 
 class WorkerProcess:
-    """A worker process with its scoreboard, and the pipe through which it receives requests to call `failed()`.
+    """A worker process, its scoreboard, and the pipe that carries requests to call `failed()`.
 
-    The process leads a process group. When it exits, everything left in the group is killed.
+    The process is a process group leader. When it exits, all remaining processes in the group are killed.
     """
 
     def __init__(self, slot: int, process: StartedProcess, scoreboard: Scoreboard, pipe: int) -> None:
@@ -57,7 +57,7 @@ class WorkerProcess:
         self.is_suspended = False
         self._process = process
         self._pipe = pipe
-        # By thread: the serial number of its fetch, and when the last confirmed renewal was sent.
+        # For each thread, the serial number of its fetch and the time when the last confirmed renewal was sent.
         self._renewals: dict[int, tuple[int, float]] = {}
         self._lost_leases: set[tuple[str, str]] = set()
         self._last_views: dict[int, tuple[ThreadView, float]] = {}
@@ -66,7 +66,7 @@ class WorkerProcess:
         self._hook_calls = 0
         self._announced_stops: set[str] = set()
         self.stopped: dict[str, str] = {}
-        """Maps the receipts of jobs that the worker was asked to stop to the operators who asked."""
+        """The operator who stopped each job, keyed by the job's receipt."""
 
     @classmethod
     def start(
@@ -78,7 +78,7 @@ class WorkerProcess:
         fork_server: ForkServer | None = None,
         held_back: int = 0,
     ) -> WorkerProcess:
-        """Fork a worker process from the fork server if that is ready, and otherwise run `command`."""
+        """Start a worker process from the fork server if one is ready, or by running `command` otherwise."""
         scoreboard, memory = Scoreboard.create(threads)
         scoreboard.hold_back(held_back)
         reading, writing = os.pipe()
@@ -114,19 +114,19 @@ class WorkerProcess:
 
     @property
     def is_free(self) -> bool:
-        """Whether the worker could call a `failed()` hook immediately: its first thread, which runs hooks, is idle."""
+        """Whether the worker's first thread is idle, and can therefore call a `failed()` hook immediately."""
         return self.is_ready and not self.is_suspended and not self.scoreboard.view(0).is_busy
 
     @property
     def stop_reason(self) -> StopReason | None:
-        """The stop reason that the worker recorded; None if it recorded none, or the supervisor killed it."""
+        """The stop reason that the worker recorded, or None if there is none or the supervisor killed the worker."""
         if self.kill_reason is not None or self.scoreboard.status is not ProcessStatus.LEAVING:
             return None
         return list(StopReason)[self.scoreboard.stop_reason]
 
     @property
     def drain_reason(self) -> StopReason | None:
-        """Why the worker's threads are finishing their last jobs; None while they fetch jobs."""
+        """Why the worker is finishing its last jobs, or None if it is still fetching."""
         position = self.scoreboard.drain_reason
         return None if position is None else dict(enumerate(StopReason)).get(position)
 
@@ -181,11 +181,11 @@ class WorkerProcess:
         self.scoreboard.set_flag(flag, enabled=enabled)
 
     def views(self) -> list[ThreadView]:
-        """Read what each thread of the worker shows on the scoreboard."""
+        """Read each worker thread's state from the scoreboard."""
         return self.scoreboard.views()
 
     def read_messages(self) -> list[bytes]:
-        """Consume the worker's `AttemptLog` messages. They outlive the process."""
+        """Consume the worker's `AttemptLog` messages, which remain readable after the process exits."""
         ring = self.scoreboard.messages
         if ring is None:
             return []
@@ -225,13 +225,13 @@ class WorkerProcess:
         return True
 
     def stop_job(self, job: HeldEntry, by: str) -> None:
-        """Ask the worker to interrupt this job. If the pipe is full or closed, only killing the process stops it."""
+        """Ask the worker to interrupt this job. If the pipe is full or closed, the process has to be killed instead."""
         self.stopped[job.receipt] = by
         with contextlib.suppress(OSError):
             os.write(self._pipe, stop_request(job.receipt, by))
 
     def announce_stops(self, job_ids: Iterable[str]) -> None:
-        """Tell the worker to check for a stop request before starting these jobs. A full pipe delays the rest."""
+        """Tell the worker to check these jobs for stop requests. Ids that do not fit in the pipe are sent later."""
         with contextlib.suppress(OSError):
             for job_id in set(job_ids) - self._announced_stops:
                 os.write(self._pipe, stop_request(job_id, ""))
@@ -282,7 +282,7 @@ class WorkerProcess:
 
 
 def _start_command(command: Sequence[str], handle: SupervisorHandle, fork_server: ForkServer | None) -> StartedProcess:
-    """Run the command as a worker process. It also starts a fork server if there is none yet."""
+    """Run the command as a worker process. The worker also starts a fork server if none exists yet."""
     if (early := take_early_worker()) is not None and (process := early.begin(handle)) is not None:
         return process
     environment = {name: value for name, value in initial_environment().items() if name not in SYSTEMD_VARIABLES}
@@ -322,7 +322,7 @@ def names_of(jobs: Iterable[HeldEntry]) -> str:
 class ProcessExit:
     """How a process exited: its exit code, or the negated number of the signal that killed it.
 
-    The code is None if other code in the supervisor's process consumed it with `os.wait()`.
+    The code is None if something else in the supervisor's process reaped the child with `os.wait()`.
     """
 
     code: int | None

@@ -66,10 +66,10 @@ def _hybrid(method: Callable[Concatenate[FakeQueue, P], R_co]) -> _HybridMethod[
 
 
 class FakeQueue:
-    """The jobs that a fake has recorded: they are serialized, kept in memory, and run on demand.
+    """The jobs that a fake has recorded. They are serialized, kept in memory, and run on demand.
 
     In the methods, `job` is a job class, a task function or a registered name. `where` is called with the rebuilt job,
-    whose models are loaded. For a deleted row, only the primary key is available.
+    whose models are loaded. If a model instance was deleted, only its primary key is available.
 
     Called on the class, as in ``FakeQueue.assert_pushed(SendInvoice)``, an assertion applies to the active fake.
     """
@@ -98,7 +98,7 @@ class FakeQueue:
 
     @classmethod
     def _find_active(cls) -> FakeQueue:
-        """Return the innermost active fake (of the current app, if any), or else the default connection's fake."""
+        """Return the innermost active fake, of the current app if any. Fall back to the default connection's fake."""
         state = current_app.extensions.get(EXTENSION) if has_app_context() else None
         for queue in reversed(cls._active):
             if state is None or queue._state is state:
@@ -111,17 +111,17 @@ class FakeQueue:
 
     @_hybrid
     def pushed(self, job: JobKind | None = None, where: Condition | None = None) -> list[PushedJob]:
-        """The pushed jobs in order, optionally filtered by `job` and `where`."""
+        """Return the pushed jobs in order, optionally filtered by `job` and `where`."""
         return self._matching(self._recorded(self._recording.pushed), job, where)
 
     @_hybrid
     def duplicates(self, job: JobKind | None = None, where: Condition | None = None) -> list[PushedJob]:
-        """The jobs that were dropped because another job (their `holder`) held their unique key, in order."""
+        """Return the jobs dropped as duplicates, in order. `holder` identifies the job that held the unique key."""
         return self._matching(self._recorded(self._recording.duplicates), job, where)
 
     @_hybrid
     def cancelled(self, job: JobKind | None = None, where: Condition | None = None) -> list[PushedJob]:
-        """The jobs that were pushed and then cancelled, in order. `pushed` returns them, too."""
+        """Return the jobs that were pushed and then cancelled, in order. They also appear in `pushed`."""
         return [push for push in self.pushed(job, where) if push.id in self._recording.cancelled_ids]
 
     @_hybrid
@@ -193,7 +193,7 @@ class FakeQueue:
 
     @_hybrid
     def assert_duplicate(self, job: JobKind, where: Condition | None = None) -> None:
-        """Assert that at least one matching job was dropped because another job held its unique key."""
+        """Assert that at least one matching job was dropped because its unique key was already held."""
         if not self.duplicates(job, where):
             dropped = pushed_text(self.duplicates(), nothing="No job was dropped as a duplicate.")
             raise AssertionError(f"{_title(job)} was not dispatched as a duplicate{_condition_text(where)}.\n{dropped}")
@@ -207,7 +207,7 @@ class FakeQueue:
 
     @_hybrid
     def assert_chained(self, jobs: Sequence[JobKind], where: Condition | None = None) -> None:
-        """Assert that a chain of exactly these jobs was dispatched, in this order. `where` gets its first job."""
+        """Assert that a chain of exactly these jobs, in this order, was dispatched. `where` receives the first job."""
         names = list(map(self._name, jobs))
         if not any(chain.is_of(names) and (where is None or chain.links[0].satisfies(where)) for chain in self.chains):
             expected = " → ".join(map(_title, jobs))
@@ -217,7 +217,7 @@ class FakeQueue:
 
     @_hybrid
     def assert_batched(self, jobs: Sequence[JobKind], where: Callable[[PushedBatch], bool] | None = None) -> None:
-        """Assert that a batch of exactly these jobs was dispatched, in any order. `where` gets the batch."""
+        """Assert that a batch of exactly these jobs, in any order, was dispatched. `where` receives the batch."""
         names = list(map(self._name, jobs))
         if not any(batch.is_of(names) and (where is None or where(batch)) for batch in self.batches):
             expected = ", ".join(map(_title, jobs))
@@ -264,10 +264,11 @@ class FakeQueue:
         return sorted(failed, key=lambda job: job.failed_at)
 
     def drain(self, *, travel: bool = False, limit: int = 1_000) -> list[Result]:
-        """Run all due jobs and their retries as a worker does, and return the results.
+        """Run all due jobs and their retries as a worker would, and return the results.
 
         The test's clock decides which jobs are due. With `travel`, the fake's own clock jumps to the next due time when
-        no job is due. The test fails if jobs are still due after `limit` attempts, which catches endless releases.
+        no job is due. To catch jobs that are released endlessly, the test fails if jobs are still due after `limit`
+        attempts.
         """
         results: list[Result] = []
         connections, replacement = self._state.connections, self._replacement
@@ -324,7 +325,7 @@ class FakeQueue:
         return self._reserve_next(token, travel)
 
     def _schedule_keepers(self) -> Iterator[ScheduleKeeper]:
-        """Yield a `ScheduleKeeper` for each connection that has schedules whose jobs this fake records."""
+        """Yield a `ScheduleKeeper` for each connection whose scheduled jobs this fake records."""
         state = self._state
         for settings in state.config.connections.values():
             driver = self._drivers.get(settings.name) if self._replacement is None else self._recording.driver(settings)
@@ -337,7 +338,7 @@ class FakeQueue:
         return self._replacement is None or self._replacement(settings, [kind]) is not None
 
     def _build_replacement(self, only: Iterable[JobKind] | None, connection: str | Iterable[str] | None) -> Replacement:
-        """Return the function that replaces these connections (None: all) for these jobs (None: all)."""
+        """Return a function that substitutes fakes for the given connections and jobs. None means all of them."""
         if isinstance(only, str | type | Task):
             raise InvalidArgument(f"only= takes a list of jobs: only=[{_title(only)}].")
         names = None if only is None else set(map(self._name, only))
@@ -397,7 +398,7 @@ class FakeQueue:
         raise AssertionError(f"{message}.\n{nearest_text(self.pushed(), expected)}{self._deferred_text()}")
 
     def _deferred_text(self) -> str:
-        """List the jobs that are waiting for the test's session to commit, in case the test forgot to."""
+        """List the jobs that are waiting for the session to commit, in case the test forgot to commit."""
         queued = queued_for(self._state.sessions.existing(), self._state.dispatcher)
         deferred = [
             PushedJob(push, item.connection.settings.name, self._recording.now(), self._state)

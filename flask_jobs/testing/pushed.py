@@ -70,7 +70,7 @@ class PushedJob:
 
     @cached_property
     def job(self) -> AnyJob:
-        """The job, rebuilt with the dispatched values. Its models are loaded now, in the app context's session."""
+        """The job, rebuilt from the dispatched values. Reading this loads its models in the app context's session."""
         return cast("AnyJob", self.state.serializer.decode(self.push.envelope))
 
     @cached_property
@@ -81,7 +81,7 @@ class PushedJob:
         )
 
     def satisfies(self, where: Condition) -> bool:
-        """Whether the condition is true for the job as a worker would rebuild it, in a separate session."""
+        """Whether the condition holds for the job, rebuilt in a separate session as it would be in a worker."""
         return not self.why_not(where)
 
     def why_not(self, where: Condition) -> str:
@@ -178,7 +178,7 @@ def batches_text(batches: Sequence[PushedBatch]) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Expectation:
-    """The jobs that an assertion expects: their names, and the condition for their fields.
+    """The jobs that an assertion expects, given as names and a condition on their fields.
 
     For a job that matches both, `differs` describes the remaining difference, and `distance` measures it.
     """

@@ -48,9 +48,9 @@ _MAX_CHARACTERS = 200
 
 @dataclass(frozen=True, slots=True, repr=False)
 class Result:
-    """The result of one attempt of a job: its outcome, and its settlement.
+    """The outcome and settlement of one attempt of a job.
 
-    `steps` names the steps that ran, in order. Steps whose stored value was used are left out.
+    `steps` lists the steps that ran, in order. It excludes steps whose stored value was reused.
     """
 
     name: str
@@ -84,17 +84,17 @@ class Result:
         return instant(self.settlement.due, at) - at
 
     def assert_done(self) -> None:
-        """Assert that the job finished without an error. A skipped job counts, too."""
+        """Assert that the job finished without an error. Skipped jobs also pass."""
         if not isinstance(self.settlement, Ack):
             self._fail(f"is not done: {self}")
 
     def assert_skipped(self) -> None:
-        """Assert that the job was skipped: it raised no error, but did not run to completion."""
+        """Assert that the job was skipped, meaning that it raised no error but did not run to completion."""
         if not isinstance(self.outcome, Skipped):
             self._fail(f"was not skipped: {self}")
 
     def assert_released(self, delay: float | timedelta | None = None, *, delta: float | timedelta = 0.5) -> None:
-        """Assert that the job was released and, if `delay` is given, with that delay, within `delta` seconds."""
+        """Assert that the job was released. If `delay` is given, the actual delay must be within `delta` seconds."""
         if self.delay is None:
             self._fail(f"was not released: {self}")
         if delay is not None and abs(self.delay - as_seconds(delay, what="delay")) > as_seconds(delta, what="delta"):
@@ -122,7 +122,7 @@ class Result:
         return f"<Result {self.name}: {text if len(text) <= _MAX_CHARACTERS else f'{text[:_MAX_CHARACTERS]}…'}>"
 
     def __str__(self) -> str:
-        """The result in one line."""
+        """Return a one-line summary of the result."""
         match self.settlement:
             case Ack():
                 reason = self.outcome.reason if isinstance(self.outcome, Skipped) else ""
@@ -261,7 +261,7 @@ def run_once(
 
 
 def _tick(scheduled_for: dt.datetime, default_zone: str) -> JobTick:
-    """Build a tick that belongs to no schedule, in the datetime's time zone if that is a named zone."""
+    """Build a tick without a schedule. Use the datetime's time zone if it is a named zone."""
     at = when(scheduled_for, what="scheduled_for")
     if not isinstance(at, At):
         raise InvalidArgument("scheduled_for must be an aware datetime.")

@@ -27,7 +27,7 @@ _BLOCKED_AFTER = 0.25
 
 
 class AbortingTimer:
-    """Wraps the timer of a worker thread, and cleans up after each body that the timer interrupts.
+    """Wraps the timer of a worker thread, and cleans up after each call that the timer interrupts.
 
     The job's own `finally` blocks run first, unless the thread is blocked by the statement or subprocess itself.
     """
@@ -81,6 +81,6 @@ class AbortingTimer:
                 self._subprocesses += tree
 
     def _abort(self) -> None:
-        # Statements first: once its subprocess has exited, the job may send new ones.
+        # Cancel statements first, because the job may send new ones once its subprocess has exited.
         self._statements.cancel_held(self._connections)
         kill_processes(self._subprocesses)

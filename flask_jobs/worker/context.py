@@ -14,9 +14,9 @@ from .stopping import StopReason
 
 
 class JobBudget:
-    """How many jobs the workers of a process have run, and how many more they may run.
+    """Counts the jobs that the workers of a process have run, and limits how many more they may run.
 
-    A worker takes its share before each fetch.
+    A worker takes jobs from the budget before each fetch.
     """
 
     def __init__(self, limit: int | None = None) -> None:
@@ -27,7 +27,7 @@ class JobBudget:
 
     @classmethod
     def of(cls, settings: WorkerSettings) -> JobBudget:
-        """Return the budget of a process whose workers have these settings."""
+        """Create the budget for a process from its worker settings."""
         limits = (settings.max_jobs, settings.recycle_after)
         return cls(min((limit for limit in limits if limit is not None), default=None))
 
@@ -62,9 +62,9 @@ class WorkerContext:
     This class is for workers without a supervisor. `stop_reason` and `is_paused` check the process, for example its
     memory use. The signal handler calls `on_stop_signal` for each stop signal.
 
-    The worker records its jobs on `scoreboard`, and their outcomes in `attempt_log`, if there is one. `hook_requests`
-    are ids of failed jobs whose `failed()` it must call. `stop_requests` maps the receipts of jobs to stop to the
-    operators who asked.
+    The worker records its jobs on `scoreboard`, and their outcomes in the optional `attempt_log`. `hook_requests` holds
+    the ids of failed jobs whose `failed()` the worker must call. `stop_requests` maps the receipt of each job to stop
+    to the operator who requested the stop.
     """
 
     def __init__(
@@ -89,7 +89,7 @@ class WorkerContext:
         return self._is_paused is not None and self._is_paused()
 
     def stop_reason(self) -> StopReason | None:
-        """Why the worker must stop after its current job; None if it may continue."""
+        """Return why the worker must stop after its current job, or None if it may continue."""
         return None if self._stop_reason is None else self._stop_reason()
 
     def signal_reason(self) -> StopReason:
@@ -105,4 +105,4 @@ class WorkerContext:
         return not is_first_signal
 
     def hook_called(self) -> None:
-        """Called after each requested `failed()`."""
+        """Record that a requested `failed()` hook has been called."""

@@ -29,16 +29,16 @@ from ..driver.envelope import Exchange, Popped, Reservation, Room, Settled, Sett
 MAX_PREFETCH = 50
 """The maximum number of jobs that one pop reserves."""
 
-# While one thread watches the store, the others check at this interval, in seconds, whether to stop waiting.
+# While one thread watches the store, the other threads check whether to stop waiting at this interval, in seconds.
 _CHECK_EVERY = 0.5
 
 
 @dataclass(slots=True)
 class FetchRequest:
-    """One worker's request to confirm these settlements and reserve up to `limit` jobs.
+    """One worker's request to store `settlements` and reserve up to `limit` jobs.
 
-    `announce` is called with the pop's token before the pop is sent. `alone` keeps the request out of shared fetches:
-    after a failed fetch, this request may be the cause.
+    `announce` is called with the pop's token before the pop is sent. `alone` keeps the request out of shared fetches.
+    It is set after a failed fetch, which this request may have caused.
     """
 
     settlements: Sequence[Settlement]
@@ -60,7 +60,7 @@ class FetchResult:
 
     @property
     def others_took_all(self) -> bool:
-        """Whether other workers got all the jobs, so that more may be waiting."""
+        """Whether all the jobs went to other workers, in which case more may be waiting."""
         return bool(self.other_ids) and not self.popped.reservations
 
 
@@ -96,10 +96,10 @@ class Fetcher:
         return self._fetch_for_all()
 
     def wait(self, *, timeout: float, stopping: Callable[[], bool]) -> None:
-        """Return when there may be work, after `timeout` seconds, or soon after `stopping()`.
+        """Block until there may be work, `timeout` seconds have passed, or `stopping()` is true.
 
-        Only one thread watches the store. When it returns, the next takes over and immediately sees whether there is
-        more work. So a single new job wakes few threads, and a burst wakes them one by one.
+        Only one thread watches the store. When it returns, the next thread takes over and immediately checks for more
+        work. A single new job therefore wakes few threads, and a burst wakes them one by one.
         """
         deadline = clock.monotonic() + timeout
         while not stopping() and (left := deadline - clock.monotonic()) > 0:
@@ -111,7 +111,7 @@ class Fetcher:
                 return
 
     def _fetch_for_all(self) -> FetchResult:
-        """Send the next shared fetch, pass each worker its result, and return the first one."""
+        """Send the next shared fetch, pass each worker its result, and return the first request's result."""
         with self._lock:
             shared, self._next = self._next, _SharedFetch()
         others: Sequence[FetchResult | BaseException] = ()
@@ -149,7 +149,7 @@ class Fetcher:
         """Split the store's reply into one result per request."""
         all_ids = {reservation.envelope.id for reservation in exchange.popped.reservations}
         stale = {_key(settlement): settlement for settlement in exchange.stale}
-        # Followed and reclaimed jobs belong to no request. The first worker reports them.
+        # Follow-ups and reclaimed jobs are not tied to a request, so the first worker reports them.
         followed, reclaimed = exchange.settled.followed, exchange.popped.reclaimed
         results = []
         for request, share in zip(requests, self._shares(requests, exchange.popped.reservations), strict=True):
@@ -188,8 +188,8 @@ class _SharedFetch:
 class QueueOrder:
     """The order in which each fetch polls the queues.
 
-    With shares, the queues take turns at being first, and the rest keep their order. So each queue gets its share of
-    the fetches while all have jobs, and no fetch is wasted on an empty queue.
+    With shares, the queues take turns being polled first, and the remaining queues keep their order. Each queue thus
+    gets its share of the fetches while all queues have jobs, and no fetch is wasted on an empty queue.
     """
 
     def __init__(self, queues: Sequence[str], shares: Sequence[int] = ()) -> None:
@@ -255,10 +255,10 @@ class RunTimes:
         return self._short.get(name, _ALONE.box)
 
     def room(self, max_jobs: int, *, workers: int = 1) -> Room:
-        """Return the next pop's prefetch limit: at most `max_jobs`, and no more than the fastest job would allow.
+        """Return the next pop's prefetch limit, based on the fastest job's run time and capped at `max_jobs`.
 
-        The limit is kept low because a pop briefly locks the jobs that it examines, and other workers would skip them
-        for a lower-priority queue. A pop for several workers may reserve one long job for each of them.
+        The limit is kept low because a pop briefly locks the jobs that it examines. Other workers would skip those jobs
+        and move on to a lower-priority queue. A shared pop may reserve one long job per worker.
         """
         with self._lock:
             means = dict(self._short) if workers == 1 else {name: self.expected(name) for name in self._all}

@@ -1,4 +1,4 @@
-"""Renews the leases of running jobs. A worker renews its own, and a supervisor those of all its workers.
+"""Renews the leases of running jobs, either in the worker itself or in a supervisor for all its workers.
 
 The supervisor's renewals also cover jobs that never yield, and jobs whose worker has just died.
 """
@@ -28,13 +28,13 @@ _OVERDUE = 0.45
 
 
 class LeaseRenewer:
-    """Renews the leases of the worker's jobs from a background thread, if `is_enabled` and the driver can renew.
+    """Renews the leases of the worker's jobs in a background thread, if enabled and supported by the driver.
 
     A job that has lost its lease is logged once and not renewed again.
 
     Under a supervisor (`is_supervised`) this class renews a lease only if the supervisor's renewal is overdue, or after
     `take_over_leases`. `supervisor_renewed_at` returns the monotonic time of the supervisor's last renewal.
-    `on_renewed` is called with the time of each of this class's renewals that the store confirms.
+    `on_renewed` is called with the time of each renewal by this class, once the store has confirmed it.
     """
 
     def __init__(
@@ -65,7 +65,7 @@ class LeaseRenewer:
             self._thread.stop(timeout=_STOP_TIMEOUT)
 
     def take_over_leases(self) -> None:
-        """Renew all leases from now on, because the supervisor is gone."""
+        """Renew all leases from now on, because the supervisor has exited."""
         self._is_supervised = False
         if self._driver is not None and self._thread is not None:
             self._thread.stop(timeout=_STOP_TIMEOUT)
@@ -84,7 +84,7 @@ class LeaseRenewer:
             HeldJob(reservation, ends, position=position, renewed_until=renewed_until)
             for position, reservation in enumerate(reservations)
         ]
-        # A new list each time, because the background thread may be iterating over the old one.
+        # Build a new list, because the background thread may be iterating over the old one.
         self._held = [*(held_job for held_job in self._held if held_job.is_held), *held]
         return held
 
@@ -112,7 +112,7 @@ class LeaseRenewer:
 
 
 def _log_lost(reservation: Reservation) -> None:
-    # Only INFO: the rejected settlement will be logged as a warning, and one warning is enough.
+    # Log at INFO level, because the rejected settlement will already cause a warning.
     envelope = reservation.envelope
     log.write(
         logger,
@@ -130,7 +130,7 @@ _RENEWALS = 3
 # After a failed renewal, the normal interval is divided by this.
 _RETRY_DIVISOR = 10
 
-# Seconds that stopping the thread waits for a renewal in flight, since the store may never respond.
+# How long to wait for an in-flight renewal at shutdown, in seconds. The store may never respond.
 _STOP_TIMEOUT = 5.0
 
 
@@ -148,15 +148,15 @@ def _renewal_thread(renew: Callable[[], None], *, lease: float, at_once: bool = 
 
 
 class LeaseHolder(Protocol):
-    """A worker process that holds jobs, or a dead one whose jobs are not settled yet."""
+    """A worker process that holds jobs. A dead process counts until its jobs are settled."""
 
     def views(self) -> Sequence[ThreadView]:
-        """Return what each thread holds."""
+        """Return a snapshot of each thread's jobs."""
 
     def record_renewal(self, view: ThreadView, sent: float, lost: Sequence[HeldEntry]) -> None:
         """Record that the store has renewed this thread's leases, except for the `lost` ones.
 
-        `sent`: when the renewal was sent, on the monotonic clock.
+        `sent` is the monotonic time when the renewal was sent.
         """
 
 

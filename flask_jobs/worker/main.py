@@ -69,7 +69,7 @@ def create_scheduler(bound: BoundConnection) -> contextlib.AbstractContextManage
 
 
 def create_statement_canceller(bound: BoundConnection) -> StatementCanceller:
-    """Return a canceller for the app's engines."""
+    """Return a `StatementCanceller` for the app's engines."""
     with bound.state.job_context():
         return StatementCanceller(bound.state.sessions.engines(), bound.state.job_context)
 
@@ -97,7 +97,7 @@ def create_threads(
 
 
 def reject_green_threads() -> None:
-    """Raise if gevent or eventlet has replaced the threads that time limits and stops rely on."""
+    """Raise if gevent or eventlet has patched threading. Time limits and job stops need native threads."""
     if library := find_green_thread_library():
         raise ConfigurationError(
             f"{library} has patched the standard library, so a worker could not enforce time limits or stop cleanly. "

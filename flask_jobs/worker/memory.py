@@ -50,7 +50,7 @@ def over_fair_share(processes: int) -> Callable[[], StopReason | None]:
 
 
 def memory_used() -> int:
-    """Return the resident memory of this process in bytes, or its peak if the system reports only that."""
+    """Return this process's resident memory in bytes. Falls back to the peak if the system reports nothing else."""
     if (resident := memory_of("self")) is not None:
         return resident
     return read_peak_memory() or 0
@@ -77,9 +77,7 @@ def memory_share() -> int:
 
 
 def _nearly_reached_limit() -> int | None:
-    """Return the limit in bytes that one of this process's control groups has nearly reached, if any. Needs cgroup
-    v2.
-    """
+    """Return the memory limit in bytes of a control group of this process that is nearly full. Requires cgroup v2."""
     for group in _control_groups():
         limits = [int(text) for text in (_read(group, "memory.max"), _read(group, "memory.high")) if text.isdecimal()]
         if limits and _unreclaimable_memory(group) > _NEARLY_FULL * min(limits):

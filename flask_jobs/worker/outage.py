@@ -34,9 +34,9 @@ class Outage(OutageTracker):
         super().__init__(logger, subject="The store", warning=warning, max_delay=5.0, log_interval=_LOG_INTERVAL)
 
     def has_lasted(self, limit: float | None) -> bool:
-        """Whether the store has been unavailable for `limit` seconds. None is no limit."""
+        """Whether the store has been unavailable for `limit` seconds. None means no limit."""
         return limit is not None and self.seconds >= limit
 
     def log_giving_up(self) -> None:
-        """Log that the worker stops because of the outage."""
+        """Log that the worker is stopping because of the outage."""
         log.write(logger, logging.ERROR, "Giving up: the store has been unavailable for %.1f s.", self.seconds)

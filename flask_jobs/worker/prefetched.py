@@ -1,4 +1,4 @@
-"""Prefetched jobs: reserved, but not started. They return to the queue if the worker cannot start them soon."""
+"""Buffers prefetched jobs, and returns them to the queue if the worker cannot start them soon."""
 
 from __future__ import annotations
 
@@ -27,8 +27,8 @@ _RETURN_AFTER = 0.04
 class PrefetchBuffer:
     """Holds the jobs of one pop, and hands them to the worker one by one.
 
-    Jobs that cannot start are returned to the queue and charged no attempt. If a job takes too long, a watchdog thread
-    settles the finished jobs and returns the jobs behind it.
+    Jobs that cannot start are requeued without using up an attempt. If a job takes too long, a watchdog thread settles
+    the finished jobs and requeues the unstarted ones.
     """
 
     def __init__(self, driver: Driver, scoreboard: NullWriter, settler: Settler, budget: JobBudget) -> None:
@@ -39,7 +39,7 @@ class PrefetchBuffer:
         self._watchdog = BufferWatchdog(self._free_unstarted)
         self._token = ""
         self._jobs: deque[HeldJob] = deque()
-        # Jobs of this pop that must not be requeued: this worker has started them, or another worker has them.
+        # Jobs of this pop that must not be requeued, because they have started or went to a different worker.
         self._kept: set[str] = set()
         # The token of a pop whose jobs must be requeued, and the ids to exclude (None if the pop's reply was lost).
         self._lost: tuple[str, set[str] | None] | None = None
@@ -47,14 +47,14 @@ class PrefetchBuffer:
         self._is_job_running = False
 
     def add(self, token: str, jobs: Sequence[HeldJob], *, others: Collection[str] = ()) -> None:
-        """Buffer the jobs of the pop with this token. `others` are the ids of its jobs that went to other workers."""
+        """Buffer the jobs of the pop with this token. `others` holds the ids of the jobs that went to other workers."""
         self._token, self._kept = token, set(others)
         self._jobs.extend(jobs)
         if len(jobs) > 1:
             self._watchdog.schedule(_RETURN_AFTER)
 
     def next(self, *, must_not_start: Callable[[], bool]) -> HeldJob | None:
-        """Return the next job to run. Return None if there is none, if its lease has expired, or `must_not_start()`."""
+        """Return the next job, or None if the buffer is empty, the lease has expired, or `must_not_start()` is true."""
         with self._watchdog.lock:
             if not self._jobs or self._jobs[0].has_expired or must_not_start():
                 return None
@@ -74,7 +74,7 @@ class PrefetchBuffer:
         self._discard()
 
     def return_later(self, token: str, *, keep: Collection[str] | None = None) -> None:
-        """Mark this pop's jobs, except `keep`, for `return_jobs`. `keep` is None if the pop's reply was lost."""
+        """Mark this pop's jobs for requeueing, except those in `keep`. `keep` is None if the pop's reply was lost."""
         self._lost = token, None if keep is None else set(keep)
 
     def return_jobs(self) -> None:
@@ -96,7 +96,7 @@ class PrefetchBuffer:
     def _discard(self) -> list[HeldJob]:
         discarded = list(self._jobs)
         if discarded:
-            # The worker must no longer run these jobs: the store may requeue them even if its reply is lost.
+            # The worker must not run these jobs now, because the store may requeue them even if its reply is lost.
             self._lost = self._token, self._kept
             self._jobs.clear()
             for held_job in discarded:
@@ -117,7 +117,7 @@ class PrefetchBuffer:
 # Seconds before retrying when the store is unavailable.
 _PAUSE_AFTER_ERROR = 1.0
 
-# Seconds that the thread keeps polling after its last use: waking a sleeping thread costs more than a few polls.
+# Seconds that the thread keeps polling after its last use. Waking a sleeping thread costs more than a few polls.
 _LINGER = 0.05
 
 
@@ -191,7 +191,7 @@ class BufferWatchdog:
         return True
 
 
-# Seconds from the first `recover` of an unanswered pop to each repeat.
+# Delays for repeating the recovery of an unanswered pop, in seconds after the first `recover`.
 _RECOVER_AGAIN = (1.0, 10.0)
 
 
@@ -206,7 +206,7 @@ class UnansweredPops:
 
     @property
     def next_due(self) -> float | None:
-        """When the next pop is due, on the monotonic clock; None if there is none."""
+        """The monotonic time when the next recovery is due, or None if none is pending."""
         return min((at for at, _ in self._due), default=None)
 
     def add(self, token: str) -> None:
@@ -214,7 +214,7 @@ class UnansweredPops:
         self._due += [(clock.monotonic() + seconds, token) for seconds in _RECOVER_AGAIN]
 
     def take_due(self) -> list[str]:
-        """Remove the pops that are due, and return their tokens."""
+        """Remove the pops that are due for recovery, and return their tokens."""
         due = [pop for pop in self._due if pop[0] <= clock.monotonic()]
         self._due = [pop for pop in self._due if pop not in due]
         return [token for _, token in due]

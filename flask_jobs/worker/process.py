@@ -36,7 +36,7 @@ _KILL_TIMEOUT = 5.0
 
 @dataclass(frozen=True, slots=True)
 class SupervisorHandle:
-    """What a worker inherits from its supervisor: its slot number (from 1), two open files, and its thread count.
+    """What a worker inherits from its supervisor: its 1-based slot number, two open files, and its thread count.
 
     `scoreboard` and `pipe` are file descriptors.
     """
@@ -48,7 +48,7 @@ class SupervisorHandle:
 
     @classmethod
     def take(cls, environment: MutableMapping[str, str] = os.environ) -> SupervisorHandle | None:
-        """Return the handle of this process; None without a supervisor.
+        """Return the handle that this process inherited, or None if it has no supervisor.
 
         The variable is removed from the environment, so that processes started by jobs do not inherit it.
         """
@@ -67,11 +67,11 @@ class SupervisorHandle:
 
     @property
     def descriptors(self) -> tuple[int, ...]:
-        """The open files, in the order of `with_descriptors`."""
+        """The file descriptors, in the order that `with_descriptors` expects."""
         return self.scoreboard, self.pipe
 
     def with_descriptors(self, descriptors: Sequence[int]) -> SupervisorHandle:
-        """Return a copy with the descriptor numbers that the files have in another process."""
+        """Return a copy that uses a different process's descriptor numbers for the same files."""
         scoreboard, pipe = descriptors
         return replace(self, scoreboard=scoreboard, pipe=pipe)
 
@@ -88,15 +88,15 @@ _STOP_REQUEST = b"["
 
 
 def stop_request(receipt: str, by: str) -> bytes:
-    """Return the line that asks a worker to stop the job with this receipt. Other lines are ids of failed jobs."""
+    """Return the pipe message that stops the job with this receipt. All other messages are ids of failed jobs."""
     return json.dumps([receipt, by]).encode() + b"\n"
 
 
 class SupervisorPipe:
     """Reads the supervisor's requests, and detects when the supervisor has exited.
 
-    `hook_requests` are ids of jobs whose `failed()` must be called. `stop_requests` maps the receipts of jobs to stop
-    to the operators who asked. It also maps the ids of jobs that must not start to an empty name.
+    `hook_requests` holds the ids of jobs whose `failed()` must be called. `stop_requests` maps the receipt of each job
+    to stop to the requesting operator. Jobs that must not start are listed by id, with an empty operator name.
     """
 
     def __init__(self, descriptor: int) -> None:
@@ -110,11 +110,11 @@ class SupervisorPipe:
 
     @property
     def is_closed(self) -> bool:
-        """Whether the supervisor is gone."""
+        """Whether the supervisor has exited."""
         return self._is_closed
 
     def watch(self, when_closed: Callable[[], None]) -> None:
-        """Keep reading in a background thread. Call `when_closed` there when the supervisor is gone."""
+        """Keep reading in a background thread, which calls `when_closed` when the supervisor exits."""
 
         def read() -> None:
             while self._read():
@@ -143,13 +143,13 @@ class SupervisorPipe:
         self.hook_requests.extend(line.decode() for line in lines if not line.startswith(_STOP_REQUEST))
         if stops := [json.loads(line) for line in lines if line.startswith(_STOP_REQUEST)]:
             self.stop_requests.update(stops)
-            if any(by for _, by in stops):  # an announcement must not send a signal to an unrelated job
+            if any(by for _, by in stops):  # a stop announced by id must not signal an unrelated job
                 self.on_stop_request()
         return bool(data)
 
 
 class SupervisedContext(WorkerContext):
-    """The context of one worker thread under a supervisor, which sends control flags and `failed()` requests.
+    """The context of a supervised worker thread, which receives control flags and `failed()` requests.
 
     See `WorkerContext` for `stop_reason` and `is_paused`.
     """
@@ -173,24 +173,20 @@ class SupervisedContext(WorkerContext):
         self.stop_requests = pipe.stop_requests
 
     def is_paused(self) -> bool:
-        """Whether the worker must not fetch jobs for now."""
         board = self._board
         return board.has_flag(ControlFlag.PAUSE) or board.is_held_back(self._number) or super().is_paused()
 
     def stop_reason(self) -> StopReason | None:
-        """Why the worker must stop after its current job; None if it may continue."""
         if self._pipe.is_closed:
             return StopReason.ORPHANED
         return self.signal_reason() if self._board.has_flag(ControlFlag.STOP) else super().stop_reason()
 
     def signal_reason(self) -> StopReason:
-        """Return the reason to report when a signal stops the worker."""
         if self._board.has_flag(ControlFlag.TIME_IS_UP):
             return StopReason.MAX_TIME
         return StopReason.RESTART if self._board.has_flag(ControlFlag.RESTART) else StopReason.SIGNAL
 
     def must_not_start(self) -> bool:
-        """Whether a pause or stop also prevents prefetched jobs from starting."""
         return self._board.has_any_flag()
 
     def must_interrupt(self, is_first_signal: bool) -> bool:
@@ -201,14 +197,13 @@ class SupervisedContext(WorkerContext):
         return self._board.has_flag(ControlFlag.STOP_NOW)
 
     def hook_called(self) -> None:
-        """Called after each requested `failed()`."""
         self._board.count_hook_call()
 
 
 class SupervisedProcess:
     """A supervised worker process. Reports its readiness and stop reason, and briefly outlives a dead supervisor.
 
-    `grace` is how many seconds a running job may take after the supervisor is gone.
+    `grace` is how many seconds a running job may continue after the supervisor exits.
     """
 
     def __init__(self, handle: SupervisorHandle, *, grace: float) -> None:
@@ -224,7 +219,7 @@ class SupervisedProcess:
         is_paused: Callable[[], bool],
         keep_fields: bool = False,
     ) -> Sequence[WorkerContext]:
-        """Return one context per worker thread. `keep_fields`: send the bodies of finished jobs to the supervisor."""
+        """Return one context per thread. With `keep_fields`, finished jobs' bodies are sent to the supervisor."""
         ring = self._scoreboard.messages
         attempt_log = None if ring is None else AttemptLog(ring.write, keep_fields=keep_fields)
         return [
@@ -250,12 +245,12 @@ class SupervisedProcess:
         return reason
 
     def end(self) -> None:
-        """If the supervisor is gone, kill this process together with any subprocesses that jobs left behind."""
+        """If the supervisor has exited, kill this process and any subprocesses that jobs left behind."""
         if self._pipe.is_closed:
             _kill_process_group()
 
     def _outlive_supervisor(self, workers: WorkerThreads) -> None:
-        """Give running jobs the grace period to finish, renewing their leases here. Then interrupt them and exit."""
+        """Renew the running jobs' leases for the grace period, then interrupt any remaining jobs and exit."""
         log.write(logger, logging.WARNING, "The supervisor has exited; this worker will stop after its current job.")
         for worker in workers.workers:
             worker.take_over_leases()

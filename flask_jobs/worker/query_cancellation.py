@@ -25,8 +25,8 @@ logger = logging.getLogger(__name__)
 
 _BACKEND = "flask_jobs.backend"
 
-# An id alone could name someone else's session after a restart or on another server behind the same address, so each
-# comes with a fingerprint. The upper bits of UUID_SHORT() are the server's id and start time.
+# After a restart, or on a different server behind the same address, an id could refer to someone else's session. Each
+# id is therefore paired with a fingerprint. The upper bits of UUID_SHORT() are the server's id and start time.
 _POSTGRESQL_FINGERPRINT = "md5(extract(epoch FROM backend_start)::text)"
 _MYSQL_FINGERPRINT = "CAST(CRC32(CONCAT(@@hostname, @@port, UUID_SHORT() >> 24)) AS CHAR)"
 
@@ -47,7 +47,7 @@ class HeldConnections:
     def __init__(self, publish: Callable[[str], None]) -> None:
         self.backends: dict[ConnectionPoolEntry, str] = {}
         self.lock = threading.RLock()
-        """Held during a cancellation, so that no connection passes to another job meanwhile."""
+        """Held during a cancellation, so that no connection is handed to a different job in the meantime."""
         self._publish = publish
 
     def add(self, entry: ConnectionPoolEntry, backend: str) -> None:
@@ -76,7 +76,7 @@ class StatementCanceller:
 
     @contextmanager
     def listening(self) -> Iterator[None]:
-        """Within the block, listen to the pools of the engines."""
+        """Within the block, listen for the engines' pool events."""
         with ExitStack() as stack:
             for key, engine in self._engines:
                 from sqlalchemy import event  # an app without engines does not load SQLAlchemy
@@ -141,7 +141,7 @@ class StatementCanceller:
 
         from ..drivers.database.servers.app_connections import AppConnections
 
-        # Not from the app's pool, which the aborted job may have exhausted.
+        # Bypass the app's pool, which the aborted job may have exhausted.
         creator = AppConnections(engine, self._context).creator_with(lambda arguments: arguments)
         pool = NullPool(creator)  # type: ignore[arg-type]  # the protocol names the parameter differently
         with closing(pool.connect()) as connection, closing(connection.cursor()) as cursor:
@@ -161,7 +161,7 @@ def _identify(connection: Any, key: str, dialect: str) -> str:
     """Query the server for the backend of a connection that was just checked out."""
     if dialect not in _IDENTIFY:
         return ""
-    # Whatever the driver raises, the job's own statement reports a broken connection.
+    # Ignore all driver errors. If the connection is broken, the job's own statement will report it.
     with suppress(Exception):
         announced = connection.info.backend_pid if dialect == "postgresql" else connection.thread_id()
         try:
@@ -170,7 +170,7 @@ def _identify(connection: Any, key: str, dialect: str) -> str:
                 number, fingerprint = cursor.fetchone()
         finally:
             connection.commit()  # a rollback would undo the settings of the app's `connect` listeners
-        # A connection pooler announces its own id, and shares the backend with other clients.
+        # A connection pooler reports its own id, and shares the backend with other clients.
         if number == announced and fingerprint:
             return f"{key}:{number}:{fingerprint}"
     return ""

@@ -44,10 +44,10 @@ class WorkerSettings:
 
 @dataclass(frozen=True, slots=True)
 class PoolRules:
-    """Autoscaling rules: run as many processes as the due jobs need, between `min_processes` and `max_processes`.
+    """Rules for scaling between `min_processes` and `max_processes`, based on the number of due jobs.
 
-    The goal is to start all due jobs within `clear_in` seconds or, with `jobs_each`, to run one thread per that many
-    due jobs. `total` caps the processes across all hosts.
+    The goal is to start all due jobs within `clear_in` seconds. If `jobs_each` is set, the goal is one thread per
+    `jobs_each` due jobs instead. `total` caps the processes across all hosts.
     """
 
     min_processes: int
@@ -61,10 +61,10 @@ class PoolRules:
 class WorkSettings:
     """The options of `flask jobs work`. `worker` applies to each worker, and the other fields to their processes.
 
-    `grace` and `start_timeout` are seconds, `memory` is megabytes; 0 means no limit for the last two. If `memory` is
-    None, a worker is replaced before its control group runs out of memory. `force`: run jobs even in maintenance mode.
-    `reload`: replace workers whose code has changed. `job_timeouts`: the time limits of job classes that set one, by
-    job name; 0 means no limit. With a `pool`, `processes` is the maximum.
+    `grace` and `start_timeout` are in seconds, and `memory` is in megabytes. Setting `start_timeout` or `memory` to 0
+    disables that limit. If `memory` is None, a worker is replaced before its control group runs out of memory. `force`
+    runs jobs even in maintenance mode. `reload` replaces workers whose code has changed. `job_timeouts` maps job names
+    to the time limits set by their classes, where 0 means no limit. With a `pool`, `processes` is the maximum.
     """
 
     worker: WorkerSettings
@@ -89,8 +89,8 @@ def safety_margin(retry_after: float) -> float:
 class TimeoutFinding:
     """A time limit that conflicts with the other worker settings.
 
-    `setting` is the option to change, and `job` the registered name of its job, or None for an option of `flask jobs
-    work`. `str()` joins the problem and the advice.
+    `setting` is the option to change. `job` is the registered name of the affected job, or None if the option belongs
+    to `flask jobs work`. `str()` returns the problem followed by the advice.
     """
 
     setting: str
@@ -103,7 +103,7 @@ class TimeoutFinding:
 
 
 def job_timeouts(registry: Registry) -> dict[str, float]:
-    """Return the time limits of the jobs whose class sets one, by name, for `check_timeouts`."""
+    """Return the time limits that job classes define, keyed by job name, for `check_timeouts`."""
     timeouts = {name: read_or_default(cls, "timeout") for name, cls in registry.jobs().items()}
     return {name: timeout for name, timeout in timeouts.items() if timeout is not None}
 
@@ -118,9 +118,9 @@ def check_timeouts(
 ) -> list[TimeoutFinding]:
     """Return the time limits that conflict with other settings, errors first.
 
-    `default` is ``--timeout``, and `jobs` has the limits of jobs that set one, by name; 0 and None mean no limit. If
-    leases are not renewed, a job that could outlive its lease is an error, because it would start a second time. If
-    `grace` is given, a job that may outlast that grace period is a warning.
+    `default` is ``--timeout``, and `jobs` maps job names to their own limits. 0 and None mean no limit. If leases are
+    not renewed, a job that could outlive its lease is an error, because it would start a second time. If `grace` is
+    given, a job that may outlast that grace period is a warning.
     """
     findings = []
     limits = [("--timeout", None, default), *(("timeout", name, limit) for name, limit in jobs.items())]

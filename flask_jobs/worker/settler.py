@@ -64,7 +64,7 @@ class Settler:
 
     @property
     def has_left_work(self) -> bool:
-        """Whether finished jobs are left to the supervisor, which has more time to settle them."""
+        """Whether any finished jobs were left for the supervisor, which has more time to settle them."""
         return bool(self._left_to_supervisor)
 
     def add(self, finished: FinishedJob) -> None:
@@ -76,7 +76,7 @@ class Settler:
         while self._finished:
             try:
                 settled = self._driver.settle(self.settlements)
-            except Exception as error:  # the outcomes are known only here, so they are kept after any error
+            except Exception as error:  # only this process knows the outcomes, so keep them after any error
                 self._log_failure(error)
                 self.give_up_expired()
                 if self._finished:
@@ -87,7 +87,7 @@ class Settler:
         self._report_unreported()
 
     def settle_once(self) -> None:
-        """Try once to settle all finished jobs: a store too full for new reservations may still accept settlements."""
+        """Try once to settle all finished jobs. A store too full for new reservations may still accept settlements."""
         if self._finished:
             with suppress(ConnectionLost, StoreRefused):
                 self.mark_settled(self._driver.settle(self.settlements))
@@ -103,7 +103,7 @@ class Settler:
             self._finished = []
 
     def mark_settled(self, settled: Settled, *, is_recorded: bool = False) -> None:
-        """Report all finished jobs after the store's reply. `is_recorded`: the scoreboard is already up to date."""
+        """Report all finished jobs once the store has replied. Pass `is_recorded` if the scoreboard is up to date."""
         finished, self._finished = self._finished, []
         if finished and not is_recorded:
             self._record_settled(finished)

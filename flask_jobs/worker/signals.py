@@ -1,4 +1,4 @@
-"""Signals of a worker: the first stop signal lets it finish its job, the second interrupts the job."""
+"""Signal handling for workers. The first stop signal lets the current job finish, and the second interrupts it."""
 
 from __future__ import annotations
 
@@ -29,15 +29,16 @@ def handled_stop_signals() -> list[int]:
 
 
 def is_hangup(number: int) -> bool:
-    """Whether the signal is SIGHUP. Both the shell and the kernel send it, so two of them do not interrupt a job."""
+    """Whether the signal is SIGHUP. A repeated SIGHUP interrupts no job, since both the shell and kernel send one."""
     return number == getattr(signal, "SIGHUP", None)
 
 
 class StopSignals:
     """Calls `stop` with the number of each stop signal, and also `stop_now` if the signal interrupts running jobs.
 
-    `must_interrupt` decides that, given whether this is the first stop signal. All three are called from a signal
-    handler, so they must not take a lock. Outside the main thread, where Python allows no handlers, none is installed.
+    `must_interrupt` is told whether this is the first stop signal, and decides whether to interrupt. All three
+    callbacks run in a signal handler, so they must not take a lock. No handlers are installed outside the main thread,
+    because Python does not allow it.
     """
 
     def __init__(
@@ -82,7 +83,8 @@ class StopSignals:
 class PauseSignals:
     """Pauses the worker on SIGUSR2 until SIGCONT. The signal handler calls `on_change` on each change.
 
-    A supervisor handles these signals itself. In its workers, this class only keeps them from killing the process.
+    A supervisor handles these signals itself. In a supervised worker, this class only prevents them from killing the
+    process.
     """
 
     def __init__(self, on_change: Callable[[bool], None] = lambda is_paused: None) -> None:
@@ -111,7 +113,7 @@ class PauseSignals:
 
 
 def stop_message(jobs: int, *, grace: float | None = None, why: str = "", again: bool = True) -> str:
-    """Return the log line for a shutdown that waits for `jobs` jobs. `again`: a second signal interrupts them."""
+    """Return the log line for a shutdown that waits for `jobs` jobs. Set `again` if a second signal interrupts them."""
     limit = "" if grace is None else f"up to {grace:g} s "
     what, them = ("1 running job", "it") if jobs == 1 else (f"{jobs} running jobs", "them")
     hint = f"; a second signal interrupts {them}" if again else ""
@@ -133,11 +135,11 @@ class BusyFlag(NullWriter):
     is_busy = False
 
     def job_entered(self, position: int) -> None:
-        """The worker starts a job."""
+        """Record that a job has started."""
         self.is_busy = True
 
     def idle(self) -> None:
-        """The worker is no longer running application code."""
+        """Record that the worker is no longer running application code."""
         self.is_busy = False
 
 

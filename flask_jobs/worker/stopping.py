@@ -41,7 +41,7 @@ class StopReason(Enum):
 
     @property
     def description(self) -> str:
-        """The text for the log. Signals carry the value, which receivers may compare."""
+        """The description used in the log. Signal receivers get the enum's value instead, which they may compare."""
         return _DESCRIPTIONS[self]
 
     @property
@@ -83,9 +83,9 @@ _DESCRIPTIONS = {
 class WorkerState:
     """The inputs that decide whether a worker stops.
 
-    `signal` is the reason to report after a stop signal, and `request` a reason from the process or supervisor. `jobs`:
-    how many jobs its process has run. `age`: seconds since the worker started. `outage`: seconds since the store became
-    unavailable. `needs_new_process`: a job was interrupted at its time limit or by an operator.
+    `signal` is the reason to report after a stop signal. `request` is a stop reason from the process or supervisor.
+    `jobs` counts the jobs that the process has run. `age` and `outage` are the seconds since the worker started and
+    since the store became unavailable. `needs_new_process` means that a job timed out or was stopped by an operator.
     """
 
     signal: StopReason | None = None
@@ -114,7 +114,7 @@ def reason_to_stop(state: WorkerState, settings: WorkerSettings) -> StopReason |
         (StopReason.EMPTY, settings.stop_when_empty and state.is_idle),
     )
     found = (reason for reason, applies in reasons if applies and reason is not None)
-    # A replacement process would fetch a second time.
+    # With --once, do not ask for a replacement process, because it would fetch a second time.
     return state.signal or next((reason for reason in found if not (is_finished and reason.needs_new_process)), None)
 
 
@@ -137,7 +137,7 @@ def request_restart(store: Store) -> None:
 
 
 def restart_mark(store: Store) -> int:
-    """Return the current restart mark. Each request changes the mark; 0 means that there is none."""
+    """Return the current restart mark, or 0 if there is none. Each restart request changes the mark."""
     return store.tally(RESTART_KEY, 0, seconds=_MARK_LIFETIME).count
 
 
@@ -153,7 +153,7 @@ _POLL_INTERVAL = 1.0
 class ImportedFiles:
     """Tracks the modification times of the modules that this process has imported.
 
-    `with_neighbours`: include application modules in the same directories, which another process may have imported.
+    `with_neighbours` adds the application modules in the same directories, which other processes may have imported.
     """
 
     def __init__(self, *, with_neighbours: bool = False) -> None:
@@ -168,7 +168,7 @@ class ImportedFiles:
         for path in files:
             with suppress(OSError, ValueError):  # an editor may be replacing the file right now
                 changed_at = os.stat(path).st_mtime
-                now = clock.now()  # read after the mtime, which may be this very moment
+                now = clock.now()  # read after the mtime, because the file may have just changed
                 # A file may have changed between its import and the first check. Some files have an mtime in the
                 # future.
                 before = self._changed_at.get(path, changed_at if not clock.IMPORTED_AT < changed_at <= now else 0.0)

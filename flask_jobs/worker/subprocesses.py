@@ -1,4 +1,4 @@
-"""Finds and kills the subprocesses of one job. Without Linux's `/proc` it finds none."""
+"""Finds and kills the subprocesses of one job. Requires Linux's `/proc`, and finds nothing on other systems."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ THIS_THREAD_ONLY = 0x2000_0000
 
 @dataclass(frozen=True, slots=True)
 class Process:
-    """An entry of the process table. `started` is in clock ticks since boot, and tells reused pids apart."""
+    """An entry in the process table. `started`, in clock ticks since boot, distinguishes reused pids."""
 
     pid: int
     parent: int
@@ -33,7 +33,7 @@ def list_processes() -> list[Process]:
 
 
 def find_process_trees(parent: int, *, since: float) -> dict[int, list[Process]]:
-    """Return, by pid, each child that `parent` started after the monotonic time `since`, with its descendants."""
+    """Return the process tree of each child that `parent` started after the monotonic time `since`, keyed by pid."""
     processes = list_processes() if hasattr(time, "clock_gettime") and hasattr(time, "CLOCK_BOOTTIME") else []
     if not processes:
         return {}
@@ -47,7 +47,7 @@ def find_process_trees(parent: int, *, since: float) -> dict[int, list[Process]]
 
 
 def kill_processes(processes: Iterable[Process]) -> None:
-    """Kill those of the processes that still exist."""
+    """Kill the given processes if they still exist."""
     for process in processes:
         if (current := _read(process.pid)) and current.started == process.started:
             with suppress(ProcessLookupError, PermissionError):
@@ -71,7 +71,7 @@ def find_children_of_thread(native_id: int) -> list[int]:
 
 
 def find_pids_on_stack(frame: FrameType | None) -> Iterator[int]:
-    """Yield the pids of the subprocesses in the local variables of a stack, such as that of `subprocess.run`."""
+    """Yield the pids of `Popen` objects in the stack's local variables, for example inside `subprocess.run`."""
     while frame is not None:
         for value in list(frame.f_locals.values()):
             if issubclass(type(value), subprocess.Popen):  # `isinstance` would resolve proxies

@@ -20,13 +20,13 @@ _CHECK_EVERY = 0.05
 
 
 class WorkerThreads:
-    """Runs one worker for each context, until all of them have stopped.
+    """Runs one worker for each context, until all workers have stopped.
 
     A single worker runs in the main thread, if SIGALRM can enforce its time limits. Several workers run in threads.
     `make(context=…, timer=…)` creates a worker.
 
-    If one worker stops for a reason that affects the whole process (memory, a job that timed out, a restart), the
-    others stop after their current jobs. Meanwhile, `on_draining` is called repeatedly with the reason.
+    If one worker stops for a process-wide reason, such as memory, a job timeout or a restart, the remaining workers
+    stop after their current jobs. Meanwhile, `on_draining` is called repeatedly with the reason.
     """
 
     def __init__(self, make: Callable[..., Worker], contexts: Sequence[WorkerContext]) -> None:
@@ -110,7 +110,7 @@ _BY_IMPORTANCE: tuple[StopReason, ...] = (*_FIRST, *(reason for reason in StopRe
 
 @dataclass(slots=True)
 class _WorkerThread:
-    """A worker, its thread, and why it stopped."""
+    """A worker with its thread and stop reason."""
 
     worker: Worker
     timer: ThreadTimer

@@ -37,7 +37,7 @@ from .stopping import StopReason, WorkerState, reason_to_stop
 
 logger = logging.getLogger(__name__)
 
-# The minimum wait for work, in seconds: a driver may report a job as due and then return none.
+# The minimum wait for work, in seconds. A driver may report that a job is due and then return nothing.
 _SHORTEST_WAIT = 0.005
 
 
@@ -107,7 +107,7 @@ class Worker:
         self.is_stopping = True
 
     def leave(self, reason: StopReason) -> None:
-        """Stop with this reason after running the jobs already fetched. Safe to call from any thread."""
+        """Run the jobs already fetched, then stop with this reason. Safe to call from any thread."""
         self._request = reason
 
     def stop_now(self) -> None:
@@ -116,7 +116,7 @@ class Worker:
         self._timer.interrupt()
 
     def take_over_leases(self) -> None:
-        """Renew the leases of this worker's jobs from now on, because the supervisor is gone."""
+        """Renew the leases of this worker's jobs from now on, because the supervisor has exited."""
         self._leases.take_over_leases()
 
     def run(self) -> StopReason:
@@ -226,15 +226,15 @@ class Worker:
         return self.is_stopping or self._needs_new_process or self._context.must_not_start()
 
     def _run_job(self, held_job: HeldJob) -> None:
-        """Run one job. A success is settled with the next fetch, any other outcome immediately."""
+        """Run one job. A success is settled with the next fetch, and all other outcomes are settled immediately."""
         self._scoreboard.job_entered(held_job.position)
         self._running_receipt = held_job.reservation.receipt
-        self._budget.count_run()  # at the start, so that other threads do not wait for a long job to reach --recycle
+        self._budget.count_run()  # count it now, so that other threads reach --recycle without waiting for a long job
         try:
             finished = self._runner.run(held_job)
         finally:
             self._running_receipt = None
-            # Even after a bug: if the lease were renewed forever, no worker could run the job.
+            # Do this even after a bug. If the lease were renewed forever, no worker could run the job.
             held_job.is_held = False
             self._scoreboard.idle()
             self._buffer.on_job_finished()
@@ -260,7 +260,7 @@ class Worker:
     # Wait
 
     def _wait_while_paused(self) -> None:
-        """Wait until the worker may fetch jobs again, at most for `sleep` seconds."""
+        """Wait up to `sleep` seconds until the worker may fetch jobs again."""
         self._scoreboard.not_fetching()
         self._settler.settle()
         sleep(self._settings.sleep, until=lambda: self._reason_to_stop() is not None or not self._must_not_fetch())
