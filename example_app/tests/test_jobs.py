@@ -158,7 +158,7 @@ def test_shipping_an_order_is_idempotent(app: Flask, order: int, jobs_fake: Fake
     jobs_fake.assert_pushed_once(AskForReview)
 
 
-def test_a_declined_card_holds_the_order_without_retries_and_mails_the_customer(
+def test_a_declined_card_puts_the_order_on_hold_without_retries_and_mails_the_customer(
     app: Flask, client: FlaskClient, jobs_fake: FakeQueue, tmp_path: Path
 ) -> None:
     client.post("/orders", json=ADA | {"card": "declined"})
@@ -202,7 +202,9 @@ def test_a_missing_tax_rate_releases_the_job_for_a_retry(app: Flask, jobs_fake: 
     assert isinstance(result.error, UnknownCountry)
 
 
-def test_a_corrected_customer_can_be_charged(app: Flask, client: FlaskClient, jobs_fake: FakeQueue) -> None:
+def test_a_customer_can_be_charged_after_their_details_are_corrected(
+    app: Flask, client: FlaskClient, jobs_fake: FakeQueue
+) -> None:
     order = stored_order(app, country="DR")
 
     client.post("/customers/1", data={"country": "de", "card": "works"})

@@ -47,7 +47,7 @@ def test_each_customer_who_ordered_gets_a_statement(client: FlaskClient, jobs_fa
     assert "2030-05-31  order 2, placed: € 17.80 before tax" in bodies["bo@mail.example"]
 
 
-def test_the_page_shows_the_progress(client: FlaskClient, jobs_fake: FakeQueue) -> None:
+def test_the_statements_page_shows_batch_progress(client: FlaskClient, jobs_fake: FakeQueue) -> None:
     location = client.post("/statements", data={"month": "2030-05"}).headers["Location"]
     before = client.get(location).text
     jobs_fake.drain()

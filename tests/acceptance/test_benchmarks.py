@@ -105,7 +105,7 @@ def test_compare_runs_a_checkout_with_and_without_open_dashboards() -> None:
     assert re.search(r"^SQLite +\d+ jobs/s +\d\.\d+  \.,BENCH_TABS=2$", output, re.MULTILINE), output
 
 
-def test_a_peer_that_measures_zero_is_the_best_peer() -> None:
+def test_a_peer_with_a_measurement_of_zero_can_rank_best() -> None:
     idle = {"flask_jobs": 1.0, "Huey": 0.5, "Celery": 0.0}
     rows = [Row(each, {"idle, % of a core": [idle[each.name]]}) for each in CONTENDERS if each.name in idle]
 

@@ -70,7 +70,7 @@ class TimedLocks:
 
         assert time.time() - start > 0.9
 
-    def test_a_booked_turn_starts_at_a_window_boundary(self, driver, second):
+    def test_a_reserved_rate_limit_slot_starts_at_a_window_boundary(self, driver, second):
         limit = Quota("emails", 1, 2.0)
         turns = [contract.support.book(driver.store, limit, owner=owner) for owner in ("a", "b", "c")]
         last = turns[-1]
@@ -83,7 +83,7 @@ class TimedLocks:
         assert last.at % 2.0 == 0
         assert time.time() > last.at - 0.1
 
-    def test_a_tally_expires_after_its_timeout(self, driver, second):
+    def test_a_counter_expires_after_its_ttl(self, driver, second):
         ends = driver.store.tally("errors", seconds=1).ends
 
         contract.support.until(lambda: second.store.tally("errors", 0, seconds=1).count == 0)

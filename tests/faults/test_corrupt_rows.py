@@ -118,7 +118,7 @@ def damage(file, statement, *parameters):
 
 
 @pytest.mark.parametrize("ties", ["'{bad'", "x'ff00fe'", "'[]'"])
-def test_a_job_with_corrupt_ties_runs_standalone_and_is_logged(file, driver, caplog, ties):
+def test_a_job_with_corrupt_workflow_metadata_runs_standalone_and_is_logged(file, driver, caplog, ties):
     push = keyed()
     driver.push([push])
     damage(file, f"UPDATE flask_jobs SET ties = {ties}")
@@ -133,7 +133,7 @@ def test_a_job_with_corrupt_ties_runs_standalone_and_is_logged(file, driver, cap
 
 
 @pytest.mark.parametrize("ties", ["'{bad'", "x'ff00fe'", "'[]'"])
-def test_a_failed_job_with_corrupt_ties_can_be_listed_retried_and_forgotten(file, driver, ties):
+def test_a_failed_job_with_corrupt_metadata_can_be_listed_retried_and_forgotten(file, driver, ties):
     for _ in range(3):
         driver.push([keyed()])
         driver.settle([fail(pop_one(driver))])
@@ -147,7 +147,7 @@ def test_a_failed_job_with_corrupt_ties_can_be_listed_retried_and_forgotten(file
 
 
 @pytest.mark.parametrize("push", ["'{bad'", "'{}'", "x'ff00fe'", "'[]'"])
-def test_a_corrupt_link_ends_its_chain_without_crashing_the_worker(file, driver, caplog, push):
+def test_a_corrupt_link_aborts_its_chain_without_crashing_the_worker(file, driver, caplog, push):
     plan = chain(3)
     driver.push_chain(plan)
     damage(file, f"UPDATE flask_jobs_planned SET push = {push}")

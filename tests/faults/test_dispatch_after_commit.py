@@ -144,7 +144,7 @@ def test_each_thread_has_its_own_session_and_pending_jobs(dispatcher: Dispatcher
     assert dispatcher.ran() == ["kept"]
 
 
-def test_with_two_engines_the_jobs_follow_the_commit_of_both(tmp_path: Path) -> None:
+def test_jobs_are_dispatched_only_after_both_engines_commit(tmp_path: Path) -> None:
     class Base(DeclarativeBase):
         pass
 

@@ -86,7 +86,7 @@ def test_an_unserved_queue_is_reported(fast_site: Site) -> None:
         fast_site.supervise("--queue", "mail")
 
 
-def test_a_late_queue_is_reported(fast_site: Site) -> None:
+def test_a_queue_with_high_latency_is_reported(fast_site: Site) -> None:
     fast_site.config["JOBS_LATE_AFTER"] = {"default": 1}
     fast_site.supervise().started()
     fast_site.dispatch(Gated("first"), Brief("second"))
@@ -120,7 +120,7 @@ def test_a_failure_finding_opens_and_closes_within_15_seconds(site: Site) -> Non
     assert closed["at"] - flushed < 15
 
 
-def test_a_silent_host_is_reported_until_it_returns(fast_site: Site) -> None:
+def test_a_host_without_heartbeats_is_reported_until_it_recovers(fast_site: Site) -> None:
     fast_site.supervise("--queue", "mail").started()
     lost = fast_site.supervise().started()
     lost.send_all(signal.SIGKILL)

@@ -73,7 +73,7 @@ def test_the_fake_follows_the_mocked_clock(shop: InProcessShop, freeze: Freeze, 
 
 
 @each_freeze
-def test_sync_ignores_the_delay(shop: InProcessShop, freeze: Freeze) -> None:
+def test_the_sync_driver_ignores_delays(shop: InProcessShop, freeze: Freeze) -> None:
     with freeze(FUTURE):
         shop.jobs.dispatch(Note("sync"), delay=3_600, connection="sync")
 
@@ -82,7 +82,7 @@ def test_sync_ignores_the_delay(shop: InProcessShop, freeze: Freeze) -> None:
 
 @each_freeze
 @each_time
-def test_a_worker_thread_starts_works_and_stops_under_a_frozen_clock(
+def test_a_worker_thread_runs_jobs_and_stops_under_a_frozen_clock(
     shop: InProcessShop, freeze: Freeze, at: dt.datetime
 ) -> None:
     with freeze(at):
@@ -136,7 +136,7 @@ def test_leases_ignore_a_frozen_clock_unless_testing(open_shop: Callable[..., In
         ({"TESTING": False, "JOBS_CONNECTIONS": {"database": {"clock": "local"}}}, True),
     ],
 )
-def test_the_clock_defaults_to_local_while_testing(
+def test_the_local_clock_is_the_default_in_testing_mode(
     open_shop: Callable[..., InProcessShop], config: dict[str, Any], is_local: bool
 ) -> None:
     shop = open_shop(**config)

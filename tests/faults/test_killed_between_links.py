@@ -100,7 +100,7 @@ def kill(worker: Worker) -> None:
     "carried_out", [pytest.param(False, id="before it"), pytest.param(True, id="after it", marks=pytest.mark.volume)]
 )
 @pytest.mark.parametrize("kind", ["postgresql", "mariadb", "redis"])
-def test_a_kill_at_any_message_between_links_loses_and_duplicates_no_link(
+def test_no_chain_link_is_lost_or_duplicated_by_a_kill_at_any_network_message(
     site: Site, tmp_path: Path, kind: str, carried_out: bool, step: int
 ) -> None:
     with opened(site, kind, tmp_path) as store, workers_behind_a_proxy(site, kind) as proxy:
@@ -128,9 +128,7 @@ def test_a_kill_at_any_message_between_links_loses_and_duplicates_no_link(
 
 
 @pytest.mark.parametrize("step", [SOME, EACH])
-def test_a_kill_at_any_statement_between_links_loses_and_duplicates_no_link(
-    site: Site, tmp_path: Path, step: int
-) -> None:
+def test_no_chain_link_is_lost_or_duplicated_by_a_kill_at_any_statement(site: Site, tmp_path: Path, step: int) -> None:
     with opened(site, "sqlite", tmp_path) as store:
         statement, repeated, is_done = 0, [], False
         while not is_done:

@@ -51,14 +51,14 @@ def test_queues_keep_their_priority(driver, advance, step, options):
     assert run_all(driver, *QUEUES) == ids_of(jobs)
 
 
-def test_ready_and_due_jobs_take_turns(driver, advance):
+def test_ready_jobs_and_due_delayed_jobs_are_interleaved(driver, advance):
     driver.push([job(QUEUES[70], body=f"{delay}", due=After(delay)) for delay in (0, 0, 1, 1)])
     advance(2)
 
     assert [pop_one(driver, *QUEUES).envelope.body for _ in range(4)] == ["0", "1", "0", "1"]
 
 
-def test_an_expired_lease_is_found_behind_a_busy_queue(driver, advance):
+def test_an_expired_lease_is_reclaimed_while_a_higher_priority_queue_is_busy(driver, advance):
     driver.push([lost := job(QUEUES[-1])])
     pop_one(driver, *QUEUES)
     driver.push([job(QUEUES[0])])
@@ -85,7 +85,7 @@ def test_an_exchange_pops_the_next_job_of_the_partition(driver):
     assert ids_of(result.popped.reservations) == ids_of(jobs[1:])
 
 
-def test_empty_queues_cost_no_statements(driver):
+def test_empty_queues_require_no_extra_statements(driver):
     driver.push([job("999")])
 
     with count_queries() as usage:

@@ -26,7 +26,7 @@ def fail_one(driver):
 
 
 @pytest.mark.parametrize("amount", AMOUNTS)
-def test_an_interrupted_retry_of_all_jobs_requeues_each_old_failure_once(tmp_path, driver, amount):
+def test_an_interrupted_retry_all_requeues_each_earlier_failure_once(tmp_path, driver, amount):
     file = tmp_path / "jobs.db"
     connection = sqlite3.connect(file)
     connection.execute(

@@ -85,7 +85,9 @@ def journal(site: Site) -> Any:
     ],
 )
 @pytest.mark.alone  # measures the latency of writes
-def test_no_locked_error_reaches_a_job_a_dispatch_or_a_log(site: Site, wal: bool, amount: int, max_p95: float) -> None:
+def test_database_locked_errors_never_surface_in_jobs_dispatches_or_logs(
+    site: Site, wal: bool, amount: int, max_p95: float
+) -> None:
     site.connection.update(wal=wal, retry_after=10)
     prepare(site)
     workers = [site.work().started() for _ in range(4)]

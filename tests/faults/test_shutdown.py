@@ -15,7 +15,7 @@ from .app import Brief, Gated, RunsSubprocess
 from .workers import Site
 
 
-def test_ctrl_c_reaches_the_whole_group_and_the_job_completes(site: Site) -> None:
+def test_ctrl_c_reaches_the_whole_process_group_and_the_job_completes(site: Site) -> None:
     busy = site.work()
     idle = site.work("--queue", "idle", "--sleep", "600").started()
     site.dispatch(RunsSubprocess(seconds=600))

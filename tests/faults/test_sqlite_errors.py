@@ -178,7 +178,7 @@ def test_dropped_tables_are_reported_once_and_recreated(driver):
     assert driver.size("default") == Sizes(ready=1)
 
 
-def test_tables_of_a_newer_release_are_left_alone(file, driver):
+def test_tables_from_a_newer_release_are_rejected(file, driver):
     with driver.engine.begin() as connection:
         connection.exec_driver_sql("UPDATE flask_jobs_schema SET version = 99")
     other = DatabaseDriver(open_engine(f"sqlite:///{file}"))

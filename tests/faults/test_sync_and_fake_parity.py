@@ -301,7 +301,9 @@ def run_scenario(
         yield run_on
 
 
-def test_the_database_gives_the_expected_outcomes(run_scenario: Callable[[str], Mapping[str, Outcome]]) -> None:
+def test_the_database_driver_produces_the_expected_outcomes(
+    run_scenario: Callable[[str], Mapping[str, Outcome]],
+) -> None:
     outcomes = run_scenario("database")
 
     assert outcomes["commit"].ledger == ("first 1", "second 1")
@@ -326,18 +328,22 @@ def test_the_database_gives_the_expected_outcomes(run_scenario: Callable[[str], 
 
 
 @pytest.mark.parametrize("target", ["redis", "postgresql", "mariadb"])
-def test_every_store_matches_the_database(run_scenario: Callable[[str], Mapping[str, Outcome]], target: str) -> None:
+def test_every_store_behaves_like_the_database_driver(
+    run_scenario: Callable[[str], Mapping[str, Outcome]], target: str
+) -> None:
     actual, expected = run_scenario(target), run_scenario("database")
 
     for name, step in expected.items():
         assert actual[name] == step, name
 
 
-def test_the_drained_fake_matches_the_database(run_scenario: Callable[[str], Mapping[str, Outcome]]) -> None:
+def test_the_drained_fake_behaves_like_the_database_driver(
+    run_scenario: Callable[[str], Mapping[str, Outcome]],
+) -> None:
     assert run_scenario("fake") == run_scenario("database")
 
 
-def test_sync_matches_the_database_except_for_errors_and_retries(
+def test_the_sync_driver_behaves_like_the_database_except_for_errors_and_retries(
     run_scenario: Callable[[str], Mapping[str, Outcome]],
 ) -> None:
     sync, database = run_scenario("sync"), run_scenario("database")

@@ -47,7 +47,7 @@ def run_concurrently(drivers, step):
 
 
 @pytest.mark.parametrize("amount", [1, 4])
-def test_one_concurrent_push_stores_the_job_and_the_others_return_its_id(drivers, amount):
+def test_concurrent_pushes_with_the_same_key_store_one_job_and_return_its_id(drivers, amount):
     for round_ in range(ROUNDS):
         texts = [f"invoice:{round_}:{number}" for number in range(amount)]
 

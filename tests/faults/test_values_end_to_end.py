@@ -56,7 +56,7 @@ def run(shop: InProcessShop, connection: str, *jobs: Job) -> None:
 
 
 @pytest.mark.parametrize("connection", CONNECTIONS)
-def test_every_value_arrives_equal_in_value_and_type(shop: InProcessShop, connection: str) -> None:
+def test_arguments_round_trip_with_their_values_and_types(shop: InProcessShop, connection: str) -> None:
     # Type hints are read from the class that defines the constructor, so copy the parent's.
     Compare.__init__.__annotations__["value"] = Echo.__init__.__annotations__["value"]
 

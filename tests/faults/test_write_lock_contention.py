@@ -55,7 +55,7 @@ def file(tmp_path):
 # and none in the volume run, which needs an idle machine.
 @pytest.mark.parametrize(("amount", "slow"), [(300, 0.02), pytest.param(2_000, 0.0, marks=pytest.mark.volume)])
 @pytest.mark.alone  # measures the latency of writes
-def test_workers_heartbeats_and_web_share_one_file(file, amount, slow):
+def test_workers_heartbeats_and_web_requests_can_share_one_database_file(file, amount, slow):
     driver = open_driver(file)
     ids = [pushed.id for pushed in driver.push([job() for _ in range(amount)])]
     web = WebThread(file)

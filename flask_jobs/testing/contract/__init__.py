@@ -1,7 +1,7 @@
-"""The driver contract, as test classes to inherit.
+"""Reusable test classes that check a driver against the driver contract.
 
-To test a driver, write one test class that provides the store, and inherits `Core` and the class of each capability
-that the driver has::
+To test a driver, write a test class that provides the fixtures below. Inherit from `Core` and from the contract class
+for each capability that the driver implements::
 
     from flask_jobs.testing import contract
 
@@ -15,7 +15,7 @@ that the driver has::
         @pytest.fixture
         def advance(self, clock): ...
 
-`Contract` describes the fixtures and the settings that a test class can set. The suite fails if the driver has a
+`Contract` describes the fixtures and settings that a test class can override. The suite fails if the driver has a
 capability whose test class is not inherited.
 """
 

@@ -19,12 +19,12 @@ CALLBACKS = {Role.THEN: "shop.then", Role.CATCH: "shop.catch", Role.FINALLY: "sh
 
 
 def member(batch_id: str, *, key: Key | None = None, queue: str = "default") -> Push:
-    """A push of another member of the batch."""
+    """Build a push for an additional member of the batch."""
     return Push(envelope(queue=queue, ties=Ties(batch=batch_id, key=key)))
 
 
 def batch(size: int = 3, *, allow_failures: bool = False, key: Key | None = None) -> BatchPush:
-    """A batch with all callbacks, which go to the queue "callbacks". The unique key belongs to its first member."""
+    """Build a batch with every callback, on the "callbacks" queue. `key` is the unique key of the first member."""
     id_ = new_id()
     callbacks = {
         role: Push(envelope(queue="callbacks", name=name, ties=Ties(batch=id_, is_callback=True)))
@@ -44,13 +44,13 @@ class BatchFixtures(Contract):
         return driver
 
     def counts(self, batches: RunsBatches, plan: BatchPush) -> tuple[int, int, int, int]:
-        """The numbers of pending, done, failed and skipped members."""
+        """Return the number of pending, done, failed and skipped members."""
         stored = self.stored(batches, plan)
         assert stored.total == stored.pending + stored.done + stored.failed + stored.skipped
         return stored.pending, stored.done, stored.failed, stored.skipped
 
     def stored(self, batches: RunsBatches, plan: BatchPush) -> StoredBatch:
-        """The batch as it is stored."""
+        """Read the batch back from the store."""
         stored = batches.batch(plan.id)
         assert stored is not None
         return stored
@@ -67,7 +67,7 @@ class BatchFixtures(Contract):
 class PruningContract(BatchFixtures):
     """Only finished batches that are no longer needed are pruned."""
 
-    def test_pruning_keeps_running_batches_and_those_with_pending_callbacks(
+    def test_pruning_keeps_batches_that_are_running_or_have_pending_callbacks(
         self, driver: Driver, batches: RunsBatches, advance: Advance
     ) -> None:
         finished, running, waiting = batch(1), batch(2), batch(1)
@@ -203,7 +203,7 @@ class RunsBatchesContract(PruningContract):
         ids = [pop_one(driver).envelope.id for _ in range(3)]
         assert ids == [push.envelope.id for push in plan.members]
 
-    def test_a_member_from_held_keeps_its_batch_and_its_ack_is_counted(
+    def test_acking_a_member_returned_by_held_updates_the_batch_counts(
         self, driver: Driver, batches: RunsBatches
     ) -> None:
         plan, token = batch(2), new_id()
@@ -267,7 +267,7 @@ class RunsBatchesContract(PruningContract):
 
         assert self.counts(batches, plan) == (1, 0, 0, 0)
 
-    def test_the_first_failure_cancels_the_batch_and_pushes_catch_once(
+    def test_the_first_failure_cancels_the_batch_and_pushes_the_catch_callback_once(
         self, driver: Driver, batches: RunsBatches
     ) -> None:
         plan = batch(3)
@@ -294,7 +294,9 @@ class RunsBatchesContract(PruningContract):
         assert self.counts(batches, plan) == (0, 1, 1, 0)
         assert self.called_back(driver) == ["shop.catch", "shop.finally"]
 
-    def test_a_retried_member_moves_once_from_failed_to_done(self, driver: Driver, batches: RunsBatches) -> None:
+    def test_a_member_that_succeeds_after_retries_is_counted_once_as_done(
+        self, driver: Driver, batches: RunsBatches
+    ) -> None:
         assert isinstance(driver, StoresFailedJobs)
         plan = batch(1, allow_failures=True)
         batches.push_batch(plan)
@@ -335,7 +337,7 @@ class RunsBatchesContract(PruningContract):
         assert self.stored(batches, plan).finished_at is not None
         assert self.called_back(driver) == ["shop.then", "shop.finally"]
 
-    def test_a_member_whose_key_is_held_counts_as_skipped(self, driver: Driver, batches: RunsBatches) -> None:
+    def test_a_member_whose_unique_key_is_held_counts_as_skipped(self, driver: Driver, batches: RunsBatches) -> None:
         key = Key("k" * 64, "invoice:7")
         driver.push([holder := Push(envelope(queue="other", ties=Ties(key=key)))])
         plan = batch(2, key=key)
@@ -382,7 +384,9 @@ class RunsBatchesContract(PruningContract):
 
         assert self.counts(batches, plan) == (2, 0, 0, 0)
 
-    def test_adding_a_member_with_a_held_key_twice_counts_one_skip(self, driver: Driver, batches: RunsBatches) -> None:
+    def test_a_member_with_a_held_unique_key_is_skipped_once_even_if_added_twice(
+        self, driver: Driver, batches: RunsBatches
+    ) -> None:
         key = Key("k" * 64, "invoice:7")
         driver.push([holder := Push(envelope(queue="other", ties=Ties(key=key)))])
         plan = batch(1)

@@ -16,7 +16,7 @@ from .support import Advance, Contract, envelope, fail, pop, pop_one, release, w
 def chain(
     length: int = 3, *, catch: bool = True, queues: tuple[str, ...] = ("default",), key: Key | None = None
 ) -> ChainPush:
-    """A chain of `length` links. The last link has the unique key, if one is given."""
+    """Build a chain of `length` links. `key` is the unique key of the last link."""
     id_ = new_id()
     links = tuple(
         Push(
@@ -56,9 +56,7 @@ class RunsChainsContract(Contract):
         assert plan.catch is not None
         assert stored.catch == plan.catch.envelope
 
-    def test_a_link_from_held_keeps_its_position_and_its_ack_pushes_the_next(
-        self, driver: Driver, chains: RunsChains
-    ) -> None:
+    def test_acking_a_link_returned_by_held_pushes_the_next_link(self, driver: Driver, chains: RunsChains) -> None:
         plan, token = chain(2), new_id()
         chains.push_chain(plan)
         popped = pop(driver, token=token).reservations
@@ -169,7 +167,7 @@ class RunsChainsContract(Contract):
         assert stored is not None
         assert stored.link == 1
 
-    def test_a_failure_stops_the_chain_and_pushes_its_catch_once(self, driver: Driver, chains: RunsChains) -> None:
+    def test_a_failure_stops_the_chain_and_pushes_the_catch_job_once(self, driver: Driver, chains: RunsChains) -> None:
         plan = chain(3)
         chains.push_chain(plan)
         driver.settle([Ack(pop_one(driver))])
@@ -234,7 +232,7 @@ class RunsChainsContract(Contract):
 
         assert chains.chain(plan.id) is None
 
-    def test_a_chain_is_not_stored_if_the_key_of_its_first_link_is_held(
+    def test_a_chain_is_not_stored_if_its_first_links_unique_key_is_held(
         self, driver: Driver, chains: RunsChains
     ) -> None:
         key = Key("k" * 64, "invoice:7")
@@ -247,7 +245,9 @@ class RunsChainsContract(Contract):
         assert result == Pushed(plan.links[0].envelope.id, stored=False, holder=holder.envelope.id)
         assert chains.chain(plan.id) is None
 
-    def test_the_rest_of_a_chain_is_dropped_if_the_next_key_is_held(self, driver: Driver, chains: RunsChains) -> None:
+    def test_the_rest_of_a_chain_is_dropped_if_the_next_links_unique_key_is_held(
+        self, driver: Driver, chains: RunsChains
+    ) -> None:
         key = Key("k" * 64, "invoice:7")
         plan = chain(2, key=key)
         chains.push_chain(plan)

@@ -1,4 +1,4 @@
-"""Tests of failed jobs: a job is either queued or failed, never both, and a failed job can be retried once."""
+"""Tests of failed jobs. A job is never both queued and failed, and each failure can be retried only once."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ class StoresFailedJobsContract(Contract):
         assert count_matching("b", "x") == (2, 2)
         assert count_matching("b", "y") == (0, 0)
 
-    def test_a_retry_creates_a_new_job_that_refers_to_the_failed_one(
+    def test_a_retry_creates_a_new_job_that_references_the_failed_job(
         self, driver: StoresFailedJobs, second: StoresFailedJobs
     ) -> None:
         (old_id,) = failed_jobs(driver, 1)
@@ -198,7 +198,7 @@ class StoresFailedJobsContract(Contract):
         began = clock.monotonic()
         new = failed_jobs(driver, 2)
 
-        # This age lies between those of the new and the old jobs, however long the pushes took.
+        # Choose a cutoff between the ages of the new and old jobs, however long the pushes took.
         between = clock.monotonic() - began + self.delay / 2
         assert driver.flush(older_than=between) == len(old)
         assert {job.envelope.id for job in driver.failed()} == set(new)
@@ -211,7 +211,7 @@ class StoresFailedJobsContract(Contract):
         advance(self.delay)
         new = failed_jobs(driver, 1)
         pop(driver)
-        assert driver.count_failed() == 3  # None, the default, keeps them forever
+        assert driver.count_failed() == 3  # By default, failed jobs are kept forever.
 
         monkeypatch.setattr(second, "keep_failed", self.delay / 2)
         pop(second)
@@ -246,7 +246,7 @@ class SpreadsRetriesContract(Contract):
 
     capability = SpreadsRetries
 
-    def test_spread_retries_are_due_at_intervals_in_order_of_failure(
+    def test_staggered_retries_are_evenly_spaced_in_order_of_failure(
         self, driver: SpreadsRetries, second: SpreadsRetries
     ) -> None:
         assert isinstance(second, Inspectable)
@@ -264,7 +264,7 @@ class SpreadsRetriesContract(Contract):
         assert dues == pytest.approx([100.0, 120.0, 140.0, 160.0, 180.0], abs=10.0)
         assert pop(driver).reservations == ()
 
-    def test_a_spread_retry_runs_when_it_is_due(self, driver: SpreadsRetries, advance: Advance) -> None:
+    def test_a_staggered_retry_runs_when_due(self, driver: SpreadsRetries, advance: Advance) -> None:
         (old,) = failed_jobs(driver, 1)
         driver.retry_many(new_id, upto=driver.newest_failed(), delay=self.delay, every=1.0)
         advance(self.delay + 0.01)
@@ -297,7 +297,7 @@ class GroupsFailedJobsContract(StoresFailedJobsContract):
         assert causes[0].first_at < causes[2].last_at < causes[1].last_at < causes[0].last_at
         assert len(driver.causes(limit=1)) == 1
 
-    def test_jobs_of_one_cause_are_listed_counted_retried_and_deleted(self, driver: GroupsFailedJobs) -> None:
+    def test_failed_jobs_can_be_listed_counted_retried_and_deleted_by_cause(self, driver: GroupsFailedJobs) -> None:
         charged = [
             *fail_with(driver, "charge"),
             *fail_with(driver, "charge", queue="high"),
@@ -316,7 +316,7 @@ class GroupsFailedJobsContract(StoresFailedJobsContract):
         assert driver.flush(cause=refund) == len(refunded)
         assert [(cause.key, cause.count) for cause in driver.causes()] == [(charge, 1)]
 
-    def test_an_ungrouped_failure_is_not_counted_in_any_cause(self, driver: GroupsFailedJobs) -> None:
+    def test_an_ungrouped_failure_is_not_counted_under_any_cause(self, driver: GroupsFailedJobs) -> None:
         fail_with(driver, "charge")
         group_all(driver)
         fail_with(driver, "charge")

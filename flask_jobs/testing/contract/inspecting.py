@@ -17,7 +17,7 @@ from .support import Advance, Contract, envelope, fail, id_list, pop, pop_one, p
 
 
 class _Tracked(TracksProgress, Inspectable):
-    """The tests read the progress through `Inspectable`."""
+    """A driver that tracks progress and is also `Inspectable`, so that the tests can read the progress back."""
 
 
 class TracksProgressContract(Contract):
@@ -76,7 +76,7 @@ class InspectableContract(Contract):
         assert states == {failed: "failed", running: "running", waiting: "waiting"}
         assert driver.job_states([running]) == {running: "waiting"}
 
-    def test_queues_lists_every_queue_with_a_job_in_any_state(self, driver: Inspectable) -> None:
+    def test_the_queue_list_includes_queues_with_jobs_in_any_state(self, driver: Inspectable) -> None:
         push(driver, queue="c-reserved")
         pop_one(driver, "c-reserved")
         push(driver, 3, queue="b-delayed", due=After(self.delay))
@@ -188,7 +188,7 @@ class MeasuresQueuesContract(InspectableContract):
 
     capability = MeasuresQueues
 
-    def test_levels_reports_queue_sizes_up_to_a_cap(self, driver: MeasuresQueues) -> None:
+    def test_queue_sizes_are_counted_up_to_a_cap(self, driver: MeasuresQueues) -> None:
         push(driver, 5)
         driver.push([Push(envelope(), due=After(60.0)) for _ in range(3)])
         pop_one(driver)
@@ -197,7 +197,7 @@ class MeasuresQueuesContract(InspectableContract):
         assert 2 <= driver.levels("default", upto=2).sizes.ready <= 4
         assert driver.levels("other", upto=2) == Levels(Sizes(), 0.0)
 
-    def test_levels_of_measures_several_queues_in_one_call(self, driver: MeasuresQueues) -> None:
+    def test_several_queues_can_be_measured_in_one_call(self, driver: MeasuresQueues) -> None:
         names = [f"queue-{number}" for number in range(70)]
         for name in names[::10]:
             push(driver, 2, queue=name)
@@ -230,7 +230,7 @@ class ListsAllJobsContract(InspectableContract):
 
     capability = ListsAllJobs
 
-    def test_all_jobs_pages_through_every_queue_by_id(self, driver: ListsAllJobs) -> None:
+    def test_jobs_from_all_queues_can_be_paged_by_id(self, driver: ListsAllJobs) -> None:
         ids = sorted(push(driver, 2) + push(driver, 3, queue="other", due=After(self.delay)))
         pop_one(driver)
 
@@ -263,7 +263,7 @@ class ListsInOrderContract(InspectableContract):
         assert _in_order(driver, state=State.DELAYED) == later
         assert _in_order(driver, state=State.RESERVED) == []
 
-    def test_jobs_of_all_queues_are_listed_queue_by_queue(self, driver: ListsInOrder) -> None:
+    def test_listing_all_jobs_groups_them_by_queue(self, driver: ListsInOrder) -> None:
         running = push(driver, queue="b")
         pop_one(driver, "b")
         jobs = {queue: push(driver, 4, queue=queue) for queue in ("c", "a", "b")}
@@ -291,7 +291,7 @@ class ListsInOrderContract(InspectableContract):
 
 
 def _in_order(driver: ListsInOrder, *, limit: int = 2, **filters: Any) -> list[str]:
-    """Return the ids of all pages."""
+    """Page through `jobs_in_order()` and return all job ids."""
     ids: list[str] = []
     after = ""
     while page := driver.jobs_in_order(after=after, limit=limit, **filters):

@@ -1,4 +1,4 @@
-"""Tests of leases: a dead worker's job runs again, and uses up an attempt if it may have caused the crash."""
+"""Tests of leases. A dead worker's job runs again, and uses up an attempt if it may have caused the crash."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ class LeaseContract(Contract):
 
         assert [reclaimed.charged for reclaimed in pop(driver).reclaimed] == [True]
 
-    def test_lease_expiry_refunds_the_attempts_of_jobs_popped_together(
+    def test_lease_expiry_costs_no_attempt_for_jobs_popped_together(
         self, driver: Driver, second: Driver, advance: Advance
     ) -> None:
         ids = push(driver, 3)
@@ -61,7 +61,7 @@ class LeaseContract(Contract):
         assert first.counters == Counters(attempts=1, interruptions=1)
         assert [entry.event for entry in first.history] == [Event.INTERRUPTED]
 
-    def test_an_interrupted_job_is_popped_alone_and_gets_no_second_refund(
+    def test_an_interrupted_job_is_popped_alone_and_a_second_expiry_costs_an_attempt(
         self, driver: Driver, second: Driver, advance: Advance
     ) -> None:
         push(driver, 2)
@@ -115,7 +115,9 @@ class LeaseContract(Contract):
 
         assert pop_ids(driver, amount=3) == front + ids
 
-    def test_recover_skips_kept_jobs_and_other_tokens(self, driver: Driver, second: Driver) -> None:
+    def test_recover_skips_excluded_jobs_and_jobs_popped_with_a_different_token(
+        self, driver: Driver, second: Driver
+    ) -> None:
         ids = push(driver, 3)
         token = new_id()
         pop(driver, room=room_for(), token=token)
@@ -203,7 +205,7 @@ class RenewableContract(Contract):
         assert driver.renew([late]) == [late]
         assert second.renew([current]) == []
 
-    def test_held_returns_renewed_reservations_unchanged(
+    def test_renewal_does_not_change_the_reservations_returned_by_held(
         self, driver: Renewable, second: Driver, advance: Advance
     ) -> None:
         push(driver, 3)

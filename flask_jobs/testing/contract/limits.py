@@ -13,9 +13,9 @@ from .support import OWNER, THREADS, Advance, StoreFixtures, book, in_parallel
 
 
 class LimitContract(StoreFixtures):
-    """No window admits more jobs than its limit. Excess jobs book a turn: a slot in a later window."""
+    """No window admits more jobs than its limit. Each excess job reserves a slot (a `Turn`) in a later window."""
 
-    def test_jobs_over_the_limit_book_turns_in_later_windows(
+    def test_jobs_over_the_limit_reserve_slots_in_later_windows(
         self, store: Store, other: Store, advance: Advance
     ) -> None:
         limit = self.limit(2)
@@ -29,7 +29,7 @@ class LimitContract(StoreFixtures):
         waits = [result.at - result.wait for result in results if isinstance(result, Turn)]
         assert all(start <= now < start + self.window for now in waits)
 
-    def test_a_job_keeps_the_same_turn_until_it_is_due_and_uses_it_once(
+    def test_a_reserved_slot_is_kept_until_due_and_can_be_used_only_once(
         self, store: Store, other: Store, advance: Advance
     ) -> None:
         limit = self.limit(1)
@@ -47,7 +47,9 @@ class LimitContract(StoreFixtures):
         assert isinstance(after, Turn)
         assert after.wait > self.window
 
-    def test_a_booked_turn_is_not_given_to_another_job(self, store: Store, other: Store, advance: Advance) -> None:
+    def test_a_reserved_slot_is_not_given_to_a_different_job(
+        self, store: Store, other: Store, advance: Advance
+    ) -> None:
         limit = self.limit(1)
         self.wait_for_a_window(advance)
         book(store, limit)
@@ -57,7 +59,9 @@ class LimitContract(StoreFixtures):
         assert isinstance(book(other, limit), Turn)
         assert isinstance(book(store, limit, owner=OWNER), Granted)
 
-    def test_a_job_that_misses_its_turn_is_checked_again(self, store: Store, advance: Advance) -> None:
+    def test_a_job_that_misses_its_slot_is_checked_against_the_limit_again(
+        self, store: Store, advance: Advance
+    ) -> None:
         limit = self.limit(1)
         self.wait_for_a_window(advance)
         book(store, limit)
@@ -82,7 +86,7 @@ class LimitContract(StoreFixtures):
         assert isinstance(book(store, wide), Granted)
         assert isinstance(book(store, wide), Turn)
 
-    def test_a_turn_is_booked_in_a_window_that_all_limits_allow(
+    def test_a_slot_is_reserved_in_a_window_that_satisfies_all_limits(
         self, store: Store, other: Store, advance: Advance
     ) -> None:
         short, long = self.limit(1, key="short"), self.limit(2, key="long", length=4 * self.window)
@@ -96,7 +100,7 @@ class LimitContract(StoreFixtures):
         assert isinstance(book(store, short, owner=OWNER), Turn)
         assert book(store, short, owner=OWNER).at == pytest.approx(start + 2 * self.window)  # type: ignore[union-attr]
 
-    def test_a_returned_turn_goes_to_the_next_job(self, store: Store, other: Store, advance: Advance) -> None:
+    def test_a_freed_slot_goes_to_the_next_job(self, store: Store, other: Store, advance: Advance) -> None:
         limit = self.limit(1)
         self.wait_for_a_window(advance)
         book(store, limit)
@@ -111,7 +115,7 @@ class LimitContract(StoreFixtures):
         assert isinstance(next_one, Turn)
         assert next_one.at == first.at
 
-    def test_an_unused_grant_can_be_returned(self, store: Store, other: Store, advance: Advance) -> None:
+    def test_a_granted_but_unused_slot_can_be_freed(self, store: Store, other: Store, advance: Advance) -> None:
         limit = self.limit(1, key="emails of 漢")
         self.wait_for_a_window(advance)
         granted = book(store, limit, owner=OWNER)
@@ -124,7 +128,7 @@ class LimitContract(StoreFixtures):
         assert isinstance(book(other, limit), Turn)
         assert book(other, limit, owner=OWNER, name="another").at == other_turn.at  # type: ignore[union-attr]
 
-    def test_a_job_can_hold_turns_in_several_limiters(self, store: Store, advance: Advance) -> None:
+    def test_a_job_can_reserve_slots_in_several_limiters(self, store: Store, advance: Advance) -> None:
         limits = [self.limit(1, key=key) for key in ("a", "b")]
         self.wait_for_a_window(advance)
         for limit in limits:
@@ -166,7 +170,7 @@ class LimitContract(StoreFixtures):
             later - earlier > 0.95 * self.window for earlier, later in zip(granted, granted[amount:], strict=False)
         )
 
-    def test_concurrent_bookings_never_exceed_the_limit_of_a_window(
+    def test_concurrent_slot_reservations_never_exceed_the_window_limit(
         self, store: Store, other: Store, advance: Advance
     ) -> None:
         limits = [self.limit(3), self.limit(2, key="those to ä")]

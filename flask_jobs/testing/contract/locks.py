@@ -39,7 +39,7 @@ class LockContract(StoreFixtures):
         assert released
         assert other.acquire("k", second, seconds=self.hold) == Held()
 
-    def test_a_lock_cannot_be_released_by_another_holder(self, store: Store, other: Store) -> None:
+    def test_a_lock_cannot_be_released_by_a_different_holder(self, store: Store, other: Store) -> None:
         store.acquire("k", holder(), seconds=self.hold)
 
         released = other.release("k", holder())
@@ -47,7 +47,7 @@ class LockContract(StoreFixtures):
         assert not released
         assert isinstance(other.acquire("k", holder(), seconds=self.hold), Taken)
 
-    def test_two_deliveries_of_a_job_are_different_holders(self, store: Store) -> None:
+    def test_two_deliveries_of_a_job_count_as_different_lock_holders(self, store: Store) -> None:
         first = holder()
         store.acquire("k", first, seconds=self.hold)
         again = Holder(first.job_id, "another receipt")
@@ -55,7 +55,7 @@ class LockContract(StoreFixtures):
         assert isinstance(store.acquire("k", again, seconds=self.hold), Taken)
         assert not store.release("k", again)
 
-    def test_a_lock_expires_and_its_stale_holder_cannot_release_it(
+    def test_a_stale_holder_cannot_release_a_lock_after_expiry(
         self, store: Store, other: Store, advance: Advance
     ) -> None:
         late, successor = holder(), holder()
@@ -125,7 +125,9 @@ class LockContract(StoreFixtures):
             store.acquire("", holder(), seconds=self.hold)
 
     @pytest.mark.parametrize("places", [1, 3])
-    def test_concurrent_acquires_get_exactly_one_holder_per_slot(self, store: Store, other: Store, places: int) -> None:
+    def test_concurrent_acquires_leave_exactly_one_holder_per_slot(
+        self, store: Store, other: Store, places: int
+    ) -> None:
         def acquire_all(one: Store) -> list[Held | Taken]:
             return [one.acquire(key, holder(), places=places, seconds=60) for key in "abcdef"]
 

@@ -1,4 +1,4 @@
-"""Tests of notes (small expiring documents that processes share) and of the schedule state stored in them."""
+"""Tests of notes and the schedule state stored in them. A note is a small expiring document shared by processes."""
 
 from __future__ import annotations
 
@@ -20,16 +20,16 @@ BAD_NOTES = [
     ("a", "b", "ä"),
     ("a", "b", "x" * (LONGEST_NOTE + 1)),
 ]
-"""The kind, key and text of notes that not every store could hold."""
+"""Invalid (kind, key, text) combinations, which some stores could not hold."""
 
 
 def note(key: str, text: str = "{}", *, kind: str = "roster", at: When = NOW, seconds: float = 60.0) -> Note:
-    """A note that expires after a minute by default."""
+    """Build a note that expires after a minute by default."""
     return Note(kind, key, text, seconds, at)
 
 
 def keys(driver: KeepsNotes, kind: str = "roster") -> list[str]:
-    """The keys of the newest notes of this kind."""
+    """Return the keys of the newest notes of the given kind."""
     return [found.key for found in driver.notes(kind, limit=1_000)]
 
 
@@ -38,7 +38,7 @@ class KeepsNotesContract(Contract):
 
     capability = KeepsNotes
 
-    def test_another_process_reads_a_note_with_its_age_on_the_store_clock(
+    def test_notes_are_shared_between_processes_and_aged_by_the_store_clock(
         self, driver: KeepsNotes, second: KeepsNotes, advance: Advance
     ) -> None:
         text = '{"queues": ["\\u6f22"], "sep": "\\u001f", "percent": "100 % %s ? :a", "slash": "\\\\"}'
@@ -53,7 +53,9 @@ class KeepsNotesContract(Contract):
         assert 0.2 <= found.age < 30.0
         assert second.notes("roster")[0].text == text
 
-    def test_a_note_replaces_the_one_with_the_same_kind_and_key(self, driver: KeepsNotes, second: KeepsNotes) -> None:
+    def test_writing_a_note_replaces_an_existing_note_with_the_same_kind_and_key(
+        self, driver: KeepsNotes, second: KeepsNotes
+    ) -> None:
         driver.write_notes([note("a", "1"), note("b", "1"), note("a", "1", kind="levels"), note("a", "2")])
         second.write_notes([note("a", "3"), note("A", "other")])
         second.write_notes([note("a", "3"), note("A", "other")])
@@ -102,7 +104,7 @@ class KeepsNotesContract(Contract):
         assert keys(second) == ["young"]
         assert second.find_note("roster", "old") is None
 
-    def test_keep_trims_only_the_written_kinds_to_their_newest_notes(self, driver: KeepsNotes) -> None:
+    def test_trimming_keeps_the_newest_notes_and_affects_only_the_kinds_written(self, driver: KeepsNotes) -> None:
         now = driver.write_notes([note("other", kind="levels")])
         driver.write_notes([note(f"{number:03}", at=At(now + number / 1_000)) for number in range(250)], keep=1_000)
 
@@ -114,7 +116,7 @@ class KeepsNotesContract(Contract):
         until(only_the_newest_are_left)
         assert keys(driver, "levels") == ["other"]
 
-    def test_deleted_notes_are_counted_once(self, driver: KeepsNotes, second: KeepsNotes) -> None:
+    def test_delete_notes_returns_the_number_actually_deleted(self, driver: KeepsNotes, second: KeepsNotes) -> None:
         driver.write_notes([note("a"), note("b"), note("c"), note("a", kind="levels")])
 
         assert driver.delete_notes("roster", ["a", "b", "unknown"]) == 2
@@ -141,13 +143,13 @@ KEY = Key("digest-of-a-key", "reports.morning")
 def step(
     before: str | None, after: str, job: Envelope | None = None, *, name: str = "reports.morning", seconds: float = 60.0
 ) -> ScheduleStep:
-    """A schedule step that changes the note from `before` to `after`, and pushes `job` if given."""
+    """Build a schedule step that changes the note from `before` to `after`, and pushes `job` if given."""
     note = Note("schedule", name, after, seconds)
     return ScheduleStep(note, before, None if job is None else Push(job), if_held=f"{after}, dropped")
 
 
 def text(driver: KeepsSchedules, name: str = "reports.morning") -> str | None:
-    """The text of the schedule's note."""
+    """Return the text of the schedule's note."""
     found = driver.find_note("schedule", name)
     return None if found is None else found.text
 
@@ -157,7 +159,9 @@ class KeepsSchedulesContract(Contract):
 
     capability = KeepsSchedules
 
-    def test_a_step_writes_the_note_and_pushes_the_job(self, driver: KeepsSchedules, second: KeepsSchedules) -> None:
+    def test_a_schedule_step_writes_its_note_and_pushes_its_job(
+        self, driver: KeepsSchedules, second: KeepsSchedules
+    ) -> None:
         job = envelope()
 
         results = driver.advance([step(None, "7:00"), step("7:00", "8:00", job)])
@@ -212,7 +216,7 @@ class KeepsSchedulesContract(Contract):
         assert results == [Pushed(job.id, stored=False)]
         assert (text(driver), driver.size("default")) == ("7:00", Sizes(ready=1))
 
-    def test_a_step_whose_unique_key_is_held_drops_the_job_and_records_it(self, driver: KeepsSchedules) -> None:
+    def test_a_schedule_step_records_a_dropped_job_if_the_unique_key_is_held(self, driver: KeepsSchedules) -> None:
         first, late = (envelope(ties=Ties(key=KEY)) for _ in range(2))
 
         results = driver.advance([step(None, "7:00", first), step("7:00", "8:00", late)])
@@ -228,7 +232,7 @@ class KeepsSchedulesContract(Contract):
         assert driver.advance([step("old", "older"), step(None, "new")]) == [False, True]
         assert text(driver) == "new"
 
-    def test_steps_apply_independently_and_in_order_per_schedule(self, driver: KeepsSchedules) -> None:
+    def test_schedule_steps_are_applied_independently_and_in_order(self, driver: KeepsSchedules) -> None:
         jobs = [envelope() for _ in range(3)]
 
         results = driver.advance(
@@ -266,7 +270,7 @@ class KeepsSchedulesContract(Contract):
 
         assert text(driver, "a") is None
 
-    def test_a_step_does_not_affect_other_jobs(self, driver: KeepsSchedules) -> None:
+    def test_a_schedule_step_does_not_affect_other_jobs(self, driver: KeepsSchedules) -> None:
         waiting = push(driver, 2)
         job = envelope()
 

@@ -146,7 +146,7 @@ class PausableContract(Contract):
         assert pop_ids(driver, amount=1) == ids
         assert driver.paused() == {}
 
-    def test_paused_lists_the_queues_with_their_resume_times(self, driver: Pausable, second: Pausable) -> None:
+    def test_paused_queues_are_listed_with_their_resume_times(self, driver: Pausable, second: Pausable) -> None:
         now = pop(driver).now
         driver.pause("forever")
         driver.pause("default", seconds=1_000.0)

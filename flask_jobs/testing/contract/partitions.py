@@ -1,4 +1,4 @@
-"""Tests of partitions: their jobs run one at a time, in the order in which they were pushed."""
+"""Tests of partitions. The jobs in a partition run one at a time, in the order they were pushed."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ _FIRST_NUMBER = 1 << 52
 
 
 def partitioned(customer: int = 7, *, stops: bool = False, queue: str = "default", ties: Ties | None = None) -> Push:
-    """A push of a job that belongs to the partition of this customer."""
+    """Build a push for a job in the given customer's partition."""
     partition = Partition(queue, _FIRST_NUMBER + customer, f"customer:{customer}", stops)
     with_partition = (
         Ties(partition=partition)
@@ -52,7 +52,7 @@ def partitioned(customer: int = 7, *, stops: bool = False, queue: str = "default
 
 
 def ids_of(pushes: list[Push]) -> list[str]:
-    """The job ids of the pushes."""
+    """Return the job ids of the pushes."""
     return [one.envelope.id for one in pushes]
 
 
@@ -71,9 +71,7 @@ class RunsPartitionsContract(Contract):
     capability = RunsPartitions
     extensions = (FindsStoppedPartitions, RetriesInPlace)
 
-    def test_only_the_head_of_a_partition_is_popped_and_its_ack_unblocks_the_next(
-        self, driver: Driver, second: Driver
-    ) -> None:
+    def test_the_next_job_in_a_partition_waits_until_the_first_is_acked(self, driver: Driver, second: Driver) -> None:
         jobs = [partitioned() for _ in range(3)]
         driver.push(jobs[:2])
         second.push(jobs[2:])
@@ -86,7 +84,7 @@ class RunsPartitionsContract(Contract):
         assert while_it_runs == ()
         assert run_all(second) == ids_of(jobs[1:])
 
-    def test_a_stopped_partition_is_found_with_its_waiting_jobs_until_it_is_retried(self, driver: Driver) -> None:
+    def test_a_blocked_partition_and_its_backlog_are_reported_until_the_job_is_retried(self, driver: Driver) -> None:
         if not (isinstance(driver, FindsStoppedPartitions) and isinstance(driver, StoresFailedJobs)):
             pytest.skip("The driver does not find stopped partitions.")
         blocked = [partitioned(1, stops=True) for _ in range(4)]
@@ -111,7 +109,7 @@ class RunsPartitionsContract(Contract):
 
         assert id_list(exchange.popped.reservations) == ids_of(jobs[1:])
 
-    def test_held_returns_a_job_with_its_partition(self, driver: Driver) -> None:
+    def test_reservations_returned_by_held_include_the_partition(self, driver: Driver) -> None:
         job, token = partitioned(stops=True), new_id()
         driver.push([job])
 
@@ -126,7 +124,7 @@ class RunsPartitionsContract(Contract):
         pop_one(driver)
         (unpartitioned,) = push(driver)
         others = [partitioned(8), partitioned(9), partitioned(7, queue="mail")]
-        # The same key in another queue is another partition.
+        # The same key on a different queue is a separate partition.
         others[2] = Push(
             envelope(queue="mail", ties=Ties(partition=Partition("mail", _FIRST_NUMBER + 99, "customer:7")))
         )
@@ -177,7 +175,7 @@ class RunsPartitionsContract(Contract):
 
         assert pop(driver).reservations == ()
 
-    def test_spread_retries_keep_their_due_times_and_their_order(self, driver: Driver) -> None:
+    def test_staggered_retries_keep_their_due_times_and_partition_order(self, driver: Driver) -> None:
         if not (isinstance(driver, SpreadsRetries) and isinstance(driver, Inspectable)):
             pytest.skip("The driver does not spread retries.")
         for job in (partitioned(1), partitioned(2), partitioned(1), partitioned(3, stops=True)):
@@ -207,7 +205,7 @@ class RunsPartitionsContract(Contract):
         assert first.envelope.body == "edited"
         assert run_all(driver) == ids_of(jobs[1:])
 
-    def test_a_failure_unblocks_the_partition_and_the_retry_is_appended(self, driver: Driver) -> None:
+    def test_a_failed_job_unblocks_its_partition_and_is_retried_at_the_back(self, driver: Driver) -> None:
         jobs = [partitioned() for _ in range(3)]
         driver.push(jobs)
         driver.settle([fail(pop_one(driver))])
@@ -219,7 +217,7 @@ class RunsPartitionsContract(Contract):
             assert run_all(driver) == ids_of(jobs[1:])
 
     @pytest.mark.parametrize("many", [False, True])
-    def test_a_stopped_partition_waits_until_its_failed_job_is_retried(self, driver: Driver, many: bool) -> None:
+    def test_a_blocked_partition_waits_until_its_failed_job_is_retried(self, driver: Driver, many: bool) -> None:
         if not isinstance(driver, StoresFailedJobs):
             pytest.skip("The driver keeps no failed jobs.")
         jobs = [partitioned(stops=True) for _ in range(2)]
@@ -242,7 +240,7 @@ class RunsPartitionsContract(Contract):
         assert run_all(driver) == [again, jobs[1].envelope.id, late.envelope.id]
 
     @pytest.mark.parametrize("flushed", [False, True])
-    def test_a_stopped_partition_resumes_when_its_failed_job_is_deleted(self, driver: Driver, flushed: bool) -> None:
+    def test_a_blocked_partition_resumes_when_its_failed_job_is_deleted(self, driver: Driver, flushed: bool) -> None:
         if not isinstance(driver, StoresFailedJobs):
             pytest.skip("The driver keeps no failed jobs.")
         jobs = [partitioned(stops=True) for _ in range(2)]
@@ -253,9 +251,7 @@ class RunsPartitionsContract(Contract):
 
         assert run_all(driver) == ids_of(jobs[1:])
 
-    def test_deleting_by_age_skips_the_failed_job_that_stops_a_partition(
-        self, driver: Driver, advance: Advance
-    ) -> None:
+    def test_deleting_by_age_skips_a_failed_job_that_blocks_a_partition(self, driver: Driver, advance: Advance) -> None:
         if not isinstance(driver, StoresFailedJobs):
             pytest.skip("The driver keeps no failed jobs.")
         blocking, waiting = partitioned(stops=True), partitioned(stops=True)
@@ -272,7 +268,7 @@ class RunsPartitionsContract(Contract):
         assert driver.retry(blocking.envelope.id, again := new_id())
         assert run_all(driver) == [again, waiting.envelope.id]
 
-    def test_keep_failed_does_not_unblock_a_stopped_partition(
+    def test_the_keep_failed_setting_does_not_unblock_a_partition(
         self, driver: Driver, advance: Advance, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         if not isinstance(driver, StoresFailedJobs):
@@ -286,7 +282,7 @@ class RunsPartitionsContract(Contract):
         assert run_all(driver) == []
         assert driver.count_failed() == 1
 
-    def test_a_job_whose_deadline_passes_in_its_partition_is_still_popped(
+    def test_a_job_whose_deadline_passes_while_waiting_in_a_partition_is_still_popped(
         self, driver: Driver, advance: Advance
     ) -> None:
         first, waiting = partitioned(), partitioned()

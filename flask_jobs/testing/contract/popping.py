@@ -62,7 +62,7 @@ class PopContract(Contract):
         assert driver.size("default") == Sizes(ready=1, delayed=0, reserved=0)
         assert pop_ids(driver, amount=1) == ids
 
-    def test_a_reservation_reports_when_the_job_became_due(self, driver: Driver, advance: Advance) -> None:
+    def test_a_reservation_includes_the_jobs_due_time(self, driver: Driver, advance: Advance) -> None:
         now = pop(driver).now
         push(driver, due=After(self.delay))
         advance(self.delay + 0.01)
@@ -75,7 +75,7 @@ class PopContract(Contract):
         assert delayed.due_since == pytest.approx(now + self.delay, abs=self.delay / 2)
         assert (released.due_since, new.due_since) == (released.pushed_at, new.pushed_at)
 
-    def test_a_due_time_in_the_past_is_due_immediately(self, driver: Driver) -> None:
+    def test_a_job_with_a_due_time_in_the_past_is_ready_immediately(self, driver: Driver) -> None:
         ids = push(driver, due=At(1.0))
 
         assert pop_ids(driver, amount=1) == ids
@@ -162,7 +162,7 @@ ROOM = Room(limit=10, box=0.02, means={QUICK: 0.004, SLOW: 3.0})
 
 
 class RoomContract(Contract):
-    """The prefetch limit of a pop, in jobs and in seconds of expected run time."""
+    """Prefetch limits. A pop is limited by both job count and expected run time."""
 
     def test_prefetch_respects_the_job_limit(self, driver: Driver) -> None:
         ids = push(driver, 5)
@@ -199,14 +199,14 @@ class RoomContract(Contract):
         assert id_list(pop(driver, room=ROOM).reservations) == unknown
         assert id_list(pop(driver, room=ROOM).reservations) == last
 
-    def test_a_lower_priority_job_does_not_overtake_one_that_does_not_fit(self, driver: Driver) -> None:
+    def test_prefetch_does_not_skip_ahead_to_a_lower_priority_job_that_fits(self, driver: Driver) -> None:
         quick, slow = push(driver, queue="high", name=QUICK), push(driver, queue="high", name=SLOW)
         push(driver, queue="low", name=QUICK)
 
         assert id_list(pop(driver, "high", "low", room=ROOM).reservations) == quick
         assert id_list(pop(driver, "high", "low", room=ROOM).reservations) == slow
 
-    def test_a_second_attempt_is_popped_alone(self, driver: Driver) -> None:
+    def test_a_job_on_its_second_attempt_is_popped_alone(self, driver: Driver) -> None:
         again = push(driver, name=QUICK)
         driver.settle([release(pop_one(driver), After(0.0))])
         push(driver, 3, name=QUICK, due=After(0.0))
@@ -220,7 +220,7 @@ TIMEOUT = 10.0
 
 
 class WaitContract(Contract):
-    """`wait` returns when there is work."""
+    """`wait` returns as soon as a job is available."""
 
     def test_wait_times_out_without_work(self, driver: Driver) -> None:
         push(driver, queue="other")
@@ -288,7 +288,7 @@ class _WaitingWorker:
 
 
 def seconds_waited(driver: Driver, *, timeout: float) -> float:
-    """The duration of a wait on the default queue, in seconds."""
+    """Wait on the default queue and return the elapsed time in seconds."""
     start = clock.monotonic()
     driver.wait(["default"], timeout=timeout, stopping=lambda: False)
     return clock.monotonic() - start

@@ -111,7 +111,7 @@ class PushContract(Contract):
         assert not self.answers_repeats or [result.stored for result in results] == [True, False, True, False]
         assert pop_ids(driver, amount=5) == [known.id, new.id, other.id]
 
-    def test_an_id_can_be_reused_after_remember_ids(self, driver: Driver, advance: Advance) -> None:
+    def test_an_id_can_be_reused_after_the_remember_ids_period(self, driver: Driver, advance: Advance) -> None:
         used = envelope()
         driver.push([Push(used)])
         driver.settle([Ack(pop_one(driver))])

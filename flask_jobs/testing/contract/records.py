@@ -42,13 +42,13 @@ def _checkpoint_next(driver: KeepsRecords, seconds: float = _DAY) -> tuple[Reser
 
 
 class KeepsRecordsContract(Contract):
-    """Records. The tests of retention are skipped if `advance` is `time.sleep`."""
+    """Tests of job records. The retention tests are skipped if `advance` is `time.sleep`."""
 
     capability = KeepsRecords
 
     @pytest.fixture
     def travel(self, advance: Advance) -> Advance:
-        """`advance`, for tests that skip hours."""
+        """Return `advance` for tests that move the clock by hours. Skip the test if `advance` sleeps."""
         if advance is time.sleep:
             pytest.skip("the store's clock cannot be moved")
         return advance
@@ -63,7 +63,7 @@ class KeepsRecordsContract(Contract):
 
         assert record == StoredRecord(job_id, job_id, None, record.stamp, "") == second.find_record(job_id)
 
-    def test_a_record_is_written_only_with_its_latest_stamp(self, driver: KeepsRecords) -> None:
+    def test_writing_a_record_requires_the_latest_fencing_token(self, driver: KeepsRecords) -> None:
         push(driver)
         _, record = _checkpoint_next(driver)
 
@@ -95,7 +95,7 @@ class KeepsRecordsContract(Contract):
 
         assert (driver.claim_record(stale), driver.find_record(job_id)) == (None, record)
 
-    def test_retries_move_the_record_and_keep_its_first_id(self, driver: KeepsRecords) -> None:
+    def test_retries_move_the_record_and_preserve_the_original_job_id(self, driver: KeepsRecords) -> None:
         if not isinstance(driver, StoresFailedJobs):
             pytest.skip("the driver keeps no failed jobs")
         (first,) = push(driver)
@@ -121,7 +121,7 @@ class KeepsRecordsContract(Contract):
 
         assert claimed == replace(record, job_id=retry.id, stamp=claimed.stamp) == driver.find_record(first)
 
-    def test_a_move_never_replaces_a_record(self, driver: KeepsRecords) -> None:
+    def test_moving_a_record_never_overwrites_an_existing_record(self, driver: KeepsRecords) -> None:
         push(driver, 2)
         (_, one), (_, other), free = _checkpoint_next(driver), _checkpoint_next(driver), ids.new_id()
 
@@ -131,7 +131,7 @@ class KeepsRecordsContract(Contract):
         assert driver.find_record(other.job_id) == other
         assert driver.find_record(free) == driver.find_record(one.job_id) != one
 
-    def test_the_records_of_an_owner_are_paged_by_first_id(self, driver: KeepsRecords) -> None:
+    def test_an_owners_records_are_paged_by_original_job_id(self, driver: KeepsRecords) -> None:
         if not isinstance(driver, RunsBatches):
             pytest.skip("the driver runs no batches")
         owner = ids.new_id()
@@ -200,12 +200,12 @@ class KeepsRecordsContract(Contract):
 
 
 class WritesRecordsWithinContract(KeepsRecordsContract):
-    """Records in the app's transaction. The tests need the fixture `app_engine`, as `TransactionalContract` does."""
+    """Writing records in the app's transaction. Like `TransactionalContract`, requires the `app_engine` fixture."""
 
     capability = WritesRecordsWithin
 
     @pytest.mark.parametrize("commits", [True, False])
-    def test_a_claim_sees_the_outcome_of_a_record_write_in_flight(
+    def test_a_claim_waits_for_an_uncommitted_record_write(
         self, driver: WritesRecordsWithin, second: WritesRecordsWithin, app_engine: sa.Engine, commits: bool
     ) -> None:
         push(driver)
@@ -220,7 +220,7 @@ class WritesRecordsWithinContract(KeepsRecordsContract):
 
         assert claim.result().text == ("new" if commits else record.text)
 
-    def test_a_record_write_after_another_claim_is_rejected(
+    def test_a_record_write_is_rejected_after_a_newer_claim(
         self, driver: WritesRecordsWithin, app_engine: sa.Engine
     ) -> None:
         push(driver)

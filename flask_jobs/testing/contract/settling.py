@@ -207,7 +207,7 @@ class SettleContract(Contract):
 
 
 def snapshot(driver: Driver, reservation: Reservation) -> list[object]:
-    """Everything that the driver reports about the job, for comparisons."""
+    """Collect everything the driver reports about the job, for later comparison."""
     job_id, queue = reservation.envelope.id, reservation.envelope.queue
     stored = driver.find(job_id) if isinstance(driver, Inspectable) else None
     failed = driver.failed() if isinstance(driver, StoresFailedJobs) else []
@@ -215,9 +215,9 @@ def snapshot(driver: Driver, reservation: Reservation) -> list[object]:
 
 
 class HoldingContract(Contract):
-    """Tests of `held`, which returns the reservations of a pop."""
+    """Tests of `held`, which looks up the reservations made by an earlier pop."""
 
-    def test_held_returns_the_reservations_of_the_pop(self, driver: Driver, second: Driver) -> None:
+    def test_popped_reservations_can_be_retrieved_with_held(self, driver: Driver, second: Driver) -> None:
         driver.push([Push(envelope()), Push(envelope(), retry_until=After(self.delay)), Push(envelope())])
         token = new_id()
         reservations = pop(driver, room=room_for(), token=token).reservations
@@ -228,7 +228,7 @@ class HoldingContract(Contract):
         assert without_now(held) == without_now(reservations)
         assert {reservation.counters for reservation in held} == {Counters(attempts=1)}
 
-    def test_held_includes_the_counters_and_history_of_a_redelivery(self, driver: Driver) -> None:
+    def test_held_reservations_include_counters_and_history_after_redelivery(self, driver: Driver) -> None:
         push(driver)
         first, token = pop_one(driver), new_id()
         driver.settle([release(first, After(0.0), counters=Counters(attempts=1, errors=1, releases=2))])
@@ -240,7 +240,7 @@ class HoldingContract(Contract):
         assert held.counters == Counters(attempts=2, errors=1, releases=2)
         assert len(held.history) == 1
 
-    def test_held_preserves_pop_order(self, driver: Driver) -> None:
+    def test_held_reservations_are_listed_in_pop_order(self, driver: Driver) -> None:
         push(driver, 3, queue="low")
         push(driver, 2, queue="high")
         push(driver, queue="high", front=True)
@@ -250,7 +250,7 @@ class HoldingContract(Contract):
         assert len(popped) == 6
         assert id_list(driver.held(token)) == id_list(popped)
 
-    def test_held_returns_only_the_reservations_of_its_token(self, driver: Driver, second: Driver) -> None:
+    def test_held_reservations_are_filtered_by_token(self, driver: Driver, second: Driver) -> None:
         push(driver, 4)
         one, other = new_id(), new_id()
         first = pop(driver, room=room_for(2), token=one).reservations
@@ -260,7 +260,7 @@ class HoldingContract(Contract):
         assert without_now(driver.held(other)) == without_now(rest)
         assert driver.held(new_id()) == []
 
-    def test_held_includes_an_expired_lease_until_it_is_reclaimed(
+    def test_held_reservations_include_expired_leases_until_reclaimed(
         self, driver: Driver, second: Driver, advance: Advance
     ) -> None:
         push(driver)
@@ -276,7 +276,7 @@ class HoldingContract(Contract):
         assert driver.held(token) == []
 
     @pytest.mark.parametrize("kind", KINDS)
-    def test_held_excludes_settled_jobs(self, driver: Driver, kind: str) -> None:
+    def test_held_reservations_exclude_settled_jobs(self, driver: Driver, kind: str) -> None:
         push(driver, 3)
         token = new_id()
         first, middle, last = pop(driver, room=room_for(), token=token).reservations
@@ -284,7 +284,7 @@ class HoldingContract(Contract):
 
         assert without_now(driver.held(token)) == without_now([first, last])
 
-    def test_held_excludes_recovered_jobs(self, driver: Driver) -> None:
+    def test_held_reservations_exclude_recovered_jobs(self, driver: Driver) -> None:
         push(driver, 3)
         token = new_id()
         kept, *_ = pop(driver, room=room_for(), token=token).reservations
@@ -292,7 +292,9 @@ class HoldingContract(Contract):
 
         assert without_now(driver.held(token)) == without_now([kept])
 
-    def test_held_does_not_change_jobs_or_leases(self, driver: Driver, second: Driver, advance: Advance) -> None:
+    def test_listing_held_reservations_does_not_change_jobs_or_leases(
+        self, driver: Driver, second: Driver, advance: Advance
+    ) -> None:
         ids = push(driver, 2)
         token = new_id()
         pop(driver, room=room_for(), token=token)
@@ -305,7 +307,7 @@ class HoldingContract(Contract):
         assert [reclaimed.envelope.id for reclaimed in pop(driver).reclaimed] == ids
 
     @pytest.mark.parametrize("kind", KINDS)
-    def test_reservations_from_held_and_pop_settle_the_same_delivery(
+    def test_held_and_popped_reservations_refer_to_the_same_delivery(
         self, driver: Driver, second: Driver, kind: str
     ) -> None:
         push(driver)
@@ -319,7 +321,7 @@ class HoldingContract(Contract):
         assert settled.stale == again.stale == ()
         assert driver.size("default") == Sizes(delayed=int(kind == "release"))
 
-    def test_a_reservation_from_held_is_stale_after_a_conflicting_settlement(self, driver: Driver) -> None:
+    def test_a_held_reservation_is_stale_after_a_conflicting_settlement(self, driver: Driver) -> None:
         push(driver)
         token = new_id()
         (popped,) = pop(driver, token=token).reservations

@@ -1,4 +1,4 @@
-"""Tests of a store, alone and as part of a driver: locks, rate limits, counters and restart requests."""
+"""Tests of locks, rate limits, counters and restart requests, for standalone stores and a driver's own store."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ class CountContract(StoreFixtures):
 class RestartContract(StoreFixtures):
     """Each restart request reaches the workers."""
 
-    def test_a_restart_request_changes_the_mark_for_every_process(self, store: Store, other: Store) -> None:
+    def test_a_restart_request_is_visible_to_every_process(self, store: Store, other: Store) -> None:
         marks = [stopping.restart_mark(other)]
         for _ in range(3):
             stopping.request_restart(store)
@@ -89,7 +89,9 @@ class RestartContract(StoreFixtures):
         assert len(set(marks)) == 4
         assert [stopping.is_restart_requested(other, mark) for mark in marks] == [True, True, True, False]
 
-    def test_an_expired_mark_does_not_restart_workers_but_a_new_request_does(self, store: Store, other: Store) -> None:
+    def test_an_expired_restart_marker_does_not_restart_workers_but_a_new_request_does(
+        self, store: Store, other: Store
+    ) -> None:
         stopping.request_restart(store)
         mark = stopping.restart_mark(store)
         store.clear(stopping.RESTART_KEY)
@@ -98,7 +100,7 @@ class RestartContract(StoreFixtures):
         stopping.request_restart(store)
         assert stopping.is_restart_requested(other, mark)
 
-    def test_a_restart_mark_lasts_more_than_a_year(self, store: Store, other: Store) -> None:
+    def test_a_restart_marker_lasts_more_than_a_year(self, store: Store, other: Store) -> None:
         stopping.request_restart(store)
 
         assert other.tally(stopping.RESTART_KEY, 0, seconds=1).left > 365 * 86_400
@@ -109,7 +111,9 @@ class StoreContract(LockContract, LimitContract, CountContract, RestartContract)
 
 
 class KeepsLocksContract(StoreContract, Contract):
-    """A driver's store: locks last as long as their reservation, and removed or failed jobs return their turns."""
+    """Tests of a driver's store. Locks end with their reservation. Removed or failed jobs free their rate limit
+    slots.
+    """
 
     capability = KeepsLocks
 
@@ -194,7 +198,7 @@ class KeepsLocksContract(StoreContract, Contract):
         assert second.store.acquire("k", held[2], places=2, seconds=0) == Held()
 
     @pytest.mark.parametrize("ending", ["cancel", "clear", "fail"])
-    def test_a_cancelled_cleared_or_failed_job_returns_its_turn(
+    def test_a_cancelled_cleared_or_failed_job_frees_its_rate_limit_slot(
         self, driver: KeepsLocks, second: KeepsLocks, advance: Advance, ending: str
     ) -> None:
         limit = self.limit(1)
@@ -225,7 +229,7 @@ class KeepsLocksContract(StoreContract, Contract):
         assert next_one.at == first.at
         assert not driver.store.give_back(job_id)
 
-    def test_a_released_job_keeps_its_turn(self, driver: KeepsLocks, advance: Advance) -> None:
+    def test_a_released_job_keeps_its_rate_limit_slot(self, driver: KeepsLocks, advance: Advance) -> None:
         limit = self.limit(1)
         self.wait_for_a_window(advance)
         (job_id,) = push(driver)
@@ -241,7 +245,7 @@ class KeepsLocksContract(StoreContract, Contract):
 
 
 class InspectableStoreContract(StoreFixtures):
-    """Operators can list locks and booked turns, and release a lock on behalf of its holder."""
+    """Operators can list locks and reserved rate limit slots, and release a lock on behalf of its holder."""
 
     def test_held_lock_slots_are_paged_by_key_with_their_job_and_expiry(
         self, store: Store, other: Store, advance: Advance
@@ -267,7 +271,7 @@ class InspectableStoreContract(StoreFixtures):
         advance(self.hold + 0.01)
         assert other.holds() == []
 
-    def test_free_releases_a_lock_only_for_the_listed_holder(self, store: Store, other: Store) -> None:
+    def test_force_releasing_a_lock_affects_only_the_listed_holder(self, store: Store, other: Store) -> None:
         assert isinstance(other, InspectableStore)
         first, second = holder(), holder()
         store.acquire("a key with blanks", first, seconds=self.hold)
@@ -278,7 +282,7 @@ class InspectableStoreContract(StoreFixtures):
         assert not other.free(hold)
         assert isinstance(store.acquire("a key with blanks", first, seconds=self.hold), Taken)
 
-    def test_booked_turns_are_listed_with_their_job_and_expiry(
+    def test_reserved_rate_limit_slots_are_listed_with_their_job_and_expiry(
         self, store: Store, other: Store, advance: Advance
     ) -> None:
         assert isinstance(other, InspectableStore)

@@ -1,4 +1,4 @@
-"""Base classes of the contract tests, with their fixtures and settings, and helper functions."""
+"""Base classes, fixtures, settings and helpers for the contract tests."""
 
 from __future__ import annotations
 
@@ -46,13 +46,13 @@ class Contract:
     """Base class of the driver tests. Override the three fixtures, and any setting whose default does not fit."""
 
     lease: ClassVar[float] = 60.0
-    """The `retry_after` of the tested drivers, in seconds. Keep it small if `advance` has to sleep."""
+    """The `retry_after` of the driver under test, in seconds. Keep it small if `advance` has to sleep."""
 
     delay: ClassVar[float] = 10.0
-    """The delay of delayed jobs, in seconds."""
+    """The delay to use for delayed jobs, in seconds."""
 
     remember_ids: ClassVar[float] = 120.0
-    """The `remember_ids` of the tested drivers, in seconds."""
+    """The `remember_ids` of the driver under test, in seconds."""
 
     answers_repeats: ClassVar[bool] = True
     """Whether a push reports a duplicate id even if `is_named` is false."""
@@ -64,16 +64,16 @@ class Contract:
 
     @pytest.fixture
     def second(self) -> Driver:
-        """Another driver on the same store, as in another worker. May be the same object if the store is in memory."""
+        """A second driver on the same store, simulating a different worker. In-memory drivers may reuse `driver`."""
         raise NotImplementedError(f"{type(self).__name__} must override the fixture `second`.")
 
     @pytest.fixture
     def advance(self) -> Advance:
-        """A function that advances the store's clock by a number of seconds: it moves a test clock, or sleeps."""
+        """A function that advances the store's clock by a number of seconds, by moving a test clock or sleeping."""
         return time.sleep
 
     def refuses(self, driver: Driver, push: Push) -> bool:
-        """Push a job with a used id onto a queue without due jobs. Return whether the driver deduplicated it."""
+        """Push a job whose id was already used, and return whether it was deduplicated. No other job may be due."""
         (result,) = driver.push([push])
         return not (result.stored if self.answers_repeats else pop(driver, push.envelope.queue).reservations)
 
@@ -81,7 +81,7 @@ class Contract:
 def envelope(
     *, queue: str = "default", name: str = "shop.send-invoice", id_: str | None = None, ties: Ties | None = None
 ) -> Envelope:
-    """Build an envelope like the one that a dispatch creates."""
+    """Build an envelope like those created by `dispatch()`."""
     new_id = id_ or ids.new_id()
     body = f'{{"v":1,"job":"{name}","jv":1,"fields":{{}},"meta":{{}}}}.{new_id[-4:]}'
     return Envelope(new_id, name, queue, body, ties=ties)
@@ -103,7 +103,7 @@ def push(
 
 
 def pop(driver: Driver, *queues: str, room: Room | None = None, token: str | None = None) -> Popped:
-    """Pop from these queues, by default one job and with a new token."""
+    """Pop from the given queues. By default, pop one job using a new token."""
     return driver.pop(queues or ("default",), token or ids.new_id(), room or Room(limit=1))
 
 
@@ -119,7 +119,7 @@ def pop_ids(driver: Driver, *queues: str, amount: int) -> list[str]:
 
 
 def room_for(limit: int = 50, *, names: Iterable[str] = ("shop.send-invoice",)) -> Room:
-    """A prefetch limit of `limit` quick jobs with these names."""
+    """Build a prefetch limit that allows `limit` quick jobs with the given names."""
     return Room(limit=limit, box=1.0, means=dict.fromkeys(names, 0.0001))
 
 
@@ -133,19 +133,19 @@ def without_now(reservations: Iterable[Reservation]) -> list[Reservation]:
 
 
 def release(reservation: Reservation, due: When, *, counters: Counters | None = None) -> Release:
-    """A settlement that releases the job, with a history entry."""
+    """Build a settlement that releases the job and adds a history entry."""
     entry = Entry(Event.RELEASED, reservation.now, reservation.attempt, "the customer is busy")
     return Release(reservation, due, counters or reservation.counters, entry)
 
 
 def fail(reservation: Reservation, error: ErrorRecord = ERROR) -> Fail:
-    """A settlement that fails the job permanently."""
+    """Build a settlement that fails the job permanently."""
     entry = Entry(Event.ERROR, reservation.now, reservation.attempt, "ValueError: no such customer")
     return Fail(reservation, error, reservation.counters, entry)
 
 
 def settle(kind: str, reservation: Reservation, *, due: When) -> Settlement:
-    """A settlement of the named kind."""
+    """Build a settlement of the given kind."""
     match kind:
         case "ack":
             return Ack(reservation)
@@ -215,16 +215,16 @@ class StoreFixtures:
 
     @pytest.fixture
     def other(self) -> Store:
-        """The same store, opened by another process. May be the same object if the store is in memory."""
+        """The same store, as a different process would open it. In-memory stores may reuse `store`."""
         raise NotImplementedError(f"{type(self).__name__} must override the fixture `other`.")
 
     @pytest.fixture
     def advance(self) -> Advance:
-        """A function that advances the store's clock by a number of seconds: it moves a test clock, or sleeps."""
+        """A function that advances the store's clock by a number of seconds, by moving a test clock or sleeping."""
         raise NotImplementedError(f"{type(self).__name__} must override the fixture `advance`.")
 
     def limit(self, amount: int, *, key: str = "emails", length: float | None = None, span: int = 1) -> Quota:
-        """A rate limit of `amount` job starts per window."""
+        """Build a rate limit that admits `amount` jobs per window."""
         return Quota(key, amount, self.window if length is None else length, span)
 
     def wait_for_a_window(self, advance: Advance, *, length: float | None = None) -> float:
@@ -240,7 +240,7 @@ OWNER = ids.new_id()
 
 
 def holder() -> Holder:
-    """A lock holder without a reservation, whose locks expire by their TTL."""
+    """Build a lock holder that has no reservation, so its locks expire only by TTL."""
     return Holder(ids.new_id(), ids.new_id())
 
 
@@ -253,7 +253,7 @@ def next_job_holder(driver: KeepsLocks, *, token: str | None = None) -> Holder:
 def book(
     store: Store, *limits: Quota, owner: str | None = None, name: str = "emails", ahead: bool = True
 ) -> Granted | Turn:
-    """Book a rate limit slot for the job `owner`, by default for a new job."""
+    """Reserve a rate limit slot for the job `owner`, which defaults to a new job."""
     return store.book(limits, owner=owner or ids.new_id(), name=name, ahead=ahead)
 
 

@@ -33,7 +33,7 @@ NOTES = sa.Table(
 
 
 class TransactionalContract(Contract):
-    """Pushes within the app's transaction. The tests need one more fixture, `app_engine`."""
+    """Pushing within the app's transaction. These tests also require the `app_engine` fixture."""
 
     capability = Transactional
 
@@ -41,7 +41,7 @@ class TransactionalContract(Contract):
 
     @pytest.fixture
     def app_engine(self) -> sa.Engine:
-        """The app's engine, for the database in which the driver stores its jobs."""
+        """The app's engine, connected to the database where the driver stores its jobs."""
         raise NotImplementedError(f"{type(self).__name__} must override the fixture `app_engine`.")
 
     @pytest.fixture(autouse=True)
@@ -53,7 +53,7 @@ class TransactionalContract(Contract):
         assert driver.shares(app_engine)
         assert not driver.shares(sa.create_engine(app_engine.url))
 
-    def test_jobs_become_visible_with_the_apps_commit(self, driver: Transactional, app_engine: sa.Engine) -> None:
+    def test_jobs_become_visible_when_the_app_commits(self, driver: Transactional, app_engine: sa.Engine) -> None:
         ids = [envelope().id for _ in range(3)]
         with app_engine.connect() as connection:
             connection.execute(sa.insert(NOTES).values(text="with the jobs"))
@@ -65,7 +65,7 @@ class TransactionalContract(Contract):
         assert before == Sizes()
         assert pop_ids(driver, amount=4) == ids
 
-    def test_jobs_are_discarded_by_the_apps_rollback(self, driver: Transactional, app_engine: sa.Engine) -> None:
+    def test_jobs_are_discarded_when_the_app_rolls_back(self, driver: Transactional, app_engine: sa.Engine) -> None:
         sent = Push(envelope())
         with app_engine.connect() as connection:
             connection.execute(sa.insert(NOTES).values(text="never"))
@@ -128,7 +128,7 @@ class TransactionalContract(Contract):
         assert [result.stored for result in results] == [False, True, False]
         assert driver.size("default") == Sizes(ready=2)
 
-    def test_delay_deadline_and_front_apply_within_a_transaction(
+    def test_the_delay_deadline_and_front_options_apply_within_a_transaction(
         self, driver: Transactional, app_engine: sa.Engine
     ) -> None:
         first, front, delayed = envelope(), envelope(), envelope()
@@ -297,7 +297,9 @@ class CancelsWithinContract(TransactionalContract):
 
     capability = CancelsWithin
 
-    def test_a_job_is_cancelled_with_the_apps_commit(self, driver: CancelsWithin, app_engine: sa.Engine) -> None:
+    def test_a_cancellation_takes_effect_when_the_app_commits(
+        self, driver: CancelsWithin, app_engine: sa.Engine
+    ) -> None:
         gone, stays = Push(envelope()), Push(envelope(), due=After(self.delay))
         driver.push([gone, stays])
         with app_engine.connect() as connection:
@@ -332,7 +334,7 @@ class CancelsWithinContract(TransactionalContract):
         assert results == [False]
         assert driver.settle([Ack(reservation)]).stale == ()
 
-    def test_keys_chains_and_batches_are_updated_with_the_apps_commit(
+    def test_cancellation_updates_unique_keys_chains_and_batches_on_commit(
         self, driver: CancelsWithin, app_engine: sa.Engine
     ) -> None:
         if not isinstance(driver, HoldsKeys):
@@ -385,7 +387,7 @@ def _push(driver: Driver, package: Package) -> None:
 
 
 def _stored(driver: Driver, package: Package) -> bool:
-    """Whether the chain or the batch is visible outside the transaction."""
+    """Return whether the chain or batch is visible outside the transaction."""
     match package:
         case ChainPush(id=id_):
             return isinstance(driver, RunsChains) and driver.chain(id_) is not None
@@ -396,7 +398,7 @@ def _stored(driver: Driver, package: Package) -> bool:
 
 
 class KeepsTablesContract(Contract):
-    """Creating the tables, by the driver or with its SQL."""
+    """Creating the tables, either through the driver or by running the SQL it generates."""
 
     capability = KeepsTables
 

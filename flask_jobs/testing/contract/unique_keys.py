@@ -13,13 +13,13 @@ from .support import Advance, Contract, envelope, fail, pop, pop_one, release, r
 
 
 def keyed(text: str = "invoice:7", *, until_processing: bool = False, seconds: float | None = None) -> Push:
-    """A push of a job with this unique key."""
+    """Build a push for a job with the given unique key."""
     key = Key(f"{text:-<64}"[:64], text, until_processing=until_processing, seconds=seconds)
     return Push(envelope(ties=Ties(key=key)))
 
 
 def digest(push: Push) -> str:
-    """The digest of the job's key."""
+    """Return the digest of the job's unique key."""
     assert push.envelope.ties is not None
     assert push.envelope.ties.key is not None
     return push.envelope.ties.key.digest
@@ -51,7 +51,7 @@ class HoldsKeysContract(Contract):
         assert keys.holder(digest(first)) == first.envelope.id
         assert driver.size("default").ready == 2
 
-    def test_a_job_from_held_keeps_its_key_and_its_ack_releases_the_key(self, driver: Driver, keys: HoldsKeys) -> None:
+    def test_acking_a_job_returned_by_held_releases_its_unique_key(self, driver: Driver, keys: HoldsKeys) -> None:
         job, token = keyed(seconds=self.lease), new_id()
         driver.push([job])
         popped = pop(driver, token=token).reservations
@@ -140,7 +140,7 @@ class HoldsKeysContract(Contract):
         assert keys.holder(digest(push)) == push.envelope.id
         assert second.settle([Ack(current)]).stale == ()
 
-    def test_a_key_expires_and_its_old_holder_cannot_release_it(
+    def test_a_stale_holder_cannot_release_a_key_after_expiry(
         self, driver: Driver, keys: HoldsKeys, advance: Advance
     ) -> None:
         first, following = keyed(seconds=self.delay), keyed()
@@ -201,7 +201,9 @@ class HoldsKeysContract(Contract):
         assert keys.holder(digest(push)) == push.envelope.id
         assert pop_one(driver).envelope.id == push.envelope.id
 
-    def test_a_retried_job_reacquires_its_key_or_stays_failed(self, driver: Driver, keys: HoldsKeys) -> None:
+    def test_a_failed_job_is_retried_only_if_its_unique_key_can_be_reacquired(
+        self, driver: Driver, keys: HoldsKeys
+    ) -> None:
         if not isinstance(driver, StoresFailedJobs):
             pytest.skip("The driver keeps no failed jobs.")
         push, other = keyed(), keyed()

@@ -45,7 +45,7 @@ def add_blueprint(app: Flask, name: str = "jobs", **options: str) -> None:
 
 
 @pytest.mark.parametrize("add", [add_group, add_blueprint, lambda app: add_blueprint(app, "tasks", cli_group="jobs")])
-def test_both_sets_of_commands_run_and_are_listed(app: Flask, add: Callable[[Flask], None]) -> None:
+def test_app_and_library_commands_both_run_and_are_listed(app: Flask, add: Callable[[Flask], None]) -> None:
     add(app)
     expected = "run-worker of shop, burst: True\n"
     assert run(app, "jobs", "run-worker", "--burst").output == expected
@@ -72,7 +72,7 @@ def test_the_options_and_callback_of_the_apps_group_apply(app: Flask) -> None:
     assert "--region" in run(app, "jobs", "--help").output
 
 
-def test_a_plain_command_keeps_working(app: Flask) -> None:
+def test_an_app_command_named_jobs_keeps_working(app: Flask) -> None:
     Jobs(app)
     app.cli.command("jobs")(click.option("--limit")(lambda limit: click.echo(f"limit {limit}")))
 
@@ -81,7 +81,7 @@ def test_a_plain_command_keeps_working(app: Flask) -> None:
     assert "needs no tables" in run(app, "jobs", "init-db").output
 
 
-def test_a_plain_command_keeps_its_arguments(app: Flask) -> None:
+def test_an_app_command_named_jobs_keeps_its_arguments(app: Flask) -> None:
     app.cli.command("jobs")(click.argument("action")(lambda action: click.echo(action)))
 
     assert [run(app, "jobs", action).output for action in ("list", "work")] == ["list\n", "work\n"]
@@ -96,7 +96,7 @@ def test_app_command_wins_a_name_conflict(app: Flask, name: str) -> None:
     assert "--burst" in run(app, "jobs", name, "--help").output
 
 
-def test_a_group_of_a_custom_script_keeps_working(app: Flask) -> None:
+def test_a_jobs_group_in_a_custom_script_keeps_working(app: Flask) -> None:
     Jobs(app)
     script = FlaskGroup(create_app=lambda: app)
     add_subcommand(script.group("jobs")(lambda: None))
@@ -130,7 +130,7 @@ app.cli.add_command(jobs_cli, "queue")
 """
 
 
-def test_old_and_new_workers_start_from_the_flask_command(tmp_path: Path) -> None:
+def test_the_flask_command_starts_both_legacy_and_flask_jobs_workers(tmp_path: Path) -> None:
     (tmp_path / "app.py").write_text(APP)
 
     old, new = (

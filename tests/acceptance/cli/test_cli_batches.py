@@ -49,7 +49,7 @@ def test_batch_state_is_shown_with_its_age(shop: Any, monkeypatch: pytest.Monkey
     assert re.fullmatch(r"state cancelled 1\d s ago", shown[1])
 
 
-def test_batches_prints_a_message_when_there_are_none(shop: Any) -> None:
+def test_the_batches_command_prints_a_message_when_there_are_no_batches(shop: Any) -> None:
     assert shop.invoke("batches").stdout == "No batches.\n"
 
 

@@ -113,14 +113,14 @@ def test_invalid_value_is_rejected_naming_the_field(shop: Any, field: str, value
     assert shop.json("list")["jobs"] == []
 
 
-def test_fields_can_be_one_json_object(shop: Any) -> None:
+def test_fields_can_be_passed_as_a_single_json_object(shop: Any) -> None:
     shop.invoke("dispatch", "shop.add", "--json-fields", '{"a": 40}', "--field", "b=5")
     shop.invoke("dispatch", "shop.add", "--json-fields", '{"a": 40}')
 
     assert run(shop) == ["45", "42"]
 
 
-def test_a_model_is_named_by_its_registered_name_and_key(shop: Any) -> None:
+def test_a_model_instance_is_referenced_by_registered_name_and_primary_key(shop: Any) -> None:
     voucher = uuid.uuid4()
     store(shop, shop.module.Order(id=7, customer="Ada"), shop.module.Line(order_id=7, number=2))
     store(shop, shop.module.Voucher(id=voucher))

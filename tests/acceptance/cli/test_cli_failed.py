@@ -70,7 +70,7 @@ def read_json_start(process: subprocess.Popen[str]) -> str:
     return "".join(process.stdout.readline() for _ in range(3))
 
 
-def test_failed_is_paginated_newest_first(shop: Any) -> None:
+def test_the_failed_command_paginates_newest_first(shop: Any) -> None:
     ids = shop.fail(45)
 
     first = shop.json("failed", "--limit", "30")["failed"]
@@ -83,7 +83,7 @@ def test_failed_is_paginated_newest_first(shop: Any) -> None:
     )
 
 
-def test_failed_suggests_next_commands_only_on_a_terminal(shop: Any) -> None:
+def test_the_failed_command_suggests_next_steps_only_on_a_terminal(shop: Any) -> None:
     shop.fail(1)
     terminal, end = pty.openpty()
 
@@ -97,7 +97,7 @@ def test_failed_suggests_next_commands_only_on_a_terminal(shop: Any) -> None:
     assert "flask jobs" not in shop.flask("failed").stdout
 
 
-def test_failed_filters_by_queue_and_name(shop: Any) -> None:
+def test_the_failed_command_filters_by_queue_and_name(shop: Any) -> None:
     mail = shop.fail(2, queue="mail")
     shop.fail(1)
 

@@ -369,7 +369,7 @@ def test_unique_id_prefix_is_accepted(shop: Any) -> None:
     assert retried["id"] == failed
 
 
-def test_id_of_a_failed_job_resolves_to_its_retry_after_it_succeeded(shop: Any) -> None:
+def test_id_of_a_failed_job_resolves_to_its_successful_retry(shop: Any) -> None:
     (first,) = shop.fail(1)
     (retried,) = shop.json("retry", first)["retried"]
     shop.work()
@@ -444,7 +444,7 @@ def test_unsupported_command_names_the_connection_and_driver(shop: Any, command:
     assert result.stderr.startswith("Error: The connection 'sync' (driver 'sync') cannot ")
 
 
-def test_an_unknown_connection_is_a_usage_error_that_names_the_known_ones(shop: Any) -> None:
+def test_the_usage_error_for_an_unknown_connection_lists_the_known_connections(shop: Any) -> None:
     result = shop.invoke("status", "--connection", "redis7")
 
     assert result.exit_code == 2

@@ -61,5 +61,5 @@ def test_releasing_an_unheld_lock_is_an_error(shop: Any, key: str) -> None:
     assert "No job holds the lock" in result.stderr
 
 
-def test_locks_prints_a_message_when_there_are_none(shop: Any) -> None:
+def test_the_locks_command_prints_a_message_when_there_are_no_locks(shop: Any) -> None:
     assert shop.invoke("locks").output == "No locks are held, and no jobs are waiting for a rate limit.\n"

@@ -96,7 +96,7 @@ def test_schedules_follow_the_reloaded_code(shop: Any, options: list[str]) -> No
         wait_until(lambda: shop.notes[-3:] == ["added: ran"] * 3)
 
 
-def test_a_reload_needs_a_supervisor(shop: Any) -> None:
+def test_the_reload_option_requires_a_supervisor(shop: Any) -> None:
     result = shop.invoke("work", "--reload", "--in-process")
 
     assert result.exit_code == 2

@@ -17,7 +17,7 @@ def mark(shop: Any, connection: str | None = None) -> int:
         return stopping.restart_mark(driver.store)
 
 
-def test_restart_updates_the_mark_and_prints_what_will_happen(shop: Any) -> None:
+def test_restart_updates_the_marker_and_prints_what_will_happen(shop: Any) -> None:
     before = mark(shop)
 
     result = shop.invoke("restart")
@@ -40,7 +40,7 @@ def test_second_restart_is_seen_by_workers_that_saw_the_first(shop: Any) -> None
         assert stopping.is_restart_requested(driver.store, seen)
 
 
-def test_restart_json_output(shop: Any) -> None:
+def test_restart_json_lists_the_notified_connections(shop: Any) -> None:
     assert shop.json("restart") == {
         "connection": "database",
         "asked": True,

@@ -106,7 +106,7 @@ def test_group_options_apply_to_the_subcommand(scheduled: Any) -> None:
 
 
 @pytest.mark.parametrize("command", ["run", "pause", "resume"])
-def test_an_unknown_schedule_is_an_error_with_a_similar_name(scheduled: Any, command: str) -> None:
+def test_the_error_for_an_unknown_schedule_suggests_a_similar_name(scheduled: Any, command: str) -> None:
     result = scheduled.invoke("schedules", command, "dayly")
 
     assert result.exit_code == 1
@@ -150,7 +150,9 @@ def test_stop_when_empty_fires_due_schedules_before_exiting(shop: Any) -> None:
     assert "scheduled" in shop.notes
 
 
-def test_a_failed_run_stays_failed_after_its_job_is_deleted(shop: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_scheduled_run_is_still_shown_as_failed_after_its_job_is_deleted(
+    shop: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(shop.module.jobs.registry.schedules, "by_name", {})
     for name, job in (("bad", shop.module.Boom()), ("good", shop.module.Note("x"))):
         shop.module.jobs.schedule("@yearly", job=job, name=name)

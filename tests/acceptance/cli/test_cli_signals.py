@@ -40,7 +40,7 @@ def test_retry_signal_and_log_include_both_ids(
     assert caplog.messages == [f"[job:{new}] retried on database, as [job:{old}] had failed" for new, old in pairs]
 
 
-def test_cancel_and_forget_signal_and_log_each_job(
+def test_cancel_and_forget_emit_a_signal_and_a_log_line_per_job(
     shop: Any, received: list[dict[str, Any]], caplog: pytest.LogCaptureFixture
 ) -> None:
     failed = shop.fail(1)
@@ -61,7 +61,7 @@ def test_cancel_and_forget_signal_and_log_each_job(
     ]
 
 
-def test_run_now_signals_and_logs_only_once_per_job(
+def test_run_now_emits_one_signal_and_one_log_line_per_job(
     shop: Any, received: list[dict[str, Any]], caplog: pytest.LogCaptureFixture
 ) -> None:
     first, second = [shop.dispatch(shop.module.Note(text), delay=3_600) for text in "ab"]

@@ -153,7 +153,7 @@ def test_by_cause_cannot_be_combined_with_a_queue_filter(shop: Any) -> None:
     assert shop.invoke("failed", "--by-cause", "--queue", "mail").exit_code == 2
 
 
-def test_rising_failure_is_reported_until_its_jobs_are_deleted(shop: Any) -> None:
+def test_a_failure_spike_is_reported_until_the_failed_jobs_are_deleted(shop: Any) -> None:
     for _ in range(10):
         shop.dispatch(shop.module.Boom())
     shop.work("--tries", "1")
@@ -168,7 +168,7 @@ def test_rising_failure_is_reported_until_its_jobs_are_deleted(shop: Any) -> Non
     assert shop.json("status")["findings"] == []
 
 
-def test_worker_sends_finding_opened(shop: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_worker_sends_the_finding_opened_signal(shop: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(leader, "ROUND_EVERY", 0.01)
     received = []
 

@@ -55,7 +55,7 @@ def test_a_web_process_warns_once_of_a_relative_sqlite_url(tmp_path: Path, caplo
     assert caplog.text.count(f"resolves to {tmp_path / 'jobs.db'}") == 1
 
 
-def test_json_lists_warnings_separately_from_findings(tmp_path: Path) -> None:
+def test_json_output_lists_warnings_separately_from_findings(tmp_path: Path) -> None:
     app, jobs = create_app(f"sqlite:///{tmp_path / 'jobs.db'}")
     jobs.schedule("*/120 * * * *")(jobs.task("report")(lambda: None))
 

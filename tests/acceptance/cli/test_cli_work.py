@@ -50,7 +50,7 @@ def test_worker_runs_waiting_jobs_and_logs_to_stderr(shop: Any) -> None:
     assert not any("secret" in line or ") running" in line for line in lines)
 
 
-def test_once_runs_a_single_job(shop: Any) -> None:
+def test_the_once_option_runs_a_single_job(shop: Any) -> None:
     shop.dispatch(shop.module.Note("first"))
     shop.dispatch(shop.module.Note("second"))
 
@@ -126,7 +126,7 @@ def test_worker_options_are_defaults_for_jobs(shop: Any) -> None:
     assert [job["attempts"] for job in shop.json("failed")["failed"]] == [2, 2]
 
 
-def test_json_prints_one_line_per_event_on_stdout(shop: Any) -> None:
+def test_json_output_has_one_line_per_event_on_stdout(shop: Any) -> None:
     job_id = shop.dispatch(shop.module.Boom("no card"))
 
     result = shop.work("--tries", "1", "--name", "w1", "--json")

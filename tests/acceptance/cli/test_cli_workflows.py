@@ -160,7 +160,7 @@ def test_expired_lease_is_shown_as_ended(shop: Any, monkeypatch: pytest.MonkeyPa
     assert "ready, lease ended 1" in shop.invoke("show", job_id).stdout
 
 
-def test_retry_of_only_an_unknown_id_prints_only_the_error(shop: Any) -> None:
+def test_retrying_a_single_unknown_id_prints_only_the_error(shop: Any) -> None:
     result = shop.invoke("retry", "nonsense")
 
     assert (result.exit_code, result.stdout) == (1, "")

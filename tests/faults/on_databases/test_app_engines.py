@@ -79,7 +79,9 @@ def connect_args_for(url, schema):
 @pytest.mark.parametrize(
     "make_engine", [with_connect_args, with_do_connect_listener, with_connect_listener, with_creator]
 )
-def test_jobs_are_stored_where_the_apps_engine_connects_not_at_its_url(engine, other_schema, driver_for, make_engine):
+def test_the_driver_follows_the_app_engines_connection_settings_not_just_its_url(
+    engine, other_schema, driver_for, make_engine
+):
     app_engine = make_engine(engine.url, other_schema)
     driver = driver_for(app_engine)
 
@@ -189,7 +191,7 @@ def pause_and_fail(driver):
 
 
 @on_postgresql
-def test_jobs_can_be_pushed_in_a_transaction_of_another_dbapi_driver(engine, driver_for):
+def test_jobs_can_be_pushed_in_a_transaction_that_uses_a_different_dbapi_driver(engine, driver_for):
     pytest.importorskip("pg8000")
     app_engine = sa.create_engine(engine.url.set(drivername="postgresql+pg8000"))
     driver = driver_for(app_engine)
@@ -203,7 +205,7 @@ def test_jobs_can_be_pushed_in_a_transaction_of_another_dbapi_driver(engine, dri
 
 
 @on_postgresql
-def test_connect_args_specific_to_another_dbapi_driver_are_rejected_with_advice(engine):
+def test_connect_args_for_a_different_dbapi_driver_are_rejected_with_a_hint(engine):
     pytest.importorskip("pg8000")
     url = engine.url.set(drivername="postgresql+pg8000")
     secure = sa.create_engine(url, connect_args={"ssl_context": True, "timeout": 5})

@@ -217,7 +217,7 @@ def test_an_interrupted_cancellation_counts_the_member_once(driver, proxied, pro
 
 
 @both_cuts
-def test_an_interrupted_unique_push_holds_its_key_and_is_not_its_own_duplicate(
+def test_an_interrupted_unique_push_holds_its_key_and_does_not_conflict_with_itself(
     driver, proxied, proxy, cut_and_retry, cut
 ):
     for message in each_message(proxy):

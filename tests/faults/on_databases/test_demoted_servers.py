@@ -54,7 +54,7 @@ def test_an_idle_worker_disconnects_from_a_read_only_server(engine, open_driver,
         assert connection.driver_connection is not demoted
 
 
-def test_a_server_that_stays_read_only_raises_an_error_with_advice(engine, driver):
+def test_a_server_that_stays_read_only_causes_an_error_with_a_hint(engine, driver):
     driver.prepare()
     sa.event.listen(driver.engine, "connect", lambda raw, _: raw.cursor().execute(READ_ONLY[engine.dialect.name]))
     driver.engine.dispose()

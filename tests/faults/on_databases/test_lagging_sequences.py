@@ -44,7 +44,7 @@ def plain(**ties):
         pytest.param(lambda driver: driver.push_batch(BatchPush(id_ := new_id(), (plain(batch=id_),))), id="batch"),
     ],
 )
-def test_a_push_that_collides_raises_and_stores_nothing(driver, restart_sequences, store):
+def test_a_sequence_collision_on_push_raises_and_stores_nothing(driver, restart_sequences, store):
     push(driver, 10)
     restart_sequences()
 
@@ -55,7 +55,7 @@ def test_a_push_that_collides_raises_and_stores_nothing(driver, restart_sequence
 
 
 @pytest.mark.parametrize("job", [plain, keyed])
-def test_a_push_that_collides_fails_the_apps_transaction(driver, app_engine, restart_sequences, job):
+def test_a_sequence_collision_on_push_fails_the_apps_transaction(driver, app_engine, restart_sequences, job):
     push(driver, 10)
     restart_sequences()
 
@@ -63,7 +63,7 @@ def test_a_push_that_collides_fails_the_apps_transaction(driver, app_engine, res
         driver.push_within(connection, [job()])
 
 
-def test_the_next_link_of_a_chain_is_not_lost(driver, restart_sequences):
+def test_a_sequence_collision_does_not_lose_the_next_link_of_a_chain(driver, restart_sequences):
     driver.push([Push(envelope(queue="other"))])
     chain_id = new_id()
     links = [plain(chain=chain_id, link=link) for link in (1, 2)]

@@ -78,7 +78,9 @@ def cancel_chain(driver, pushes):
     "operation", [acknowledge, renew, recover, retry, cancel, forget, finish_workflows, prune_ids, cancel_chain]
 )
 @pytest.mark.parametrize("uncommitted", ["job", "workflows", "cancellation"])
-def test_operation_does_not_wait_for_the_app(server, app_engine, driver, uncommitted, operation, amount):
+def test_driver_operations_do_not_wait_for_an_open_app_transaction(
+    server, app_engine, driver, uncommitted, operation, amount
+):
     """The request commits only after the operation, so any wait would cause a lock timeout."""
     app_driver = DatabaseDriver(app_engine, app_engine=app_engine, owns_engine=False)
     pushes = [job() for _ in range(amount)]

@@ -176,7 +176,7 @@ def test_an_atomic_job_with_steps_and_follow_up_jobs_needs_no_second_connection(
 
 @with_each_client
 @pytest.mark.parametrize("is_warm", [False, True], ids=["new process", "warm process"])
-def test_a_dispatch_that_finds_the_pool_exhausted_names_the_pooler_and_the_setting(open_app, monkeypatch, is_warm):
+def test_the_error_for_an_exhausted_pool_mentions_the_pooler_and_direct_url(open_app, monkeypatch, is_warm):
     shop = open_app()
     if is_warm:
         shop.jobs.dispatch(shop.mail())
@@ -189,7 +189,7 @@ def test_a_dispatch_that_finds_the_pool_exhausted_names_the_pooler_and_the_setti
         shop.jobs.dispatch(shop.mail())
 
 
-def test_a_listener_of_the_app_does_not_wait_indefinitely_for_the_pool(open_app, monkeypatch):
+def test_the_apps_connect_listener_does_not_wait_indefinitely_for_the_pool(open_app, monkeypatch):
     monkeypatch.setattr(engines, "RESPONSE_TIMEOUT", 1)
     shop = open_app()
     sa.event.listen(shop.db.engine, "connect", lambda raw, _: raw.execute("SELECT 1"))
@@ -221,7 +221,7 @@ def test_with_a_direct_url_jobs_still_join_the_apps_transaction(open_app, direct
         assert connection.exec_driver_sql("SELECT j.xmin = o.xmin FROM flask_jobs j, pooled_order o").scalar()
 
 
-def test_a_direct_url_keeps_the_connect_args_and_listeners_of_the_app(open_app, direct_url, pooled_url):
+def test_a_direct_url_keeps_the_apps_connect_args_and_listeners(open_app, direct_url, pooled_url):
     arguments = {"client_encoding": "LATIN1", "port": pooled_url.port}
     shop = open_app({"connect_args": arguments}, direct_url=direct_url)
     sa.event.listen(shop.db.engine, "connect", lambda raw, _: raw.execute("SET timezone = 'Asia/Tokyo'"))
@@ -233,7 +233,7 @@ def test_a_direct_url_keeps_the_connect_args_and_listeners_of_the_app(open_app, 
     assert found == ["LATIN1", "Asia/Tokyo"]
 
 
-def test_a_direct_url_replaces_the_creator_of_the_app(open_app, direct_url, pooled_url, driver):
+def test_a_direct_url_overrides_the_apps_creator_option(open_app, direct_url, pooled_url, driver):
     address = text(pooled_url.set(drivername="postgresql"))
     shop = open_app({"creator": lambda: psycopg.connect(address)}, direct_url=direct_url)
 
@@ -243,7 +243,7 @@ def test_a_direct_url_replaces_the_creator_of_the_app(open_app, direct_url, pool
     assert driver.size("default").ready == 1
 
 
-def test_a_direct_url_to_another_database_is_rejected(open_app, open_driver, engine):
+def test_a_direct_url_to_a_different_database_is_rejected(open_app, open_driver, engine):
     with own_database(required_server(POSTGRESQL), f"{engine.url.database}_copy") as other:
         open_driver(other).prepare()
         shop = open_app(direct_url=text(other.set(password=other.password or "hunter2")))
@@ -261,7 +261,7 @@ def test_a_direct_url_to_another_database_is_rejected(open_app, open_driver, eng
 
 
 @pytest.mark.parametrize("has_read", [False, True])
-def test_an_immediate_dispatch_is_not_stored_in_another_database(open_app, open_driver, engine, has_read):
+def test_an_immediate_dispatch_is_not_stored_in_the_wrong_database(open_app, open_driver, engine, has_read):
     with own_database(required_server(POSTGRESQL), f"{engine.url.database}_copy") as other:
         copy, shop = open_driver(other), open_app(direct_url=text(other))
         copy.prepare()
@@ -275,7 +275,7 @@ def test_an_immediate_dispatch_is_not_stored_in_another_database(open_app, open_
 
 
 @pytest.mark.parametrize("command", ["check", "init-db"])
-def test_a_direct_url_to_another_schema_is_rejected(open_app, direct_url, driver, command):
+def test_a_direct_url_to_a_different_schema_is_rejected(open_app, direct_url, driver, command):
     result = open_app(direct_url=f"{direct_url}?options=-csearch_path%3Dinformation_schema").command(command)
 
     assert result.exit_code

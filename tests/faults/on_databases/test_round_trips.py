@@ -65,7 +65,7 @@ def test_a_free_lock_slot_is_acquired_and_released_in_one_round_trip_each(record
     assert round_trips(sent, hold) == 2
 
 
-def test_new_and_used_quotas_are_charged_together_in_one_round_trip(recorded, sent):
+def test_new_and_existing_rate_limits_are_consumed_in_one_round_trip(recorded, sent):
     def start():
         assert isinstance(book(recorded.store, Quota("all", 9, LONG_TIME, 11), Quota(new_id(), 1, LONG_TIME)), Granted)
 
@@ -73,7 +73,7 @@ def test_new_and_used_quotas_are_charged_together_in_one_round_trip(recorded, se
 
 
 @pytest.mark.parametrize("make", [partitioned, lambda: keyed(new_id())], ids=["partition", "unique"])
-def test_a_job_with_a_key_is_exchanged_for_the_next_in_one_round_trip(recorded, sent, make):
+def test_acking_a_keyed_job_and_popping_the_next_job_takes_one_round_trip(recorded, sent, make):
     recorded.push(pushes := [make() for _ in range(5)])
     ran = [pop_one(recorded)]
 
@@ -97,7 +97,7 @@ def test_a_stale_ack_in_an_exchange_does_not_advance_the_partition(driver):
 
 
 @pytest.mark.parametrize(("make", "expected"), [(partitioned, 2), (keyed, 1)], ids=["partition", "unique"])
-def test_round_trips_of_a_dispatch_with_a_key_in_the_apps_transaction(recorded, sent, make, expected):
+def test_dispatching_a_keyed_job_in_a_transaction_takes_the_expected_round_trips(recorded, sent, make, expected):
     keys = count()
 
     def dispatch():
@@ -153,7 +153,7 @@ def test_a_pop_does_not_search_empty_queues(driver):
     assert reads(driver, "idx_scan") - before < 500
 
 
-def test_single_statements_and_the_transactions_of_earlier_releases_share_locks_and_limits(driver, open_driver):
+def test_single_statement_locks_and_limits_are_compatible_with_earlier_releases(driver, open_driver):
     stores = driver.store, DatabaseStore(open_driver())
 
     for key in "abcde":
@@ -170,7 +170,7 @@ def wait_until_blocked(engine):
         until(lambda: connection.exec_driver_sql(blocked).first())
 
 
-def test_a_blocked_booking_sees_the_concurrent_update(engine, driver, app_engine):
+def test_a_blocked_rate_limit_check_sees_the_concurrent_update(engine, driver, app_engine):
     quota = Quota("emails", 2, LONG_TIME)
     book(driver.store, quota)
 

@@ -100,7 +100,7 @@ def test_an_exchange_aborted_by_a_deadlock_is_retried(app_engine, driver, held):
     assert count(driver, "flask_jobs") == 0
 
 
-def test_recover_does_not_wait_for_the_rows_of_kept_jobs(app_engine, driver, held):
+def test_recover_does_not_wait_for_row_locks_on_excluded_jobs(app_engine, driver, held):
     kept, lost = held
     token = kept.receipt.partition(":")[2]
     with holding(app_engine, kept):

@@ -93,7 +93,7 @@ def schemas(engine):
 
 
 @pytest.mark.parametrize("search_path", ['newer,"Old"', '"Old",public'], ids=["empty schema first", "other set last"])
-def test_an_upgrade_creates_tables_in_the_schema_of_the_existing_ones(engine, open_driver, schemas, search_path):
+def test_an_upgrade_creates_new_tables_in_the_same_schema_as_existing_tables(engine, open_driver, schemas, search_path):
     open_driver(with_settings(engine.url, search_path='"Old"')).create_tables()
     with engine.connect() as connection:
         connection.exec_driver_sql('DROP TABLE "Old".flask_jobs_records')
@@ -105,7 +105,7 @@ def test_an_upgrade_creates_tables_in_the_schema_of_the_existing_ones(engine, op
     assert schemas("public") >= set(metadata.tables)
 
 
-def test_an_upgrade_moves_a_table_that_an_earlier_one_created_in_another_schema(engine, open_driver, schemas):
+def test_an_upgrade_moves_a_table_that_was_created_in_the_wrong_schema(engine, open_driver, schemas):
     open_driver(with_settings(engine.url, search_path='"Old"')).create_tables()
     with engine.connect() as connection:
         connection.exec_driver_sql('ALTER TABLE "Old".flask_jobs_records SET SCHEMA newer')

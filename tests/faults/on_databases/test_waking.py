@@ -140,7 +140,7 @@ def test_a_recovered_job_wakes_other_workers(open_driver):
 
 
 @pytest.mark.alone
-def test_a_job_in_any_of_its_queues_wakes_a_worker(open_driver):
+def test_a_worker_is_woken_by_a_job_in_any_of_its_queues(open_driver):
     producer, worker = open_driver(), open_driver()
     for queue in ("first", "second"):
         waiting = IdleWorker(worker, "first", "second")
@@ -282,7 +282,9 @@ class TestListening:
 
         assert waiting.ended() - committed < WOKEN
 
-    def test_a_job_just_after_a_notification_is_found_without_another_one(self, open_driver, monkeypatch):
+    def test_a_job_pushed_just_after_a_notification_is_found_without_a_second_notification(
+        self, open_driver, monkeypatch
+    ):
         monkeypatch.setattr(watch, "_POLL_INTERVAL", 60.0)
         monkeypatch.setattr(notifier, "NOTIFY_INTERVAL", 1.0)
         monkeypatch.setattr(watch, "_RECHECK_DELAY", 1.5)

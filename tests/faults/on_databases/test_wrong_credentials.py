@@ -18,7 +18,7 @@ WRONG = [
 
 
 @pytest.mark.parametrize(("server", "wrong"), WRONG, indirect=["server"])
-def test_a_push_raises_a_configuration_error(engine, open_driver, wrong):
+def test_a_push_with_wrong_credentials_raises_a_configuration_error(engine, open_driver, wrong):
     driver = open_driver(engine.url.set(**wrong))
 
     with pytest.raises(ConfigurationError, match="Correct the user, password or database in the url"):
@@ -27,7 +27,7 @@ def test_a_push_raises_a_configuration_error(engine, open_driver, wrong):
 
 @pytest.mark.parametrize("command", [["work", "--in-process", "--max-time", "3"], ["status"]], ids=["work", "status"])
 @pytest.mark.parametrize(("server", "wrong"), WRONG, indirect=["server"])
-def test_a_command_exits_with_an_error_message(engine, tmp_path, command, wrong):
+def test_a_command_with_wrong_credentials_exits_with_an_error_message(engine, tmp_path, command, wrong):
     url = engine.url.set(**wrong).render_as_string(hide_password=False)
     app = create_app(str(tmp_path), {"JOBS_CONNECTIONS": {"database": {"url": url}}})
 

@@ -27,7 +27,7 @@ AMOUNTS = [
 
 
 @pytest.mark.parametrize("amount", AMOUNTS)
-def test_a_restart_under_load_loses_and_duplicates_no_job(site: Site, store: Store, amount: Workload) -> None:
+def test_no_job_is_lost_or_duplicated_by_a_restart_under_load(site: Site, store: Store, amount: Workload) -> None:
     traffic = Traffic(site, amount, retry_after=120)
 
     for worker in traffic.workers:

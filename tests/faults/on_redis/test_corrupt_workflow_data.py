@@ -46,7 +46,7 @@ def test_a_corrupt_unique_key_blocks_no_job(driver, client, key, damaged):
     assert driver.holder(digest(first)) == following.envelope.id
 
 
-def test_a_job_with_corrupt_ties_fails_with_its_raw_data(driver, client, key):
+def test_a_job_with_corrupt_workflow_metadata_fails_and_keeps_its_raw_data(driver, client, key):
     bad, good = keyed(), keyed("invoice:8")
     driver.push([bad, good])
     intact = client.hget(key("jobs"), bad.envelope.id)
@@ -61,7 +61,7 @@ def test_a_job_with_corrupt_ties_fails_with_its_raw_data(driver, client, key):
     assert driver.push([again := keyed()]) == [Pushed(again.envelope.id)]
 
 
-def test_well_formed_ties_with_invalid_values_block_no_job(driver, client, key):
+def test_invalid_values_in_well_formed_workflow_metadata_do_not_block_jobs(driver, client, key):
     odd = keyed(seconds=5.0)
     driver.push([odd, keyed("invoice:8")])
     intact = client.hget(key("jobs"), odd.envelope.id)
@@ -168,7 +168,7 @@ def test_members_of_a_batch_with_missing_data_can_be_settled(driver, client, key
     assert not driver.cancel_batch(lost.id)
 
 
-def test_a_page_of_batches_skips_missing_ones(driver, client, key):
+def test_listing_batches_skips_batches_with_missing_data(driver, client, key):
     plans = [batch(1) for _ in range(4)]
     for plan in plans:
         driver.push_batch(plan)

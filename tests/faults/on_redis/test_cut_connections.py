@@ -183,7 +183,7 @@ def test_an_interrupted_recovery_can_be_repeated(driver, proxied, proxy, cut):
     assert id_list(pop(driver, room=room_for()).reservations) == ids
 
 
-def test_a_cut_while_resending_a_script_leaves_no_partial_state(own_server, open_driver):
+def test_a_disconnect_while_resending_a_script_leaves_no_partial_state(own_server, open_driver):
     with proxy_to(own_server.port) as proxy:
         driver = open_driver(proxy.url)
         sent = Push(envelope())

@@ -85,7 +85,9 @@ def test_an_interrupted_chain_runs_each_link_once_and_in_order(driver, proxied, 
 
 @both_cuts
 @pytest.mark.parametrize("number", range(4))
-def test_an_interrupted_failure_runs_the_catch_once_and_a_retry_resumes_the_chain(driver, proxied, proxy, cut, number):
+def test_an_interrupted_failure_runs_the_catch_job_once_and_a_retry_resumes_the_chain(
+    driver, proxied, proxy, cut, number
+):
     plan = chain(3)
     driver.push_chain(plan)
     driver.settle([Ack(pop_one(driver))])
@@ -124,7 +126,7 @@ def test_an_interrupted_chain_push_stores_all_or_nothing_and_can_be_retried(driv
 
 
 @both_cuts
-def test_an_interrupted_unique_push_leaks_no_key_and_is_not_its_own_duplicate(driver, proxied, proxy, cut):
+def test_an_interrupted_unique_push_leaks_no_key_and_does_not_conflict_with_itself(driver, proxied, proxy, cut):
     unique = keyed()
     getattr(proxy, cut)(0)
 
@@ -288,7 +290,7 @@ def test_a_batch_stays_open_until_the_last_chunk_of_members_is_added(driver, pro
 
 
 @pytest.mark.parametrize("end", [Ack, fail])
-def test_a_member_interrupted_while_adding_keeps_the_batch_open_until_it_finishes(driver, proxied, proxy, end):
+def test_a_batch_stays_open_until_a_member_interrupted_while_adding_jobs_finishes(driver, proxied, proxy, end):
     plan = batch(1, allow_failures=True)
     driver.push_batch(plan)
     adding = pop_one(driver)

@@ -167,7 +167,7 @@ def test_a_client_passed_by_the_app_may_use_any_pool_class(open_driver, kind):
     assert error.stored is Stored.NO
 
 
-def test_the_error_for_a_wrong_password_does_not_show_it(tmp_path, open_driver):
+def test_authentication_errors_do_not_reveal_the_password(tmp_path, open_driver):
     with redis_server(tmp_path, "--save", "") as server:
         server.client().config_set("requirepass", "right")
         driver = open_driver(server.url.replace("redis://", "redis://:wrong-secret@"))

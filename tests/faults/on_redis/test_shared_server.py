@@ -252,7 +252,7 @@ def test_only_the_ids_of_finished_jobs_have_a_ttl(driver, client, prefix):
     assert all(":ended:" in key for key in expiring)
 
 
-def test_ids_without_data_become_failed_jobs_and_do_not_loop(driver, client, prefix):
+def test_queued_jobs_with_evicted_data_fail_instead_of_being_redelivered(driver, client, prefix):
     ids = push(driver, 3)
     late = push(driver, due=After(0.0))
     client.hdel(f"{{{prefix}:redis}}:jobs", *ids)
@@ -326,7 +326,7 @@ def test_a_running_job_with_corrupt_data_becomes_a_failed_job(driver, client, pr
     assert driver.size("default") == Sizes()
 
 
-def test_held_skips_a_corrupt_job_and_returns_the_others(driver, client, prefix):
+def test_listing_held_reservations_skips_corrupt_jobs(driver, client, prefix):
     bad, good = push(driver, 2)
     token = new_id()
     pop(driver, room=room_for(), token=token)

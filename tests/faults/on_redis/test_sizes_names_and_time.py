@@ -238,7 +238,7 @@ def test_the_history_stays_bounded_when_leases_expire_repeatedly(open_driver):
     assert [entry.attempt for entry in history] == list(range(6, 26))
 
 
-def test_a_stopped_partition_is_found_beyond_the_first_chunk(driver):
+def test_a_blocked_partition_is_found_beyond_the_first_chunk(driver):
     first, _ = driver.push([partitioned(1_001, stops=True) for _ in range(2)])
     driver.settle([fail(pop_one(driver))])
     driver.push([partitioned(customer) for customer in range(1_001) for _ in range(2)])

@@ -99,7 +99,7 @@ def test_a_bulk_push_wakes_several_workers(driver, idle, client, no_polling):
     wait_until(lambda: len(awake(workers)) == 4, what="four workers")
 
 
-def test_a_worker_of_another_queue_is_not_woken(driver, idle, client):
+def test_a_worker_on_a_different_queue_is_not_woken(driver, idle, client):
     worker = idle("other")
     wait_until_blocked(client, 1)
 
@@ -213,7 +213,7 @@ def test_a_wait_restores_the_previous_wakeup_fd(driver):
     theirs.close()
 
 
-def test_a_worker_that_has_stopped_is_not_woken_instead_of_another(own_server, open_driver, no_polling):
+def test_a_stopped_worker_does_not_consume_a_wake_up(own_server, open_driver, no_polling):
     # Use a private server, because no other client may be blocked on it.
     client = own_server.client()
     stopped = IdleWorker(open_driver(own_server.url), "default")

@@ -89,7 +89,7 @@ def test_the_statement_of_a_killed_worker_is_cancelled_after_set_role(site, slow
     assert wait_until(lambda: not is_running())
 
 
-def test_stopping_a_thread_in_a_statement_does_not_interrupt_the_other_threads(site, slow_statement):
+def test_stopping_a_job_during_a_query_does_not_interrupt_other_threads(site, slow_statement):
     job, is_running = slow_statement
     _, job_id = site.dispatch(Gated("long"), job)
     site.supervise("--preload", "--threads", "2")
@@ -104,7 +104,7 @@ def test_stopping_a_thread_in_a_statement_does_not_interrupt_the_other_threads(s
 
 
 @pytest.mark.parametrize("wait", ["blocks", "polls", "detaches", "os.system"])
-def test_stopping_a_job_kills_its_subprocesses_and_spares_those_of_other_jobs(site, wait):
+def test_stopping_a_job_kills_only_its_own_subprocesses(site, wait):
     if wait == "os.system" and not os.path.exists("/proc/thread-self/children"):
         pytest.skip("this kernel does not list the children of a thread")
     job_id, _ = site.dispatch(RunsProgram("stopped", wait), RunsProgram("other", wait))
@@ -119,7 +119,7 @@ def test_stopping_a_job_kills_its_subprocesses_and_spares_those_of_other_jobs(si
 
 
 @pytest.mark.parametrize(("wait", "option"), [("blocks", "--in-process"), ("ignores", "--preload")])
-def test_a_timeout_kills_subprocesses_that_no_process_group_covers(site, wait, option):
+def test_a_timeout_kills_subprocesses_not_covered_by_a_process_group(site, wait, option):
     site.dispatch(RunsProgram("late", wait))
 
     site.supervise(option, "--timeout", "2")
@@ -167,7 +167,7 @@ def test_a_long_job_does_not_hold_up_a_recycled_process(site):
     assert not site.ledger("end", label="long")
 
 
-def test_status_reports_a_queue_whose_workers_wait_for_a_long_job_to_restart(site):
+def test_status_reports_a_queue_as_unserved_while_a_long_job_delays_a_restart(site):
     site.dispatch(Gated("long"))
     site.supervise("--preload")
     wait_until(lambda: site.ledger("begin"))

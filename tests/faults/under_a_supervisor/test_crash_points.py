@@ -67,7 +67,7 @@ def test_a_finished_job_is_acked_if_its_worker_dies_while_settling_it(site: Site
         site.close()
 
 
-def test_a_dead_workers_pop_that_arrives_after_recovery_is_recovered_too(site: Site) -> None:
+def test_a_job_reserved_by_a_dead_workers_delayed_pop_is_recovered(site: Site) -> None:
     url = required_redis()
     with own_prefix(url) as prefix, proxy_to(urlsplit(url).port or 6379, is_redis=False) as proxy:
         site.name = "redis"
@@ -114,7 +114,7 @@ def test_jobs_reserved_by_a_timed_out_pop_return_to_their_queue(site: Site) -> N
 
 
 @pytest.mark.slow
-def test_the_hook_of_a_job_that_killed_its_worker_runs_once_in_another_worker(site: Site) -> None:
+def test_the_failed_hook_runs_once_in_a_different_worker_after_a_job_crashes(site: Site) -> None:
     worker = site.supervise("--stop-when-empty", "--processes", "2")
     ids = site.dispatch(Misbehaving("die", tries=1), Misbehaving("die", tries=2))
     code = worker.wait()
@@ -134,7 +134,7 @@ def test_the_hook_of_a_job_that_killed_its_worker_runs_once_in_another_worker(si
 
 
 @pytest.mark.slow
-def test_a_hook_runs_in_another_worker_if_its_own_dies_before_calling_it(site: Site) -> None:
+def test_a_failed_hook_runs_in_a_different_worker_if_the_original_worker_dies_first(site: Site) -> None:
     """The worker dies after the store has recorded the failure, but before the reply arrives."""
     url = required_redis()
     with own_prefix(url) as prefix, proxy_to(urlsplit(url).port or 6379, is_redis=False) as proxy:
@@ -162,7 +162,7 @@ def test_a_hook_runs_in_another_worker_if_its_own_dies_before_calling_it(site: S
 
 
 @pytest.mark.slow
-def test_a_hook_that_kills_its_worker_is_not_called_again(site: Site) -> None:
+def test_a_failed_hook_that_kills_its_worker_is_not_called_again(site: Site) -> None:
     site.supervise().started()
     for name in ("gate", "hook"):
         (site.folder / name).touch()
@@ -176,7 +176,7 @@ def test_a_hook_that_kills_its_worker_is_not_called_again(site: Site) -> None:
 
 
 @pytest.mark.slow
-def test_a_hook_does_not_wait_behind_a_long_job(site: Site) -> None:
+def test_a_failed_hook_does_not_wait_behind_a_long_job(site: Site) -> None:
     url = required_redis()
     with own_prefix(url) as prefix, proxy_to(urlsplit(url).port or 6379) as proxy:
         site.name = "redis"

@@ -16,7 +16,7 @@ from tests.support.proxy import proxy_to
 from tests.support.servers import own_prefix, required_redis
 
 
-def test_a_hook_is_called_between_two_jobs_if_no_worker_is_idle(site: Site) -> None:
+def test_a_failed_hook_is_called_between_jobs_if_no_worker_is_idle(site: Site) -> None:
     url = required_redis()
     with own_prefix(url) as prefix, proxy_to(urlsplit(url).port or 6379, is_redis=False) as proxy:
         site.name = "redis"
@@ -38,7 +38,7 @@ def test_a_hook_is_called_between_two_jobs_if_no_worker_is_idle(site: Site) -> N
         site.close()
 
 
-def test_a_hook_called_in_another_worker_uses_its_jobs_timeout(site: Site) -> None:
+def test_a_failed_hook_called_in_a_different_worker_uses_the_jobs_timeout(site: Site) -> None:
     site.supervise("--timeout", "2").started()
     site.dispatch(SlowHook(30, limit=0.5), SlowHook(3, limit=30))
     wait_until(lambda: len(site.ledger("hook")) == 2)

@@ -148,7 +148,7 @@ def shop(tmp_path: Path) -> Iterator[PreloadShop]:
         worker.end()
 
 
-def test_a_job_sees_no_difference_between_a_forked_and_a_spawned_worker(shop: PreloadShop) -> None:
+def test_forked_and_spawned_workers_give_jobs_the_same_environment(shop: PreloadShop) -> None:
     shop.dispatch("look", 3)
     # systemd watches the supervisor only.
     environment = {"NOTIFY_SOCKET": str(shop.folder / "systemd")}

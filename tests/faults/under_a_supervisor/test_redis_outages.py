@@ -49,7 +49,7 @@ def test_jobs_of_a_worker_killed_during_a_redis_outage_are_settled_afterwards(si
 
 
 @pytest.mark.slow
-def test_the_supervisor_settles_a_finished_job_that_its_worker_could_not(site: Site, tmp_path: Path) -> None:
+def test_the_supervisor_settles_a_finished_job_if_the_worker_cannot(site: Site, tmp_path: Path) -> None:
     (tmp_path / "redis").mkdir()
     with redis_server(tmp_path / "redis", "--appendonly", "yes", "--save", "") as server:
         site.name = "redis"

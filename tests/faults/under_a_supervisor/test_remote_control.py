@@ -33,7 +33,7 @@ def test_signals_pause_and_resume_workers(site: Site) -> None:
     assert len(worker.children) == 2
 
 
-def test_a_restart_exits_after_the_current_job(site: Site) -> None:
+def test_a_restart_request_stops_the_worker_after_the_current_job(site: Site) -> None:
     worker = site.supervise("--grace", "1").started()
     site.dispatch(Gated("one"))
     wait_until(lambda: site.ledger("begin"))
@@ -111,7 +111,7 @@ def test_the_start_and_end_of_maintenance_are_logged_once(site: Site) -> None:
     assert (worker.log.count(begins), worker.log.count(ends)) == (1, 1)
 
 
-def test_without_renewal_a_job_whose_timeout_exceeds_the_lease_fails_unstarted(site: Site) -> None:
+def test_without_renewal_a_job_whose_timeout_exceeds_the_lease_fails_without_running(site: Site) -> None:
     site.connection.update(retry_after=5, renew=False)
     site.dispatch(Nap(0, limit=10), Nap(0, limit=4))
 

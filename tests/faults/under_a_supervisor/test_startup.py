@@ -123,7 +123,7 @@ def test_the_first_worker_waits_while_the_supervisor_loads_the_app(site: Site) -
 
 
 @needs_forks
-def test_a_worker_that_dies_while_waiting_is_replaced_silently(site: Site) -> None:
+def test_a_worker_that_dies_while_waiting_for_the_supervisor_is_replaced_silently(site: Site) -> None:
     site.dispatch(Brief("one"))
     supervisor = site.supervise("--stop-when-empty", FAULTS_SLOW="1")
     starting(site, "command")

@@ -34,7 +34,7 @@ def wait_for_poll(site: Site) -> None:
         wait_until(lambda: driver.find_note("orders", f"stop/{job_id}") is None)
 
 
-def test_a_stopped_job_whose_worker_dies_fails(site_on_each_store: Site) -> None:
+def test_a_stopped_job_is_marked_as_failed_if_its_worker_dies(site_on_each_store: Site) -> None:
     site = site_on_each_store
     (job_id,) = site.dispatch(Misbehaving("sleep", seconds=600, limit=0, bad=1))
     site.supervise()
@@ -68,7 +68,7 @@ def test_a_stopped_job_that_was_prefetched_and_returned_does_not_start(site_on_e
     assert not site.ledger("begin")
 
 
-def test_a_stopped_job_that_was_released_at_the_same_moment_does_not_wait_for_its_backoff(site: Site) -> None:
+def test_a_job_stopped_during_its_release_fails_without_waiting_for_the_backoff(site: Site) -> None:
     (job_id,) = site.dispatch(Misbehaving("sleep", bad=0))
     with site.driver() as driver:
         reservation = pop_one(driver)

@@ -117,7 +117,7 @@ def behind_a_proxy(site: Site) -> Iterator[Proxy]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("reached", [False, True], ids=["unheard", "heard"])
-def test_a_crash_during_a_shared_exchange_loses_and_duplicates_no_job(site: Site, reached: bool) -> None:
+def test_no_job_is_lost_or_duplicated_by_a_crash_during_a_shared_exchange(site: Site, reached: bool) -> None:
     """The proxy holds back the request to Redis or its reply, and then the worker dies."""
     with behind_a_proxy(site) as proxy:
         worker = warm(site)
@@ -149,7 +149,7 @@ def test_a_lost_reply_to_a_shared_exchange_strands_no_job(site: Site) -> None:
 
 
 @pytest.mark.slow
-def test_kill_pause_and_stop_lose_no_job_and_cost_only_running_jobs_an_attempt(
+def test_killing_pausing_and_stopping_lose_no_jobs_and_only_running_jobs_use_an_attempt(
     site_on_each_store: Site,
 ) -> None:
     site = site_on_each_store

@@ -20,7 +20,7 @@ HARD = ["hold", "lock", "swallow errors", "swallow all"]
 
 
 @pytest.mark.slow
-def test_timeouts_stop_native_code_lock_waits_and_jobs_that_catch_them(site: Site, tmp_path: Path) -> None:
+def test_timeouts_stop_jobs_that_run_native_code_wait_for_locks_or_catch_the_error(site: Site, tmp_path: Path) -> None:
     with own_database(required_server(POSTGRESQL), f"flask_jobs_test_{tmp_path.name[-20:]}_limits") as url:
         site.config["SQLALCHEMY_DATABASE_URI"] = url.render_as_string(hide_password=False)
         site.connection["retry_after"] = 60
@@ -63,7 +63,7 @@ def test_timeouts_stop_native_code_lock_waits_and_jobs_that_catch_them(site: Sit
 
 @pytest.mark.slow
 @pytest.mark.parametrize("options", ["--once", "--once --recycle 1", "--max-jobs 1"])
-def test_no_other_job_runs_after_the_last_one_times_out(site: Site, options: str) -> None:
+def test_a_worker_starts_no_more_jobs_after_its_final_job_times_out(site: Site, options: str) -> None:
     site.dispatch(Brief(seconds=30), Brief(), max_attempts=1)
 
     worker = site.supervise("--timeout", "0.5", *options.split())

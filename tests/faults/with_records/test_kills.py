@@ -136,7 +136,7 @@ def freeze_past_the_lease(shop, moment):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("site_on_each_store", SERVERS, indirect=True)
-def test_a_frozen_worker_commits_nothing_after_another_has_taken_over(shop):
+def test_a_frozen_worker_commits_nothing_after_its_job_is_taken_over(shop):
     job_id, frozen = freeze_past_the_lease(shop, "write")
     shop.drain()
     frozen.send(signal.SIGCONT)
@@ -159,7 +159,7 @@ def test_a_step_frozen_between_update_and_commit_is_committed_once(shop):
 
 @on_sql
 @pytest.mark.slow
-def test_a_plain_job_is_rescued_without_the_records_table(shop):
+def test_crash_recovery_of_a_plain_job_does_not_need_the_records_table(shop):
     shop.supervise().started()
     with shop.app.app_context():
         schema.records.drop(db.engine)
