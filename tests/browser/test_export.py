@@ -28,7 +28,7 @@ def working(shop: ExampleShop, *, seconds_per_page: int) -> Iterator[None]:
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-def test_an_export_shows_progress_is_cancelled_and_resumes_to_a_download(open_page: Open, tmp_path: Path) -> None:
+def test_export_shows_progress_and_can_be_cancelled_resumed_and_downloaded(open_page: Open, tmp_path: Path) -> None:
     lease = {"FLASK_JOBS_CONNECTIONS__database__retry_after": "90"}
     with closing(ExampleShop(tmp_path, lease)) as shop, served(shop.app) as address:
         add_past_orders(tmp_path, 4_000)

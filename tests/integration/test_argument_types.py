@@ -67,7 +67,7 @@ def test_a_pydantic_model_is_restored_exactly(jobs_shop: InProcessShop, model: p
     assert restored.model_dump(exclude_unset=True) == model.model_dump(exclude_unset=True)
 
 
-def test_a_new_field_of_a_model_needs_a_default(jobs_shop: InProcessShop) -> None:
+def test_field_added_to_a_pydantic_model_requires_a_default(jobs_shop: InProcessShop) -> None:
     jobs = jobs_shop.jobs
     first, _ = jobs.dispatch_many([echo_task(jobs_shop, Item)(Item(unitPrice=1))] * 2)
 
@@ -114,7 +114,7 @@ def test_paths_need_no_annotation(jobs_shop: InProcessShop) -> None:
     assert round_trip(jobs_shop, value) == value
 
 
-def test_the_command_line_builds_models_and_paths(jobs_shop: InProcessShop) -> None:
+def test_cli_parses_pydantic_model_and_path_arguments(jobs_shop: InProcessShop) -> None:
     seen = []
 
     @jobs_shop.jobs.task("save", connection="sync")
@@ -156,13 +156,13 @@ class SalePrice(Price):
     discount: int = dataclasses.field(default=0, compare=False)
 
 
-def test_a_dataclass_keeps_the_fields_that_an_inherited_codec_drops(jobs_shop: InProcessShop) -> None:
+def test_inherited_codec_is_bypassed_if_it_would_drop_dataclass_fields(jobs_shop: InProcessShop) -> None:
     jobs_shop.jobs.codec(Price, "price", lambda price: price.cents, SalePrice)
 
     assert round_trip(jobs_shop, SalePrice(1000, discount=300)).discount == 300
 
 
-def test_a_datetime_keeps_the_time_that_an_inherited_codec_drops(jobs_shop: InProcessShop) -> None:
+def test_inherited_date_codec_is_bypassed_for_a_datetime(jobs_shop: InProcessShop) -> None:
     jobs_shop.jobs.codec(dt.date, "day", dt.date.toordinal, dt.datetime.fromordinal)
 
     assert round_trip(jobs_shop, dt.datetime(2030, 1, 1, 9)) == dt.datetime(2030, 1, 1, 9)

@@ -78,7 +78,7 @@ def count_connections(proxy):
 
 
 @pytest.mark.parametrize("store", [*STORES, "rabbitmq"])
-def test_engine_dispose_closes_connections_until_their_next_use(proxied, tmp_path):
+def test_engine_dispose_closes_connections_and_they_reopen_on_use(proxied, tmp_path):
     proxy, config = proxied
 
     with create_app(tmp_path, config).app_context():

@@ -29,7 +29,7 @@ def queue(jobs_shop: InProcessShop) -> Iterator[FakeQueue]:
         yield queue
 
 
-def test_a_worker_skips_an_expired_job_even_if_its_row_is_gone(jobs_shop: InProcessShop) -> None:
+def test_worker_skips_an_expired_job_even_if_its_row_was_deleted(jobs_shop: InProcessShop) -> None:
     order = jobs_shop.add_order()
     late = jobs_shop.jobs.dispatch_many([Note("late"), Ship(order)], expires=PAST)
     jobs_shop.jobs.dispatch(Note("in time"), expires=dt.timedelta(hours=1))
@@ -120,7 +120,7 @@ def test_invalid_expiry_is_rejected(jobs_shop: InProcessShop, value: object) -> 
         jobs_shop.jobs.dispatch(Note("never"), expires=value)
 
 
-def test_a_field_named_expires_is_not_the_option(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
+def test_field_named_expires_is_not_treated_as_an_option(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     @jobs_shop.jobs.register("voucher")
     @dataclass(slots=True)
     class Voucher(Job):

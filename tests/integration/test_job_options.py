@@ -174,7 +174,7 @@ def test_invalid_value_for_a_newer_option_is_ignored_with_a_warning(jobs_shop: I
     assert (checked.exit_code, checked.output.startswith(f"Warning: Export.{name} ")) == (0, True)
 
 
-def test_a_task_keeps_an_option_that_is_also_one_of_its_parameters(jobs_shop: InProcessShop) -> None:
+def test_task_option_can_share_its_name_with_a_task_parameter(jobs_shop: InProcessShop) -> None:
     task = jobs_shop.jobs.task("export", keep_result=60)(lambda keep_result: keep_result)
     dispatched = jobs_shop.jobs.dispatch(task("value"))
     jobs_shop.jobs.work_one()
@@ -186,7 +186,7 @@ def test_a_task_keeps_an_option_that_is_also_one_of_its_parameters(jobs_shop: In
 @pytest.mark.parametrize(
     "value", ["customer:7", ["billing"], property(lambda job: 7)], ids=["text", "list", "property"]
 )
-def test_a_method_written_as_a_value_or_property_warns_at_registration(name: str, value: object) -> None:
+def test_method_defined_as_a_value_or_property_warns_at_registration(name: str, value: object) -> None:
     cls = type("Export", (Job,), {"handle": lambda job: None, name: value})
 
     with pytest.warns(UserWarning, match=f"Export.{name} must be a method"):

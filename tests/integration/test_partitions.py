@@ -101,7 +101,7 @@ def test_existing_field_named_partition_key_is_not_a_key(shop: InProcessShop) ->
     assert shop.noted == ["2026-12"]
 
 
-def test_stopped_partition_resumes_with_the_retried_job(shop: InProcessShop) -> None:
+def test_blocked_partition_resumes_with_the_retried_job(shop: InProcessShop) -> None:
     failed = shop.jobs.dispatch(Refund("refund"))
     later = shop.jobs.dispatch(Refund("later"))
     shop.jobs.dispatch(Change("another customer", 8))
@@ -129,7 +129,7 @@ def stopped(shop: InProcessShop) -> InProcessShop:
     ("command", "kept"),
     [("prune --hours 0", 1), ("flush --older-than 0", 1), ("flush", 0), ("flush --queue default", 0)],
 )
-def test_command_unblocks_a_stopped_partition_only_without_an_age_filter(
+def test_command_unblocks_a_partition_only_without_an_age_filter(
     stopped: InProcessShop, command: str, kept: int
 ) -> None:
     stopped.app.test_cli_runner().invoke(jobs_cli, f"{command} --force")

@@ -78,7 +78,9 @@ def test_celery_names_produce_hints_on_classes_tasks_and_dispatches(jobs_shop: I
         jobs_shop.jobs.dispatch(Note("a"), countdown=5)
 
 
-def test_the_base_url_applies_to_nested_app_contexts_of_jobs_only(open_shop: Callable[..., InProcessShop]) -> None:
+def test_base_url_applies_only_inside_jobs_including_nested_app_contexts(
+    open_shop: Callable[..., InProcessShop],
+) -> None:
     shop = open_shop(JOBS_BASE_URL="https://shop.example/eu", SERVER_NAME="internal")
     shop.app.add_url_rule("/cart", "cart")
 

@@ -21,7 +21,7 @@ from tests.support.servers import plain_client, required_redis
 
 
 @pytest.mark.parametrize("package", ["sqlalchemy", "psycopg", "PyMySQL", "redis", "amqp"])
-def test_a_dependency_whose_internals_are_used_has_an_upper_bound(pytestconfig, package):
+def test_dependencies_with_private_api_usage_have_an_upper_version_bound(pytestconfig, package):
     project = tomllib.loads(pytestconfig.inipath.read_text())["project"]
     extras = [line for name, lines in project["optional-dependencies"].items() if name != "dev" for line in lines]
 
@@ -44,7 +44,7 @@ def test_sqlalchemy_has_the_internals_that_are_used():
     assert sa.select(1).with_for_update()._for_update_arg is not None
 
 
-def test_flask_script_info_has_loaded_app():
+def test_flask_script_info_has_the_loaded_app_attribute():
     assert ScriptInfo()._loaded_app is None
 
 
@@ -72,7 +72,7 @@ def test_the_redis_client_exposes_its_socket():
 
 
 @pytest.mark.parametrize("has_internals", [True, False])
-def test_postgresql_falls_back_to_cursors_only_without_the_internals_of_psycopg(databases, monkeypatch, has_internals):
+def test_postgresql_falls_back_to_cursors_only_if_psycopg_internals_are_missing(databases, monkeypatch, has_internals):
     cursors, client_cursor = [], psycopg.ClientCursor
     monkeypatch.setattr(psycopg, "ClientCursor", lambda raw: cursors.append(raw) or client_cursor(raw))
     if not has_internals:

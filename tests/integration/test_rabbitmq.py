@@ -148,7 +148,7 @@ class TestStoreUnavailable:
 
 
 class TestBrokerUnavailable:
-    def test_dispatch_still_works_and_stored_jobs_run(self, open_driver, queues, caplog):
+    def test_jobs_are_dispatched_and_run_while_the_broker_is_unavailable(self, open_driver, queues, caplog):
         driver = open_driver(queues.transport(port=free_port()))
 
         ids = push(driver) + push(driver, 2) + push(driver, due=After(0.0))
@@ -345,7 +345,7 @@ class TestWithAnApp:
 
         assert sorted(shop.noted) == ["by the broker", "by the database"]
 
-    def test_a_dispatch_waits_for_the_commit(self, shop, inspector):
+    def test_dispatch_is_deferred_until_commit(self, shop, inspector):
         with shop.context():
             order = shop.add_order()
             order.state = "paid"

@@ -85,7 +85,7 @@ class TestFullStore:
         "read",
         [lambda d: d.jobs("default"), lambda d: d.all_jobs(), lambda d: d.jobs_in_order(), lambda d: d.find("x")],
     )
-    def test_reads_trigger_no_delivery_even_if_an_empty_job_still_fits(self, driver, queues, read):
+    def test_reads_do_not_consume_messages_while_the_store_is_nearly_full(self, driver, queues, read):
         pop_ids(driver, amount=1)
         push(driver, 3)
         driver.rejects = lambda envelope: envelope.body
@@ -134,14 +134,14 @@ class TestDeliveryLimit:
         shop.driver().prepare()
         return shop.app.test_cli_runner().invoke(jobs_cli, ["check", *options])
 
-    def test_a_new_queue_has_the_highest_limit(self, shop, declare):
+    def test_new_queue_is_declared_with_the_maximum_delivery_limit(self, shop, declare):
         with shop.context():
             shop.jobs.dispatch(Note("x"))
 
         assert declare(QUORUM | {"x-delivery-limit": 2147483647}).message_count == 1
         assert "Warning" not in self.check(shop).output
 
-    def test_an_existing_queue_is_used_and_check_prints_its_policy(self, shop, declare):
+    def test_existing_queue_is_reused_and_check_suggests_a_policy(self, shop, declare):
         declare(QUORUM)
         with shop.context():
             shop.jobs.dispatch(Note("x"))

@@ -144,7 +144,7 @@ def test_job_receives_its_rows(open_table: OpenTable, server: str, kind: str, is
 
 
 @pytest.mark.parametrize("server", [MARIADB], ids=["mariadb"])
-def test_a_key_is_compared_by_the_collation_of_its_column(open_table: OpenTable) -> None:
+def test_key_lookup_respects_the_column_collation(open_table: OpenTable) -> None:
     shop, model = open_table(sa.String(10))
     seen: list[Any] = []
     shop.jobs.dispatch(recording_task(shop, seen)(flush_rows(shop, model, ["ada", "bo"])))
@@ -157,7 +157,7 @@ def test_a_key_is_compared_by_the_collation_of_its_column(open_table: OpenTable)
 
 
 @pytest.mark.parametrize("kind", ["enum", "decorator"])
-def test_converted_keys_take_one_query(open_table: OpenTable, kind: str) -> None:
+def test_rows_with_converted_keys_are_loaded_in_one_query(open_table: OpenTable, kind: str) -> None:
     shop, model = open_table(KEYS[kind][0], sa.Integer)
     shop.jobs.dispatch(recording_task(shop, [])(flush_rows(shop, model, KEYS[kind][1], key1=7)))
     shop.session.commit()
@@ -206,7 +206,7 @@ class TestOnAnyDatabase:
 
             fake.assert_pushed(record, lambda job: [row.key0 for row in job.arguments["rows"]] == values)
 
-    def test_a_deleted_row_is_named_by_its_column_value(self, open_table: OpenTable) -> None:
+    def test_missing_row_error_shows_the_column_value_of_the_key(self, open_table: OpenTable) -> None:
         shop, model = open_table(sa.Enum(Color))
         rows = flush_rows(shop, model, list(Color))
         shop.jobs.dispatch(recording_task(shop, [])(rows))
@@ -239,7 +239,7 @@ class TestOnAnyDatabase:
         with pytest.raises(UnserializableJob, match="Item whose primary key cannot be stored"):
             shop.jobs.dispatch(recording_task(shop, [])(flush_rows(shop, model, [Sku(1)])))
 
-    def test_a_row_hidden_by_a_filter_is_reported_as_such(self, open_table: OpenTable) -> None:
+    def test_error_suggests_soft_deletion_if_a_filter_hides_the_row(self, open_table: OpenTable) -> None:
         shop, model = open_table(sa.Integer)
         shop.jobs.dispatch(recording_task(shop, [])(flush_rows(shop, model, [1, 2])))
         shop.session.commit()

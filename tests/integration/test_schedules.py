@@ -214,7 +214,7 @@ def test_unique_job_is_dropped_while_the_previous_one_is_queued(start: Callable[
 
 
 @pytest.mark.parametrize("edited", ["0 7 * * mon-sat", "5 7 * * *"])
-def test_an_edit_across_a_due_time_fires_once(start: Callable[..., Host], clock: Any, edited: str) -> None:
+def test_schedule_edited_across_a_due_time_fires_once(start: Callable[..., Host], clock: Any, edited: str) -> None:
     old = start()
     clock.shift(dt.timedelta(minutes=45))
 
@@ -226,7 +226,7 @@ def test_an_edit_across_a_due_time_fires_once(start: Callable[..., Host], clock:
 
 
 @pytest.mark.parametrize(("before", "edited"), [("0 7 * * *", "0 7 * * tue"), ("0 8 * * *", "0 7 * * *")])
-def test_a_run_that_an_edit_skips_is_reported(
+def test_run_skipped_by_a_schedule_edit_is_reported(
     start: Callable[..., Host], clock: Any, caplog: pytest.LogCaptureFixture, before: str, edited: str
 ) -> None:
     start(before)
@@ -239,7 +239,9 @@ def test_a_run_that_an_edit_skips_is_reported(
     assert caplog.text.count("report missed its tick at 2026-03-02 07:00") == 1
 
 
-def test_an_edit_after_the_run_neither_repeats_nor_reports_it(start: Callable[..., Host], clock: Any) -> None:
+def test_editing_a_schedule_after_a_run_neither_repeats_nor_reports_the_run(
+    start: Callable[..., Host], clock: Any
+) -> None:
     old = start()
     clock.shift(dt.timedelta(minutes=45))
     old.poll()
@@ -282,7 +284,7 @@ def test_a_tick_that_fired_while_the_clock_was_ahead_is_not_repeated(start: Call
     assert host.note["fired_early"][0] not in [tick[0] for tick in host.note["ticks"]]
 
 
-def test_a_clock_set_back_beyond_the_history_is_reported_until_the_schedule_is_resumed(
+def test_large_backward_clock_jump_is_reported_until_the_schedule_is_resumed(
     start: Callable[..., Host], clock: Any
 ) -> None:
     run_for_days(host := start(), clock, 22)

@@ -110,7 +110,7 @@ def raise_own_cause(job: Charge) -> None:
     ],
     ids="-".join,
 )
-def test_a_quoted_value_is_neither_logged_nor_shown(
+def test_sensitive_value_in_an_error_message_is_neither_logged_nor_shown(
     shop: InProcessShop, caplog: pytest.LogCaptureFixture, members: dict[str, Any]
 ) -> None:
     job_id = shop.jobs.dispatch(charge(shop, **members)()).id
@@ -250,7 +250,7 @@ def test_store_error_on_dispatch_does_not_leak_the_payload(shop: InProcessShop, 
     assert TOKEN not in "".join(traceback.format_exception(raised.value))
 
 
-def test_a_name_that_matches_no_field_hides_all_fields_with_a_warning(shop: InProcessShop) -> None:
+def test_unknown_sensitive_field_name_warns_and_hides_all_fields(shop: InProcessShop) -> None:
     login = shop.jobs.task("login", sensitive=("passwd",))(lambda user, password: int(password))
 
     with pytest.warns(RuntimeWarning, match="login lists 'passwd' in `sensitive`.*: user, password"):
@@ -261,7 +261,7 @@ def test_a_name_that_matches_no_field_hides_all_fields_with_a_warning(shop: InPr
     assert TOKEN not in job_output(shop, job_id)
 
 
-def test_an_omitted_optional_argument_hides_nothing_else(shop: InProcessShop) -> None:
+def test_omitted_sensitive_argument_does_not_hide_other_fields(shop: InProcessShop) -> None:
     login = shop.jobs.task("login", sensitive=("password",))(lambda user, password=None: None)
 
     job_id = shop.jobs.dispatch(login("ada")).id
@@ -316,7 +316,7 @@ def test_the_names_of_steps_and_cursors_are_redacted(shop: InProcessShop, max_at
     assert checkpoint_names(shop, job_id) == REDACTED_NAMES
 
 
-def test_job_resumes_by_real_step_names_which_are_hidden_once_it_finishes(shop: InProcessShop) -> None:
+def test_sensitive_step_names_work_for_resuming_and_are_hidden_afterwards(shop: InProcessShop) -> None:
     job_id = dispatch_checkpoints(shop, max_attempts=2, backoff=0)
 
     shop.work()
@@ -325,7 +325,7 @@ def test_job_resumes_by_real_step_names_which_are_hidden_once_it_finishes(shop: 
     assert checkpoint_names(shop, job_id) == HIDDEN_NAMES
 
 
-def test_names_stay_readable_while_the_arguments_of_a_finished_job_are_kept(shop: InProcessShop) -> None:
+def test_step_names_stay_readable_while_the_arguments_of_a_finished_job_are_kept(shop: InProcessShop) -> None:
     job_id = dispatch_checkpoints(shop, "grace")
     body = shop.driver().find(job_id).envelope.body
     shop.work()
@@ -335,7 +335,7 @@ def test_names_stay_readable_while_the_arguments_of_a_finished_job_are_kept(shop
     assert checkpoint_names(shop, job_id) == REDACTED_NAMES
 
 
-def test_names_are_hidden_after_a_retry_has_replaced_the_value(shop: InProcessShop) -> None:
+def test_step_names_are_hidden_after_a_retry_replaces_the_sensitive_value(shop: InProcessShop) -> None:
     job_id = dispatch_checkpoints(shop)
     shop.work()
 
@@ -354,7 +354,7 @@ def test_names_are_redacted_if_the_field_became_sensitive_later(shop: InProcessS
     assert checkpoint_names(shop, job_id) == REDACTED_NAMES
 
 
-def test_names_are_hidden_by_an_app_that_does_not_know_the_job(
+def test_step_names_are_hidden_if_the_job_is_not_registered(
     shop: InProcessShop, open_shop: Callable[..., InProcessShop]
 ) -> None:
     job_id = dispatch_checkpoints(shop)

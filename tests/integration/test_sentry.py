@@ -176,7 +176,9 @@ def test_the_queries_at_startup_are_children_of_one_span(jobs_shop: InProcessSho
     assert spans["PRAGMA journal_mode = WAL"]["parent_span_id"] == spans["flask jobs work"]["span_id"]
 
 
-def test_a_failure_is_sent_although_spans_fill_the_queue(jobs_shop: InProcessShop, tracing: QueueingTransport) -> None:
+def test_failure_is_sent_even_if_the_transport_queue_is_full_of_spans(
+    jobs_shop: InProcessShop, tracing: QueueingTransport
+) -> None:
     jobs_shop.jobs.dispatch(jobs_shop.jobs.task("divide", max_attempts=1)(lambda: 1 / 0)())
     tracing.queue += [Envelope()] * tracing.size
     jobs_shop.work()

@@ -67,7 +67,7 @@ def driver(tmp_path, transport):
     driver.close()
 
 
-def test_a_late_long_poll_is_stored_while_the_worker_is_busy(driver, faults):
+def test_message_from_a_late_long_poll_is_stored_while_the_worker_is_busy(driver, faults):
     polling, busy = threading.Event(), threading.Event()
     faults["ReceiveMessage"] = lambda _, forward: polling.set() or (busy.wait(30) and forward())
     driver.wait(["default"], timeout=30.0, stopping=polling.is_set)
@@ -111,7 +111,7 @@ def test_message_is_stored_if_the_store_recovers_right_after_rejecting_it(driver
     assert not errors
 
 
-def test_an_empty_short_poll_is_not_trusted(driver, faults):
+def test_empty_short_poll_does_not_mean_the_queue_is_empty(driver, faults):
     faults["ReceiveMessage"] = lambda request, forward: forward(WaitTimeSeconds=0) if request["WaitTimeSeconds"] else {}
 
     assert push(driver, 2) == pop_ids(driver, amount=2)

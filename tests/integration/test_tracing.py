@@ -186,7 +186,7 @@ def test_dispatch_and_worker_do_not_import_unused_extras(tmp_path: Path) -> None
     assert ran.stdout.splitlines() == ["0", "[]"]
 
 
-def test_a_span_hides_a_sensitive_value_that_the_error_quotes(jobs_shop: InProcessShop, spans: Spans) -> None:
+def test_span_redacts_sensitive_values_in_error_messages(jobs_shop: InProcessShop, spans: Spans) -> None:
     @jobs_shop.jobs.task("login", sensitive=("password",))
     def login(password: str) -> None:
         raise PermissionError(f"rejected {password}")

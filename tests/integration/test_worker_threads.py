@@ -30,7 +30,7 @@ def assert_no_leaked_threads() -> Iterator[None]:
 
 
 @pytest.mark.parametrize("threads", ["1", "2"])
-def test_no_thread_is_left(jobs_shop: InProcessShop, threads: str) -> None:
+def test_worker_leaks_no_threads(jobs_shop: InProcessShop, threads: str) -> None:
     jobs = jobs_shop.jobs
 
     @jobs.task("report", middleware=[WithoutOverlapping("report", store="memory")])
@@ -46,7 +46,7 @@ def test_no_thread_is_left(jobs_shop: InProcessShop, threads: str) -> None:
     assert len(jobs_shop.noted) == 20
 
 
-def test_no_thread_is_left_with_a_real_stdout(
+def test_worker_leaks_no_threads_with_a_real_stdout(
     jobs_shop: InProcessShop, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with (tmp_path / "output").open("w") as output, monkeypatch.context() as patch, assert_no_leaked_threads():
@@ -54,7 +54,7 @@ def test_no_thread_is_left_with_a_real_stdout(
         jobs_cli.main(WORK, standalone_mode=False)
 
 
-def test_no_thread_is_left_with_a_broker(open_shop: Callable[..., InProcessShop]) -> None:
+def test_worker_leaks_no_threads_with_a_broker(open_shop: Callable[..., InProcessShop]) -> None:
     with own_queues() as queues:
         queues.transport().depth("default")  # so that the queue is deleted afterwards
         rabbit = {"driver": "rabbitmq", "url": required_rabbitmq(), "store": "database", "prefix": queues.prefix}

@@ -23,7 +23,7 @@ Jobs(app)
 
 @pytest.mark.slow
 @pytest.mark.parametrize("library", PATCHES)
-def test_the_worker_explains_why_it_does_not_start(library, tmp_path):
+def test_worker_refuses_to_start_under_monkey_patching_and_explains_why(library, tmp_path):
     if find_spec(library) is None:
         pytest.skip(f"{library} is not installed")
     (tmp_path / "app.py").write_text(PATCHES[library] + APP)

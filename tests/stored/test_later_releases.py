@@ -23,7 +23,7 @@ def test_an_unknown_job_option_is_ignored() -> None:
     assert JobOptions.from_json(json.dumps({**json.loads(options.json_text), "new": 1})) == options
 
 
-def test_an_attempt_with_a_trailing_field_is_recorded() -> None:
+def test_attempt_with_an_unknown_trailing_field_is_recorded() -> None:
     attempt = EndedAttempt(new_id(), "mail", "default", "done", 1, 10.0, 11.0, 0.5)
     message, statistics = marshal.dumps((3, [tuple(attempt), (*attempt, "new")], "new")), Stats()
 

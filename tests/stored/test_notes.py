@@ -75,7 +75,7 @@ def test_a_job_that_was_both_sent_and_stored_is_found_by_id(driver: MemoryDriver
     assert driver.find_note(SENT_AND_STORED, RUNNING) is not None
 
 
-def test_a_heartbeat_is_read(driver: MemoryDriver) -> None:
+def test_stored_heartbeat_is_readable(driver: MemoryDriver) -> None:
     job = RunningJob(RUNNING, "mail", "default", 1, 2.5, 60.0)
     worker, death = WorkerReport(1, 41, jobs=(job,), memory=50_000_000, done=9), WorkerDeath("killed", 30.0)
 
@@ -84,7 +84,7 @@ def test_a_heartbeat_is_read(driver: MemoryDriver) -> None:
     ]
 
 
-def test_control_commands_are_read(driver: MemoryDriver) -> None:
+def test_stored_control_commands_are_readable(driver: MemoryDriver) -> None:
     commands = read_commands(driver)
 
     assert commands.stops == {RUNNING: StopRequest(RUNNING, "cy")}
@@ -94,7 +94,7 @@ def test_control_commands_are_read(driver: MemoryDriver) -> None:
     }
 
 
-def test_the_audit_log_is_read(driver: MemoryDriver) -> None:
+def test_stored_audit_log_is_readable(driver: MemoryDriver) -> None:
     assert {(action.who, action.what, action.why, action.ids) for action in read_actions(driver)} == {
         ("ann", "pause", "SMTP outage", ()),
         ("cy", "stop", "", (RUNNING,)),
@@ -105,11 +105,11 @@ def test_a_retry_is_found_by_the_id_of_the_failed_job(driver: MemoryDriver) -> N
     assert id_of_retry(driver, FAILED) == RETRY
 
 
-def test_a_deploy_is_read(driver: MemoryDriver) -> None:
+def test_stored_deploy_is_readable(driver: MemoryDriver) -> None:
     assert read_deploys(driver) == [Deploy("v1", NOW - 120)]
 
 
-def test_an_open_finding_is_closed(driver: MemoryDriver) -> None:
+def test_stored_open_finding_can_be_closed(driver: MemoryDriver) -> None:
     app, closed = Flask(__name__), []
 
     with finding_closed.connected_to(lambda sender, **finding: closed.append(finding)):
@@ -118,11 +118,11 @@ def test_an_open_finding_is_closed(driver: MemoryDriver) -> None:
     assert [(finding["kind"], finding["subject"]) for finding in closed] == [("late-queue", "default")]
 
 
-def test_queue_sizes_are_read(driver: MemoryDriver) -> None:
+def test_stored_queue_sizes_are_readable(driver: MemoryDriver) -> None:
     assert read_queue_sizes(driver, since=NOW - 60) == {NOW: {"default": Sizes(reserved=1)}}
 
 
-def test_a_finished_job_is_read_with_its_body(driver: MemoryDriver) -> None:
+def test_stored_finished_job_is_readable_with_its_body(driver: MemoryDriver) -> None:
     assert [*finished_jobs(driver)] == [EndedJob(RETRY, "mail", "default", "done", 2, NOW - 3, NOW - 1, 0.5, "web-1")]
     assert finished_body(driver, RETRY) == '{"to":"ann"}'
 

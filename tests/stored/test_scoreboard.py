@@ -42,7 +42,7 @@ def test_the_scoreboard_of_the_first_release_is_read(stored: bytearray) -> None:
     assert [flag for flag in ControlFlag if scoreboard.has_flag(flag)] == [ControlFlag.PAUSE]
 
 
-def test_a_worker_writes_the_bytes_of_the_first_release(stored: bytearray, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_scoreboard_layout_matches_the_first_release(stored: bytearray, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(clock, "monotonic", lambda: 1000.0)
     memory = bytearray(len(stored))
     memory[: len(MAGIC)] = MAGIC
@@ -74,7 +74,7 @@ def test_a_worker_writes_the_bytes_of_the_first_release(stored: bytearray, monke
     assert [at for at, (new, old) in enumerate(zip(memory, stored, strict=True)) if new != old] == []
 
 
-def test_the_numbers_on_a_scoreboard_keep_their_meaning() -> None:
+def test_scoreboard_enum_values_are_stable() -> None:
     assert [(stage.name, stage.value) for stage in JobStage] == [
         ("HELD", 0),
         ("ENTERED", 1),

@@ -8,7 +8,7 @@ from flask_jobs import ConfigurationError, FakeQueue
 from tests.support.apps import InProcessShop, Note
 
 
-def test_the_class_asserts_on_the_innermost_fake(jobs_shop: InProcessShop) -> None:
+def test_class_level_assertions_use_the_innermost_fake(jobs_shop: InProcessShop) -> None:
     with jobs_shop.jobs.fake() as outer:
         jobs_shop.jobs.dispatch(Note("a"))
         with jobs_shop.jobs.fake():
@@ -18,7 +18,7 @@ def test_the_class_asserts_on_the_innermost_fake(jobs_shop: InProcessShop) -> No
         FakeQueue.assert_pushed_once(job=Note)
 
 
-def test_without_a_fake_every_assertion_says_how_to_start_one(jobs_shop: InProcessShop) -> None:
+def test_assertions_without_an_active_fake_explain_how_to_start_one(jobs_shop: InProcessShop) -> None:
     with jobs_shop.jobs.fake():
         pass
 
@@ -27,7 +27,7 @@ def test_without_a_fake_every_assertion_says_how_to_start_one(jobs_shop: InProce
             getattr(FakeQueue, name)()
 
 
-def test_a_fake_default_connection_wins_over_the_fake_of_another_app(
+def test_fake_default_connection_takes_precedence_over_a_fake_in_a_different_app(
     jobs_shop: InProcessShop, open_shop: Callable[..., InProcessShop]
 ) -> None:
     other = open_shop(JOBS_DEFAULT="fake")

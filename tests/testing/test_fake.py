@@ -62,7 +62,7 @@ def test_pushed_jobs_are_found_by_class_name_or_task(jobs_shop: InProcessShop, q
     assert [push.name for push in queue.pushed()] == ["note", "nightly"]
 
 
-def test_assertions_on_an_empty_queue(queue: FakeQueue) -> None:
+def test_empty_queue_passes_only_the_nothing_pushed_assertion(queue: FakeQueue) -> None:
     queue.assert_nothing_pushed()
 
     assert failure_message(queue.assert_pushed, Note) == "Note was not pushed.\nNothing was pushed."
@@ -259,7 +259,7 @@ def test_a_condition_sees_models_as_a_worker_would_load_them(each_shop: InProces
         queue.assert_not_pushed(Ship, lambda job: job.order is order)
 
 
-def test_a_condition_leaves_the_callers_session_alone(each_shop: InProcessShop) -> None:
+def test_condition_does_not_affect_the_callers_session(each_shop: InProcessShop) -> None:
     with each_shop.jobs.fake() as queue:
         order = each_shop.add_order("new")
         each_shop.jobs.dispatch(Ship(order))
@@ -414,7 +414,7 @@ def test_drain_stops_at_its_limit_if_a_job_releases_itself_forever(jobs_shop: In
     assert message.startswith("drain() has run 20 attempts, and there are still jobs due:\n  1. restless()")
 
 
-def test_drain_may_use_its_whole_limit(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
+def test_drain_succeeds_when_the_job_count_equals_the_limit(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
     jobs_shop.jobs.dispatch(Note("now"))
     jobs_shop.jobs.dispatch(Note("later"), delay=60)
 
@@ -442,7 +442,7 @@ def test_drain_runs_jobs_of_every_queue_and_connection(jobs_shop: InProcessShop,
     assert sorted(jobs_shop.noted) == ["a", "sync", "z"]
 
 
-def test_drain_leaves_the_callers_session_alone(each_shop: InProcessShop) -> None:
+def test_drain_does_not_affect_the_callers_session(each_shop: InProcessShop) -> None:
     with each_shop.jobs.fake() as queue:
         order = each_shop.add_order("new")
         each_shop.jobs.dispatch(Ship(order))
@@ -454,7 +454,9 @@ def test_drain_leaves_the_callers_session_alone(each_shop: InProcessShop) -> Non
         assert order in each_shop.session.dirty
 
 
-def test_drain_skips_a_job_with_a_deleted_row_if_its_model_allows(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
+def test_drain_skips_a_job_with_a_deleted_row_if_delete_when_missing_is_set(
+    jobs_shop: InProcessShop, queue: FakeQueue
+) -> None:
     draft = Draft()
     jobs_shop.session.add(draft)
     jobs_shop.session.commit()
@@ -566,7 +568,9 @@ def test_fake_rejects_what_production_rejects(
     queue.assert_count(0 if error else 1)
 
 
-def test_a_mutation_after_the_dispatch_is_not_seen(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
+def test_mutating_a_job_after_dispatch_does_not_affect_the_recorded_job(
+    jobs_shop: InProcessShop, queue: FakeQueue
+) -> None:
     jobs_shop.jobs.register("pack")(Pack)
     basket = Basket(["book"])
     job = Pack(basket)

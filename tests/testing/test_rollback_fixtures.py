@@ -140,7 +140,7 @@ def request(shop, view):
 
 @pytest.mark.parametrize("kind", ["plain", "step", "atomic"])
 @pytest.mark.parametrize("runner", ["drain", "run", "sync"])
-def test_a_job_sees_the_rows_of_the_test_and_keeps_its_writes(shop, kind, runner):
+def test_job_sees_rows_created_by_the_test_and_its_writes_persist(shop, kind, runner):
     order = shop.add_order()
     order_id, job = order.id, shop.tasks[kind](order)
 
@@ -158,7 +158,7 @@ def test_a_job_sees_the_rows_of_the_test_and_keeps_its_writes(shop, kind, runner
     assert shop.noted == ["ship paid"]
 
 
-def test_a_dispatch_after_a_read_is_not_deferred_by_the_commits_of_other_sessions(shop):
+def test_commits_in_other_sessions_do_not_defer_a_dispatch_after_a_read(shop):
     order = shop.add_order()
 
     with shop.jobs.fake() as queue:
@@ -172,7 +172,7 @@ def test_a_dispatch_after_a_read_is_not_deferred_by_the_commits_of_other_session
     queue.assert_pushed_once(Note)
 
 
-def test_a_view_that_has_only_read_needs_no_commit(shop):
+def test_read_only_view_needs_no_commit(shop):
     shop.add_order()
 
     def view():
@@ -187,7 +187,7 @@ def test_a_view_that_has_only_read_needs_no_commit(shop):
     queue.assert_pushed_once(Note)
 
 
-def test_a_job_waits_for_the_commit_of_the_session(shop):
+def test_job_is_deferred_until_the_session_commits(shop):
     with shop.jobs.fake() as queue:
         shop.session.add(Order())
         shop.jobs.dispatch(Note("with the order"))
@@ -210,7 +210,7 @@ def test_stored_jobs_are_rolled_back_with_the_test(shop):
     assert count_stored(shop) == 7
 
 
-def test_a_job_dispatched_after_a_read_outlives_the_session(shop):
+def test_job_dispatched_after_a_read_survives_session_teardown(shop):
     order_id = shop.add_order().id
 
     def view():
@@ -223,7 +223,7 @@ def test_a_job_dispatched_after_a_read_outlives_the_session(shop):
     assert count_stored(shop) == 2
 
 
-def test_a_unique_key_or_id_in_the_transaction_of_the_test_blocks_no_dispatch(shop):
+def test_unique_key_or_id_held_by_the_test_transaction_does_not_block_dispatch(shop):
     unique, job_id = shop.jobs.task("unique", unique=True)(lambda: None), uuid.uuid4()
     shop.session.add(Order())
     shop.jobs.dispatch(unique())
@@ -260,7 +260,7 @@ def test_a_rollback_after_an_inline_job_still_expires_rows(shop):
     assert order.state == "paid"
 
 
-def test_work_one_says_why_it_finds_no_job(shop, caplog):
+def test_work_one_logs_a_hint_if_the_rollback_fixture_hides_the_job(shop, caplog):
     shop.session.add(Order())
     shop.jobs.dispatch(Note("in the test's transaction"))
     shop.session.commit()

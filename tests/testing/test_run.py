@@ -59,7 +59,7 @@ def shop(jobs_shop: InProcessShop) -> InProcessShop:
     return jobs_shop
 
 
-def test_a_job_that_returns_is_done(shop: InProcessShop) -> None:
+def test_job_that_returns_is_reported_as_done(shop: InProcessShop) -> None:
     result = shop.jobs.run(Note("x"))
 
     result.assert_done()
@@ -84,14 +84,14 @@ def test_job_that_raises_is_released_with_its_backoff(shop: InProcessShop) -> No
     assert str(result) == "released for 10 s (error: ValueError: bad luck)"
 
 
-def test_the_attempt_can_be_chosen(shop: InProcessShop) -> None:
+def test_run_accepts_an_attempt_number(shop: InProcessShop) -> None:
     shop.jobs.run(Acting("raise"), attempt=2).assert_released(20)
     shop.jobs.run(Acting("raise"), attempt=3).assert_failed_with(ValueError, "bad luck")
 
     assert shop.noted == ["attempt 2", "attempt 3", "failed ValueError"]
 
 
-def test_an_attempt_beyond_the_limit_does_not_start_the_body(shop: InProcessShop) -> None:
+def test_attempt_beyond_the_limit_does_not_call_handle(shop: InProcessShop) -> None:
     from flask_jobs import MaxAttemptsExceeded
 
     shop.jobs.run(Acting(""), attempt=4).assert_failed_with(MaxAttemptsExceeded)
@@ -178,7 +178,7 @@ def test_run_preserves_the_test_runners_alarm(shop: InProcessShop) -> None:
     assert before > 0
 
 
-def test_the_callers_session_is_left_alone(each_shop: InProcessShop) -> None:
+def test_run_does_not_affect_the_callers_session(each_shop: InProcessShop) -> None:
     order = each_shop.add_order("new")
     order.state = "half-way"
 
@@ -312,7 +312,7 @@ def test_run_leaves_no_current_job_behind(shop: InProcessShop) -> None:
         _ = current_job.id
 
 
-def test_the_fake_and_run_reject_a_timeout_that_outlasts_a_lease_without_renewal(open_shop):
+def test_fake_and_run_reject_a_timeout_longer_than_a_non_renewing_lease(open_shop):
     shop = open_shop(JOBS_CONNECTIONS={"database": {"renew": False, "retry_after": 30}})
     slow, default = shop.jobs.task("slow", timeout=60)(lambda: None), shop.jobs.task("default")(lambda: None)
 

@@ -38,7 +38,7 @@ def test_cause_ignores_message_line_number_and_release_directory() -> None:
 
 
 @pytest.mark.parametrize("text", ["\ud800", "漢", "\x00"])
-def test_any_type_of_error_has_a_cause(text: str) -> None:
+def test_cause_id_can_be_computed_for_arbitrary_error_text(text: str) -> None:
     assert len(cause_of("billing.charge", ErrorRecord(text, text, text))) == 16
 
 

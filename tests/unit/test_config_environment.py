@@ -44,7 +44,7 @@ def test_settings_and_command_options_accept_the_same_durations(text: str, secon
 
 
 @pytest.mark.parametrize("text", ["", "h", "1h30", "-5m", "1 month", "1,5h", "5m ago"])
-def test_an_ambiguous_duration_is_not_guessed(text: str) -> None:
+def test_ambiguous_duration_is_rejected(text: str) -> None:
     assert parse_duration(text) is None
 
 
@@ -65,23 +65,23 @@ def test_an_ambiguous_duration_is_not_guessed(text: str) -> None:
         *(("VERSION", text, text) for text in ("1.10", "12e3456", "1234567", "0012")),
     ],
 )
-def test_text_means_the_same_as_the_python_value(key: str, text: str, value: object) -> None:
+def test_string_setting_is_equivalent_to_its_python_value(key: str, text: str, value: object) -> None:
     setting = f"JOBS_{key.upper()}"
 
     assert read({key: text}) == read(**{setting: text}) == read(**{setting: value}) != read()
 
 
 @pytest.mark.parametrize("empty", ["", "  "])
-def test_every_empty_setting_is_unset(empty: str) -> None:
+def test_empty_settings_are_treated_as_unset(empty: str) -> None:
     assert read(**dict.fromkeys(KEYS, empty)) == read()
 
 
-def test_none_is_unset_except_that_it_turns_tracing_off() -> None:
+def test_none_is_treated_as_unset_but_disables_tracing() -> None:
     assert read(**dict.fromkeys(KEYS)) == read(JOBS_TRACE=False)
 
 
 @pytest.mark.parametrize("driver", BUILT_IN)
-def test_every_empty_option_is_unset_except_the_prefix_of_a_broker(driver: str) -> None:
+def test_empty_options_are_treated_as_unset_except_for_a_broker_prefix(driver: str) -> None:
     empty = dict.fromkeys([*COMMON, *BUILT_IN[driver].keys], "")
     kept = {"prefix": ""} if "store" in empty else {}
 
@@ -91,7 +91,7 @@ def test_every_empty_option_is_unset_except_the_prefix_of_a_broker(driver: str) 
     assert config.connection("mail").options == kept
 
 
-def test_a_time_zone_may_be_an_object() -> None:
+def test_timezone_setting_accepts_a_tzinfo_object() -> None:
     assert [read(JOBS_TIMEZONE=zone).timezone for zone in (ZoneInfo("Asia/Tokyo"), dt.UTC)] == ["Asia/Tokyo", "UTC"]
 
 
@@ -138,7 +138,7 @@ def test_a_third_party_driver_receives_its_own_options_unchanged() -> None:
 
 
 @pytest.mark.parametrize("key", ["PER_PAGE", "API_URL", "ENABLED", "DEFAULT_SORT", "STORAGE", "TITLE"])
-def test_an_app_may_have_its_own_jobs_settings(key: str) -> None:
+def test_app_specific_settings_with_the_jobs_prefix_are_ignored(key: str) -> None:
     assert read({key: "20"}) == read()
 
 

@@ -43,14 +43,14 @@ def assert_refused_without_password(settings: dict[str, object], match: str | No
 
 
 @pytest.mark.parametrize("scheme", ["postgres", " Postgres", "postgres+psycopg"])
-def test_postgres_means_postgresql(scheme: str) -> None:
+def test_postgres_scheme_is_an_alias_for_postgresql(scheme: str) -> None:
     url = create_driver(**settings_for(f"{scheme}://shop:a/b@127.0.0.1/shop")).engine.url
 
     assert (url.drivername, url.password, url.database) == ("postgresql+psycopg", "a/b", "shop")
 
 
 @pytest.mark.parametrize("scheme", ["redis", "rediss+cluster", "redis+sentinel", "amqp"])
-def test_an_unescaped_password_is_refused_without_being_shown(scheme: str) -> None:
+def test_unescaped_password_is_rejected_without_being_leaked(scheme: str) -> None:
     passwords = ["hunter/sesame", "4711/sesame", "4711#sesame", "4711?sesame", "hunter?sesame=", "hunter@sesame/4711"]
     for password in [*passwords, "hunter℀sesame", "hunter[sesame"]:
         assert_refused_without_password(settings_for(f"{scheme}://shop:{password}@127.0.0.1:1/0"), "percent-encode")
@@ -59,7 +59,7 @@ def test_an_unescaped_password_is_refused_without_being_shown(scheme: str) -> No
 @pytest.mark.parametrize(
     "password", ["hunter@sesame", "hunter@sesame/4711", "4711@hunter:sesame", "hunter@sesame?4711"]
 )
-def test_an_unescaped_database_password_is_refused_without_being_shown(password: str) -> None:
+def test_unescaped_database_password_is_rejected_without_being_leaked(password: str) -> None:
     assert_refused_without_password(settings_for(f"postgresql://shop:{password}@127.0.0.1/shop"), "percent-encode")
 
 
@@ -81,7 +81,7 @@ def test_an_unambiguous_at_sign_is_accepted(url: str) -> None:
 
 
 @pytest.mark.parametrize("scheme", ["redis", "redis+cluster", "redis+sentinel", "amqp", "postgresql"])
-def test_a_password_without_its_at_sign_is_not_shown(scheme: str) -> None:
+def test_password_is_not_leaked_if_the_url_has_no_at_sign(scheme: str) -> None:
     assert_refused_without_password(settings_for(f"{scheme}://shop:hunter127.0.0.1:1/0"))
 
 
@@ -100,7 +100,7 @@ def sqs_settings(monkeypatch, tmp_path):
 @pytest.mark.parametrize(
     "start", ["", "shop:hunter@", "sqs://shop:hunter@", "http://a:4711/sesame@", "http://a:hunter"]
 )
-def test_an_invalid_sqs_endpoint_is_refused_without_its_password(sqs_settings, start: str) -> None:
+def test_invalid_sqs_endpoint_error_does_not_leak_the_password(sqs_settings, start: str) -> None:
     assert_refused_without_password(sqs_settings(f"{start}127.0.0.1:1"), "'endpoint'")
 
 
@@ -117,7 +117,7 @@ def test_an_unreachable_sqs_endpoint_is_reported_without_its_password(sqs_settin
     assert "hunter" not in output
 
 
-def test_a_url_under_the_wrong_key_is_shown_without_its_password() -> None:
+def test_url_under_the_wrong_config_key_does_not_leak_its_password() -> None:
     for key in set(KEYS) - {"JOBS_VERSION"}:
         assert_refused_without_password({key: MISPLACED})
     for key in [*COMMON, "driver"]:

@@ -107,7 +107,7 @@ def test_interval_is_anchored_to_a_monday_rather_than_the_start_time() -> None:
     assert Interval(600).after(utc_timestamp("2026-03-02T10:10")) == utc_timestamp("2026-03-02T10:20")
 
 
-def test_the_newest_ticks_are_found_however_long_ago_the_first_was() -> None:
+def test_latest_ticks_are_found_after_an_arbitrarily_long_gap() -> None:
     daily, often = Cron("0 7 * * *"), Interval(1)
     now = utc_timestamp("2026-03-02T12:00")
 

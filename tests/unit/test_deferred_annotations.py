@@ -43,7 +43,7 @@ def flask(*arguments: str) -> str:
     return current_app.test_cli_runner().invoke(jobs_cli, arguments, catch_exceptions=False).output
 
 
-def test_the_other_annotations_of_a_task_still_convert_its_arguments(jobs: Jobs) -> None:
+def test_resolvable_task_annotations_still_convert_arguments(jobs: Jobs) -> None:
     received = []
 
     @jobs.task("pay")
@@ -55,7 +55,7 @@ def test_the_other_annotations_of_a_task_still_convert_its_arguments(jobs: Jobs)
     assert received == [(3, Currency.EUR, dt.date(2031, 5, 6))], output
 
 
-def test_a_class_is_checked_scheduled_and_described_in_errors(jobs: Jobs) -> None:
+def test_job_class_with_unresolvable_annotations_can_be_checked_and_scheduled(jobs: Jobs) -> None:
     @jobs.register("pay")
     class Pay(Job):
         def __init__(self, amount: Decimal | int = 1) -> None: ...
@@ -72,7 +72,7 @@ def test_a_class_is_checked_scheduled_and_described_in_errors(jobs: Jobs) -> Non
     assert jobs.schedule("@daily")(Pay) is Pay
 
 
-def test_dataclasses_keep_their_enums(jobs: Jobs) -> None:
+def test_dataclass_with_unresolvable_annotations_restores_its_enum_fields(jobs: Jobs) -> None:
     @dataclass
     class Price:
         amount: Decimal | int
@@ -91,7 +91,7 @@ def test_dataclasses_keep_their_enums(jobs: Jobs) -> None:
     assert "Its fields are: price, tip" in flask("dispatch", "pay")
 
 
-def test_a_listener_runs(jobs: Jobs) -> None:
+def test_listener_with_unresolvable_annotations_runs(jobs: Jobs) -> None:
     paid, received = Signal(), []
 
     @jobs.listen(paid, "record")

@@ -168,7 +168,7 @@ def test_signal_names_are_kebab_case():
     assert all(signal.name == name.replace("_", "-") for name, signal in named.items())
 
 
-def test_a_failure_carries_its_traceback_to_the_log(caplog: pytest.LogCaptureFixture):
+def test_failure_is_logged_with_its_traceback(caplog: pytest.LogCaptureFixture):
     with pytest.raises(ZeroDivisionError) as caught:
         1 / 0  # noqa: B018
 

@@ -135,7 +135,7 @@ class Simulation:
 
 @given(limits=quotas, taken=steps)
 @settings(max_examples=150, deadline=None)
-def test_limits_are_never_exceeded_and_booked_turns_are_honored(limits, taken):
+def test_limits_are_never_exceeded_and_reserved_slots_are_honored(limits, taken):
     simulation = Simulation([MemoryStore(now=lambda: clock.now())], limits)
 
     for step in taken:
@@ -170,7 +170,7 @@ def sqlite_store(tmp_path_factory):
 @given(limits=quotas, taken=steps)
 @example(limits=[Quota("x", 1, 1.0, 4)], taken=[("book", "a"), ("book", "b"), ("wait", 7.0), ("book", "b")])
 @settings(max_examples=40, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
-def test_redis_matches_the_memory_store(redis_store, runs, limits, taken):
+def test_redis_store_behaves_like_the_memory_store(redis_store, runs, limits, taken):
     simulation = Simulation([MemoryStore(now=lambda: clock.now()), redis_store], limits, next(runs))
 
     for step in taken:
@@ -181,7 +181,7 @@ def test_redis_matches_the_memory_store(redis_store, runs, limits, taken):
 
 @given(limits=quotas, taken=steps)
 @settings(max_examples=20, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
-def test_sql_matches_the_memory_store(sqlite_store, runs, limits, taken):
+def test_sql_store_behaves_like_the_memory_store(sqlite_store, runs, limits, taken):
     simulation = Simulation([MemoryStore(now=lambda: clock.now()), sqlite_store], limits, next(runs))
 
     for step in taken:
@@ -230,7 +230,7 @@ def test_timestamp_lies_within_its_slice(timestamp, length):
     assert quota.slice_at(quota.begin(number)) == number
 
 
-def test_search_cost_is_independent_of_the_number_of_booked_turns():
+def test_search_cost_is_independent_of_the_number_of_reserved_slots():
     store, now = MemoryStore(now=lambda: EPOCH), EPOCH
     quota = Quota("k", 1, 1.0)
     read = []

@@ -44,7 +44,7 @@ def redact_one_by_one(values, text):
 
 @pytest.mark.parametrize("alphabet", ["ab", "aaaaaaab", "abc _", f'a/"ä\n{chr(sys.maxunicode)}'], ids=ascii)
 @pytest.mark.parametrize("amount", [1, 5, 100])
-def test_the_result_equals_that_of_a_search_for_each_value(alphabet, amount):
+def test_redactor_matches_a_naive_implementation(alphabet, amount):
     generator = random.Random(f"{alphabet!a}{amount}")
 
     def word(longest):
@@ -87,7 +87,7 @@ def count_lines(call):
     "pattern",
     ["{}", "reader{}@example.org", "{}@newsletter.example.org", "https://example.org/users/{}", "{:030}"],
 )
-def test_a_hundred_times_as_many_values_do_not_double_the_work(pattern):
+def test_redaction_cost_grows_sublinearly_with_the_number_of_values(pattern):
     def work(amount):
         redactor = Redactor(map(pattern.format, range(amount)))
         redactor("")  # builds the index

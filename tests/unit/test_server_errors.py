@@ -74,7 +74,7 @@ def test_starting_or_overloaded_server_raises_connection_lost(module, message):
         (1792, "Cannot execute statement in a READ ONLY transaction."),
     ],
 )
-def test_a_demoted_mysql_server_is_read_only(code, message):
+def test_demoted_mysql_server_raises_a_read_only_error(code, message):
     engine = sa.create_engine("mysql+pymysql://web@shop/shop")
     with pytest.raises(pymysql.Error) as raised:
         pymysql.err.raise_mysql_exception(b"\xff" + struct.pack("<h", code) + b"#HY000" + message.encode())

@@ -151,7 +151,7 @@ class Unspeakable(Exception):
         raise RuntimeError("no")
 
 
-def test_an_error_whose_str_raises_is_named_by_its_type() -> None:
+def test_error_whose_str_raises_is_recorded_with_its_type_name() -> None:
     error = Unspeakable()
     error.__cause__ = Unspeakable()
 

@@ -27,7 +27,7 @@ from tests.support.apps import Burst, InProcessShop, Note
 from .conftest import Browser
 
 
-def test_one_failed_job_is_retried_and_shown(
+def test_retrying_one_failed_job_redirects_to_its_page(
     ops: InProcessShop, browser: Browser, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level("INFO")
@@ -79,7 +79,7 @@ def test_failed_jobs_are_deleted_after_confirmation(ops: InProcessShop, browser:
     assert ops.driver().failed() == []
 
 
-def test_a_waiting_job_is_cancelled_and_a_running_one_is_not(ops: InProcessShop, browser: Browser) -> None:
+def test_cancelling_selected_jobs_skips_running_jobs(ops: InProcessShop, browser: Browser) -> None:
     jobs = browser.open("jobs")
     (reserved,) = ops.driver().pop(["default"], "a worker", Room()).reservations
 
@@ -105,7 +105,7 @@ def test_a_queue_is_paused_for_a_while_and_resumed(ops: InProcessShop, browser: 
     assert ops.driver().paused() == {}
 
 
-def test_a_schedule_is_run_now_paused_and_resumed(ops: InProcessShop, browser: Browser) -> None:
+def test_schedule_can_be_triggered_paused_and_resumed(ops: InProcessShop, browser: Browser) -> None:
     before = len(ops.driver().jobs("default"))
 
     ran = browser.press(browser.open("schedules"), "Run now")
@@ -184,7 +184,7 @@ def test_running_job_can_be_stopped(ops: InProcessShop, browser: Browser) -> Non
     assert "Stop" not in after.buttons
 
 
-def test_a_delayed_job_runs_now(ops: InProcessShop, browser: Browser) -> None:
+def test_delayed_job_can_be_run_immediately(ops: InProcessShop, browser: Browser) -> None:
     (delayed,) = ops.driver().jobs("default", state=State.DELAYED)
 
     after = browser.press(browser.open(f"jobs/{delayed.envelope.id}"), "Run now")
@@ -231,7 +231,7 @@ def test_audit_log_records_who_did_what(ops: InProcessShop, browser: Browser) ->
     assert f"retry job {failures.checkboxes[0][1]} ada@shop" in log.text
 
 
-def test_a_failed_job_is_retried_with_another_value(ops: InProcessShop, browser: Browser) -> None:
+def test_failed_job_can_be_retried_with_an_edited_argument(ops: InProcessShop, browser: Browser) -> None:
     failed = ops.driver().failed()[0]
     address, fields = browser.open(f"jobs/{failed.envelope.id}").forms["jobs/change"]
 

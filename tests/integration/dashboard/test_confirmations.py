@@ -49,7 +49,7 @@ def test_queue_that_was_small_at_the_last_count_is_recounted(
     assert "Cancel all 23 queued" in browser.open("queues/mail").buttons
 
 
-def test_an_outdated_count_limits_how_many_jobs_are_cancelled(
+def test_cancel_all_removes_no_more_jobs_than_were_confirmed(
     ops: InProcessShop, browser: Browser, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     grow_after_count(ops, monkeypatch, counted=6, added=20)
@@ -62,7 +62,7 @@ def test_an_outdated_count_limits_how_many_jobs_are_cancelled(
 
 
 @pytest.mark.parametrize("filters", [{}, {"name": "burst"}])
-def test_an_outdated_count_limits_how_many_failed_jobs_are_deleted(
+def test_delete_all_removes_no_more_failed_jobs_than_were_confirmed(
     ops: InProcessShop, browser: Browser, filters: dict[str, Any]
 ) -> None:
     driver = ops.driver()

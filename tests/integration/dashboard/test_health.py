@@ -100,7 +100,7 @@ def test_occasional_retries_and_a_past_outage_are_not_reported(
     assert findings(ops) == []
 
 
-def test_a_stopped_partition_is_reported_until_its_job_is_retried(ops: InProcessShop) -> None:
+def test_blocked_partition_is_reported_until_its_job_is_retried(ops: InProcessShop) -> None:
     first = stop_partition(ops)
 
     (finding,) = findings(ops)
@@ -137,7 +137,7 @@ def test_only_the_leader_scans_large_partitions(ops: InProcessShop, monkeypatch:
 
 
 @pytest.mark.parametrize("command", ["flush", "prune"])
-def test_cleanup_says_that_it_kept_a_blocking_job(ops: InProcessShop, command: str) -> None:
+def test_cleanup_reports_keeping_a_failed_job_that_blocks_a_partition(ops: InProcessShop, command: str) -> None:
     stop_partition(ops)
 
     assert "Kept 1 failed job blocking 3 waiting jobs." in run(ops, command, "--hours", "0", "--force").output
@@ -179,7 +179,7 @@ def test_schedules_page_loads_runs_in_a_bounded_number_of_queries(ops: InProcess
     assert queries.statements <= 15
 
 
-def test_an_idle_queue_keeps_its_row_and_series_start_at_zero(ops: InProcessShop, browser: Browser) -> None:
+def test_idle_queue_stays_listed_and_its_metrics_start_at_zero(ops: InProcessShop, browser: Browser) -> None:
     record(ops, "invoice", queue="billing", done=1)
 
     assert all(
@@ -194,7 +194,9 @@ def test_an_idle_queue_keeps_its_row_and_series_start_at_zero(ops: InProcessShop
 
 
 @pytest.mark.parametrize(("period", "done"), [("1h", 30), ("1d", 70), ("2w", 150), ("unknown", 30)])
-def test_job_metrics_cover_their_period(ops: InProcessShop, browser: Browser, period: str, done: int) -> None:
+def test_job_metrics_aggregate_over_the_selected_period(
+    ops: InProcessShop, browser: Browser, period: str, done: int
+) -> None:
     record(ops, "mail", ago=5 * HOUR, done=40)
     record(ops, "mail", ago=200 * HOUR, done=80)
     record(ops, "mail", done=10)
@@ -210,7 +212,7 @@ def test_job_metrics_cover_their_period(ops: InProcessShop, browser: Browser, pe
     assert sum(point["done"] for point in document["series"]) == done
 
 
-def test_the_metrics_page_sorts_labels_its_axes_and_marks_deploys(ops: InProcessShop, browser: Browser) -> None:
+def test_metrics_page_has_sorting_axis_labels_and_deploy_markers(ops: InProcessShop, browser: Browser) -> None:
     record(ops, "mail", done=70)
     record(ops, "video", released=1)
     ops.driver().write_notes([DEPLOYS.note("one", '"<v2>"', At(clock.now() - 600))])

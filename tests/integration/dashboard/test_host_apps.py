@@ -42,7 +42,7 @@ def test_any_user_id_is_logged_as_text(jobs_shop: InProcessShop, who: object, lo
     assert f"pause queue default {logged}" in browser.open("log").text
 
 
-def test_flask_wtf_blocks_neither_old_tabs_nor_bearer_tokens_and_forgery_still_fails(jobs_shop: InProcessShop) -> None:
+def test_flask_wtf_allows_old_tabs_and_bearer_tokens_but_rejects_forged_requests(jobs_shop: InProcessShop) -> None:
     app, browser = jobs_shop.app, mount(jobs_shop)
     app.config["WTF_CSRF_TIME_LIMIT"] = -1
     CSRFProtect(app)

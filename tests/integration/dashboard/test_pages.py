@@ -250,7 +250,7 @@ def test_a_search_finds_jobs_by_a_tag(ops: InProcessShop, browser: Browser) -> N
     assert [job["name"] for job in found] == ["shop.tagged"]
 
 
-def test_a_search_for_an_id_opens_the_job_the_chain_or_the_batch(ops: InProcessShop, browser: Browser) -> None:
+def test_searching_by_id_opens_the_matching_job_chain_or_batch(ops: InProcessShop, browser: Browser) -> None:
     driver = ops.driver()
     (link,) = [job for job in driver.jobs("default") if job.envelope.ties and job.envelope.ties.chain]
     batch = driver.batches()[0].id
@@ -365,7 +365,7 @@ def report_workers(ops: InProcessShop, *workers: WorkerReport, up: float = 3_600
     ops.driver().write_notes([notes.Note("roster", "web-1:4711", json.dumps(asdict(report)), 60)])
 
 
-def test_rates_omit_arrivals_while_they_are_unknown(ops: InProcessShop, browser: Browser) -> None:
+def test_pages_show_throughput_while_the_enqueue_rate_is_unknown(ops: InProcessShop, browser: Browser) -> None:
     report_workers(ops)
     record_attempts(ops, DONE, 600)
 

@@ -31,7 +31,7 @@ def outage(ops: InProcessShop, monkeypatch: pytest.MonkeyPatch) -> None:
     ops.work()
 
 
-def test_the_page_groups_retries_by_cause_and_runs_one_group(ops: InProcessShop, browser: Browser) -> None:
+def test_retries_page_groups_jobs_by_cause_and_can_run_one_group(ops: InProcessShop, browser: Browser) -> None:
     page, counts = browser.open("retries"), json.loads(browser.open("counts").html)
 
     after = browser.press(page, "Run this group now")
@@ -55,7 +55,7 @@ def test_a_partial_scan_is_labelled_and_run_all_still_covers_everything(
     assert "3 jobs queued to run now." in browser.press(page, "Run all now").text
 
 
-def test_the_command_lists_groups_and_runs_retries(ops: InProcessShop) -> None:
+def test_retries_command_can_list_group_and_run_pending_retries(ops: InProcessShop) -> None:
     def run(*options: str) -> str:
         return ops.app.test_cli_runner().invoke(jobs_cli, ["retries", *options]).stdout
 

@@ -75,7 +75,7 @@ def test_a_changed_field_keeps_its_type(
         ("10115", '--json-fields={"value": 10117}'),
     ],
 )
-def test_value_that_cannot_keep_its_type_is_rejected(jobs_shop: InProcessShop, old: object, option: str) -> None:
+def test_edited_value_of_an_incompatible_type_is_rejected(jobs_shop: InProcessShop, old: object, option: str) -> None:
     job_id, _ = fail_with(jobs_shop, old)
 
     result = jobs_shop.app.test_cli_runner().invoke(jobs_cli, ["retry", job_id, option])
@@ -96,7 +96,7 @@ def test_editing_one_entry_in_the_form_leaves_the_others_unchanged(ops: InProces
     assert received == [repr({**order, "currency": "EUR"})]
 
 
-def test_an_edited_job_stays_first_in_its_stopped_partition(ops: InProcessShop, browser: Browser) -> None:
+def test_edited_job_stays_first_in_its_blocked_partition(ops: InProcessShop, browser: Browser) -> None:
     posted: list[int] = []
 
     @ops.jobs.task("post", max_attempts=1, partition_stops=True, partition_key=lambda account, amount: account)

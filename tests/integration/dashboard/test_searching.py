@@ -55,7 +55,7 @@ def test_a_search_finds_jobs_by_a_field_and_by_time(browser: Browser) -> None:
     assert [count_matches(browser, text, "failures") for text in ("word=one", "since:1h", "until:1h")] == [1, 2, 0]
 
 
-def test_a_sensitive_field_matches_nothing(ops: InProcessShop, browser: Browser) -> None:
+def test_sensitive_fields_are_not_searchable(ops: InProcessShop, browser: Browser) -> None:
     class Secret(Note):
         sensitive = ("word",)
 
@@ -186,7 +186,7 @@ def test_viewers_cannot_probe_partition_keys(ops: InProcessShop) -> None:
     ]
 
 
-def test_commands_accept_ids_and_causes_as_copied(ops: InProcessShop) -> None:
+def test_commands_accept_pasted_ids_and_causes(ops: InProcessShop) -> None:
     run = partial(ops.app.test_cli_runner().invoke, jobs_cli)
     first, second = (job.envelope.id for job in ops.driver().failed())
     cause = json.loads(run(["failed", "--by-cause", "--json"]).stdout)["causes"][0]["cause"]
@@ -205,9 +205,7 @@ def test_forms_and_options_share_one_duration_syntax(ops: InProcessShop, browser
     assert "0 failed jobs" in ops.app.test_cli_runner().invoke(jobs_cli, ["flush", "--hours=1w", "--force"]).stdout
 
 
-def test_an_id_in_an_error_message_is_searchable_but_does_not_make_a_batch_member(
-    ops: InProcessShop, browser: Browser
-) -> None:
+def test_batch_id_in_an_error_message_is_not_treated_as_batch_membership(ops: InProcessShop, browser: Browser) -> None:
     batch, order_id = ops.jobs.batch([Burst("member")]), uuid.uuid4()
     outsider = ops.jobs.dispatch(Burst(f"{order_id} {batch.id}")).id
     ops.work()

@@ -112,7 +112,7 @@ def test_rejected_retry_from_the_start_keeps_the_checkpoints(ops: InProcessShop,
     assert "row-17" in flask(ops, "show", job_id).output
 
 
-def test_from_start_does_not_affect_an_already_retried_job(ops: InProcessShop) -> None:
+def test_retry_from_start_does_not_affect_an_already_retried_job(ops: InProcessShop) -> None:
     job_id = fail(ops)
     flask(ops, "retry", job_id)
     flask(ops, "retry", job_id, ops.jobs.find_job(job_id).id, "--from-start")

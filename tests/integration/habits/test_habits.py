@@ -161,7 +161,7 @@ def choose_runners(kind, disruption):
 
 
 @pytest.mark.parametrize(("setup", "habit", "kind", "disruption"), cross(KINDS))
-def test_a_job_has_all_its_effects_or_fails_visibly(find_app, caplog, setup, habit, kind, disruption):
+def test_job_either_applies_all_side_effects_or_fails_visibly(find_app, caplog, setup, habit, kind, disruption):
     observations = [
         run_job(kind, Script(find_app(setup), habit.function, disruption), runner=runner, caplog=caplog)
         for runner in choose_runners(kind, disruption)

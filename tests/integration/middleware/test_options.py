@@ -275,7 +275,7 @@ def test_job_skipped_by_outer_middleware_frees_its_slot(shop):
         (False, WithoutOverlapping("k", spend_attempt=True), True),
     ],
 )
-def test_release_spends_an_attempt_if_the_app_or_middleware_is_configured_to(open_on, setting, layer, spends):
+def test_release_uses_an_attempt_if_configured_on_the_app_or_middleware(open_on, setting, layer, spends):
     shop = open_on(JOBS_RELEASES_SPEND_ATTEMPTS=setting)
 
     class Busy:
@@ -424,7 +424,7 @@ def test_throttle_counts_only_errors_matching_its_condition(shop):
 
 
 @pytest.mark.parametrize(("backoff", "delay"), [(0, 100), (dt.timedelta(0), 100), (30, 30)])
-def test_open_circuit_releases_for_the_backoff_or_until_it_closes(shop, backoff, delay):
+def test_open_circuit_delays_the_job_by_the_backoff_or_until_the_circuit_closes(shop, backoff, delay):
     layer = ThrottlesExceptions(max_exceptions=1, decay=100, retry_after=5).backoff(backoff)
     mail = register(shop, layers=[layer], body=lambda job: 1 / 0, backoff=0)
     shop.jobs.dispatch(mail())
@@ -475,7 +475,7 @@ def test_error_in_report_callback_is_logged_and_does_not_change_the_outcome(shop
         (Skip.unless(lambda job: job.word == "x"), False),
     ],
 )
-def test_skip_when_and_unless_follow_their_condition(shop, layer, skipped):
+def test_skip_middleware_evaluates_when_and_unless_conditions(shop, layer, skipped):
     mail = register(shop, layers=[layer])
 
     result = shop.jobs.run(mail("x"))

@@ -160,7 +160,7 @@ def test_autocommit_in_connect_args_is_rejected_before_the_job_runs(open_store, 
 
 
 @pytest.mark.parametrize("session", [None, sa.orm.sessionmaker()])
-def test_an_app_without_a_shared_session_has_steps_but_no_atomic_jobs(session):
+def test_app_without_a_shared_session_supports_steps_but_not_atomic_jobs(session):
     app = Flask("bare")
     app.config["JOBS_DEFAULT"] = "sync"
     jobs = Jobs(app, session=session)
@@ -205,7 +205,7 @@ def test_an_ambiguous_commit_is_resolved_by_reading_the_record(shop, jobs, monke
 
 
 @on(*SQL)
-def test_a_steps_rows_stay_writable_after_its_commit_reply_is_lost(shop, jobs, monkeypatch):
+def test_rows_created_by_a_step_stay_writable_after_a_lost_commit_reply(shop, jobs, monkeypatch):
     def lose_the_reply(connection):
         monkeypatch.undo()
         connection.commit()
@@ -251,9 +251,7 @@ def test_an_async_session_must_commit_in_a_step_and_cannot_be_atomic(databases, 
 
 @pytest.mark.parametrize("jobs_bind", [None, "other"])
 @pytest.mark.parametrize("written_bind", [None, "other"])
-def test_every_runner_accepts_only_writes_to_the_database_that_stores_the_job(
-    open_store, tmp_path, jobs_bind, written_bind
-):
+def test_every_runner_rejects_writes_outside_the_job_store_database(open_store, tmp_path, jobs_bind, written_bind):
     connections = {"database": {"bind": jobs_bind}}
     shop = open_store(SQLALCHEMY_BINDS={"other": f"sqlite:///{tmp_path}/other.db"}, JOBS_CONNECTIONS=connections)
     jobs, engines = shop.jobs, shop.app.extensions["sqlalchemy"].engines
@@ -278,7 +276,7 @@ def test_every_runner_accepts_only_writes_to_the_database_that_stores_the_job(
     ] * 3
 
 
-def test_check_warns_of_an_atomic_job_that_takes_a_row_of_a_second_database(open_store, tmp_path):
+def test_check_warns_if_an_atomic_job_takes_a_model_from_a_different_database(open_store, tmp_path):
     binds = {"other": f"sqlite:///{tmp_path}/other.db"}
     shop = open_store(SQLALCHEMY_BINDS=binds, JOBS_CONNECTIONS={"database": {"bind": "other"}})
 
@@ -294,7 +292,7 @@ def test_check_warns_of_an_atomic_job_that_takes_a_row_of_a_second_database(open
 
 @on(*SQL)
 @pytest.mark.parametrize("has_snapshot", [False, True])
-def test_a_stale_worker_is_rolled_back_after_another_claims_the_record(shop, jobs, travel, has_snapshot):
+def test_stale_worker_rolls_back_after_a_second_worker_claims_the_record(shop, jobs, travel, has_snapshot):
     @jobs.task("credit", atomic=True)
     def credit():
         if current_job.attempt == 1:
@@ -313,7 +311,7 @@ def test_a_stale_worker_is_rolled_back_after_another_claims_the_record(shop, job
 
 
 @on(*SQL)
-def test_a_stale_workers_step_is_kept_if_it_commits_before_another_claim(shop, jobs, travel):
+def test_step_is_kept_if_a_stale_worker_commits_before_the_record_is_reclaimed(shop, jobs, travel):
     driver, token = jobs.driver(), new_id()
 
     def lose_the_lease():

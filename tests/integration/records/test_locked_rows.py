@@ -64,7 +64,7 @@ def test_rows_are_reloaded_inside_middleware_that_pushes_an_app_context(open_sto
     assert seen == ["paid"]
 
 
-def test_a_condition_inside_the_lock_sees_the_previous_holders_work(shop):
+def test_condition_inside_the_lock_sees_changes_made_by_the_previous_holder(shop):
     is_paid = Skip.when(lambda job: job.order.state == "paid")
 
     result = run(shop, Before(lambda job: change_elsewhere(shop, PAY)), WithoutOverlapping(), is_paid, handle=print)
@@ -73,7 +73,7 @@ def test_a_condition_inside_the_lock_sees_the_previous_holders_work(shop):
 
 
 @pytest.mark.parametrize("delete_when_missing", [False, True])
-def test_a_row_that_the_previous_holder_deleted_is_missing(shop, delete_when_missing):
+def test_row_deleted_by_the_previous_lock_holder_is_treated_as_missing(shop, delete_when_missing):
     delete = Before(lambda job: change_elsewhere(shop, sa.delete(Order)))
 
     result = run(shop, delete, WithoutOverlapping(), handle=print, delete_when_missing=delete_when_missing)
@@ -137,7 +137,7 @@ def test_connection_options_of_outer_middleware_survive_taking_the_lock(shop):
     assert seen == [options["schema_translate_map"]]
 
 
-def test_a_filter_of_outer_middleware_does_not_hide_the_jobs_row(shop):
+def test_query_filter_set_by_outer_middleware_does_not_hide_a_job_argument(shop):
     seen = []
 
     def hide_paid_orders(query):

@@ -40,7 +40,9 @@ def order(shop):
 @pytest.mark.parametrize("atomic", [False, True])
 @pytest.mark.parametrize("source", ["class", "instance", "dispatch"])
 @pytest.mark.parametrize(("limit", "backoff", "last_delay"), [(5, [1, 700], None), (0, (1, 700), 700)])
-def test_max_attempts_and_backoff_apply(shop, jobs, order, travel, atomic, source, limit, backoff, last_delay):
+def test_max_attempts_and_backoff_apply_to_an_outage_before_the_job_starts(
+    shop, jobs, order, travel, atomic, source, limit, backoff, last_delay
+):
     options = {"class": {}, "instance": {}, "dispatch": {}, source: {"max_attempts": limit, "backoff": backoff}}
     job_class = jobs.register("custom")(type("Custom", (Ship,), {"atomic": atomic, **options["class"]}))
     jobs.dispatch(job_class(order, **options["instance"]), **options["dispatch"])
@@ -55,7 +57,7 @@ def test_max_attempts_and_backoff_apply(shop, jobs, order, travel, atomic, sourc
 
 
 @pytest.mark.parametrize("limit", [1, property(lambda job: job.order.id)])
-def test_the_defaults_replace_a_lower_limit_and_options_that_need_the_instance(shop, jobs, order, limit):
+def test_outage_uses_defaults_instead_of_a_low_attempt_limit_or_backoff_method(shop, jobs, order, limit):
     options = {"max_attempts": limit, "backoff": lambda job, attempt: 700}
     jobs.dispatch(jobs.register("custom")(type("Custom", (Ship,), options))(order))
 

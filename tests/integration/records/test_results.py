@@ -63,7 +63,7 @@ def test_waiting_for_a_cancelled_job_returns_immediately(jobs, echo, is_class_gi
 
 
 @on(*EVERYWHERE)
-def test_without_keep_result_the_error_says_what_to_add(jobs):
+def test_reading_a_result_that_was_not_kept_suggests_the_keep_result_option(jobs):
     sent = jobs.dispatch(Note("plain"))
     drain(jobs)
 
@@ -75,7 +75,7 @@ def test_without_keep_result_the_error_says_what_to_add(jobs):
 
 
 @on(*QUEUED)
-def test_the_status_follows_the_attempts(jobs):
+def test_job_status_is_updated_on_each_attempt(jobs):
     seen = []
 
     @jobs.task("flaky", keep_result=60, max_attempts=2, backoff=0)
@@ -96,7 +96,7 @@ def test_the_status_follows_the_attempts(jobs):
 
 
 @on(*QUEUED)
-def test_find_job_follows_the_first_id_during_concurrent_retries(jobs, travel, monkeypatch):
+def test_find_job_resolves_the_original_id_during_concurrent_retries(jobs, travel, monkeypatch):
     driver, failures, pending, countdown = jobs.driver(), [], [], []
 
     @jobs.task("export", keep_result=100 * DAY, max_attempts=1, unique=True)
@@ -245,7 +245,7 @@ def test_fields_named_like_the_options_remain_fields(shop, jobs, caplog):
 
 
 @on(*EVERYWHERE)
-def test_a_link_reads_the_result_of_an_earlier_link_a_day_later(jobs, echo, travel, store):
+def test_chain_link_can_read_an_earlier_result_a_day_later(jobs, echo, travel, store):
     seen = []
     other = jobs.task("other", keep_result=1)(lambda: "other")
     read = jobs.task("read")(lambda: seen.extend(jobs.results(echo)))
@@ -321,7 +321,7 @@ def test_sync_reports_a_failure(jobs):
 
 
 @on(*STORES)
-def test_a_retry_with_changed_fields_keeps_the_first_id_and_the_steps(shop, jobs):
+def test_edited_retry_keeps_the_original_id_and_completed_steps(shop, jobs):
     @jobs.task("divide", keep_result=60, max_attempts=1)
     def divide(by: int):
         return current_job.step("base", lambda: 10 + by) / by
@@ -337,7 +337,7 @@ def test_a_retry_with_changed_fields_keeps_the_first_id_and_the_steps(shop, jobs
 
 @on(*EVERYWHERE)
 @pytest.mark.parametrize("view", ["reads", "writes", "begins"])
-def test_a_result_shows_what_the_job_committed_and_not_the_views_snapshot(shop, jobs, store, view):
+def test_result_reflects_committed_data_instead_of_the_callers_snapshot(shop, jobs, store, view):
     old = shop.add_order("old")
     key = old.id
     shop.session.rollback()

@@ -107,7 +107,7 @@ def test_an_open_circuit_releases_the_job_instead_of_dropping_it(shop, jobs, sta
 
 @on(*QUEUED)
 @pytest.mark.parametrize("raises", [False, True])
-def test_a_condition_that_a_step_made_true_does_not_skip_the_rest(shop, jobs, start, raises):
+def test_skip_condition_made_true_by_a_step_does_not_skip_remaining_steps(shop, jobs, start, raises):
     start(Skip.when(lambda job: shop.noted), raises=raises)
 
     drain(jobs)
@@ -145,7 +145,7 @@ def test_a_retry_that_has_not_passed_a_checkpoint_can_be_skipped(shop, jobs, kee
 
 
 @on(*QUEUED)
-def test_a_first_page_that_commits_and_then_raises_is_not_dropped(shop, jobs):
+def test_job_that_commits_and_raises_on_its_first_page_is_not_dropped(shop, jobs):
     jobs.limiter("imports", lambda job: Limit.per_day(1).rolling())
 
     @jobs.task("import", middleware=[RateLimited("imports", drop=True)], backoff=0)
@@ -223,7 +223,7 @@ def test_reading_a_column_of_a_deleted_row_fails_the_job_with_a_hint(shop, jobs,
 
 
 @on(*QUEUED)
-def test_failed_is_called_after_the_first_attempt_has_deleted_its_row(shop, jobs, erase):
+def test_failed_hook_runs_even_if_the_first_attempt_deleted_its_row(shop, jobs, erase):
     job = erase(lambda order: 1 / 0, max_attempts=1)
     key = job.order.id
     jobs.dispatch(job)

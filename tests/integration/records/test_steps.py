@@ -214,7 +214,7 @@ def test_a_modified_or_copied_record_fails_the_job(jobs):
         assert jobs.find_job(sent).state == "failed"
 
 
-def test_a_record_signed_with_a_newer_key_is_left_to_a_worker_that_has_it(shop, jobs, open_shop, travel):
+def test_job_is_released_if_its_record_is_signed_with_a_newer_key(shop, jobs, open_shop, travel):
     rotated = open_shop(url=shop.url, TESTING=True, SECRET_KEY="new", SECRET_KEY_FALLBACKS=[shop.app.secret_key])
     register_releasing(rotated.jobs)
     jobs.dispatch(register_releasing(jobs)())
@@ -334,7 +334,7 @@ def test_middleware_that_swallows_an_error_does_not_complete_the_job(shop, jobs,
 
 
 @pytest.mark.parametrize("resume", [False, True])
-def test_a_decorator_decides_whether_its_async_function_is_awaited(jobs, resume):
+def test_decorated_async_step_is_awaited_only_if_its_wrapper_is_async(jobs, resume):
     @jobs.task("blocking", keep_result=60)
     def run_blocking():
         return [current_job.step(name, blocking(asyncio.sleep), 0, name) for name in "ab"]
@@ -349,7 +349,7 @@ def test_a_decorator_decides_whether_its_async_function_is_awaited(jobs, resume)
 
 
 @on(*EVERYWHERE)
-def test_a_step_stores_one_batch_and_returns_it_in_every_attempt(shop, jobs, store):
+def test_step_dispatches_a_batch_once_and_returns_it_on_every_attempt(shop, jobs, store):
     seen = []
 
     @jobs.task("campaign", backoff=0, keep_result=60)
@@ -429,9 +429,7 @@ def test_a_crash_point_that_is_never_reached_is_reported(jobs):
 
 
 @on(*QUEUED)
-def test_a_job_that_yielded_keeps_its_key_and_partition_and_outlives_its_cancelled_batch(
-    shop, jobs, use_half_the_timeout
-):
+def test_yielded_job_keeps_its_key_and_partition_and_survives_batch_cancellation(shop, jobs, use_half_the_timeout):
     @jobs.task("member", unique=True, unique_id=str, partition_key=lambda name: "one")
     def member(name):
         current_job.step(f"{name}1", use_half_the_timeout)

@@ -134,7 +134,7 @@ def test_a_stopped_job_fails_its_chain_and_its_batch(shop, jobs, stopped_job):
 
 
 @on(*QUEUED)
-def test_a_job_released_before_its_worker_saw_the_request_does_not_restart(shop, jobs, travel):
+def test_job_released_before_its_worker_sees_the_stop_request_does_not_restart(shop, jobs, travel):
     sent = jobs.dispatch(Burst("x"))
     reservation = pop_one(jobs.driver())
     assert jobs.stop(sent)
@@ -171,7 +171,7 @@ def test_a_job_released_between_cancel_and_stop_is_still_stopped(shop, jobs):
     assert shop.noted == ["x failed: JobStopped"]
 
 
-def test_a_stopped_job_that_would_be_skipped_fails_too(shop, jobs):
+def test_stopped_job_fails_instead_of_being_skipped(shop, jobs):
     batch = jobs.batch([Burst("x")])
     reservation = pop_one(jobs.driver())
     assert jobs.stop(reservation.envelope.id)
@@ -196,7 +196,7 @@ def test_a_manual_retry_of_a_stopped_job_runs(shop, jobs, stopped_job):
     assert shop.noted[-1] == "completed"
 
 
-def test_a_request_does_not_apply_to_a_later_job_with_the_same_id(shop, jobs, travel):
+def test_stop_request_does_not_apply_to_a_later_job_with_the_same_id(shop, jobs, travel):
     sent = jobs.dispatch(Note("first"))
     release(jobs, pop_one(jobs.driver()))
     assert jobs.stop(sent)
@@ -208,7 +208,7 @@ def test_a_request_does_not_apply_to_a_later_job_with_the_same_id(shop, jobs, tr
     drain(jobs)[-1].assert_done()
 
 
-def test_a_request_from_an_earlier_release_also_applies_to_later_attempts(jobs):
+def test_stop_request_from_an_older_version_also_applies_to_later_attempts(jobs):
     sent = jobs.dispatch(Burst("x"))
     release(jobs, pop_one(jobs.driver()), delay=0)
     jobs.driver().write_notes([NewNote("orders", f"stop/{sent.id}", '{"attempt": 1, "by": "cy"}', HOURS)])
@@ -216,7 +216,7 @@ def test_a_request_from_an_earlier_release_also_applies_to_later_attempts(jobs):
     jobs.work_one().assert_failed_with(JobStopped, "by cy")
 
 
-def test_a_successful_first_attempt_reads_no_request(shop, jobs, monkeypatch):
+def test_successful_first_attempt_does_not_check_for_stop_requests(shop, jobs, monkeypatch):
     failed = jobs.dispatch(Burst("x", times=1), max_attempts=1)
     drain(jobs)
     command(shop, "retry", failed.id)
@@ -226,7 +226,7 @@ def test_a_successful_first_attempt_reads_no_request(shop, jobs, monkeypatch):
     assert [result.error for result in drain(jobs)] == [None, None]
 
 
-def test_a_stopped_job_does_not_start_while_its_request_cannot_be_read(shop, jobs, stopped_job, monkeypatch):
+def test_job_does_not_start_while_its_stop_request_is_unreadable(shop, jobs, stopped_job, monkeypatch):
     jobs.dispatch(stopped_job("raise"))
     with monkeypatch.context() as patch:
         break_note_reads(jobs, patch, ConnectionLost("The store is unavailable."))
@@ -237,7 +237,7 @@ def test_a_stopped_job_does_not_start_while_its_request_cannot_be_read(shop, job
     assert "completed" not in shop.noted
 
 
-def test_retries_run_without_the_privilege_to_read_requests(jobs, monkeypatch):
+def test_retries_run_without_permission_to_read_stop_requests(jobs, monkeypatch):
     break_note_reads(jobs, monkeypatch, StoreRefused("permission denied"))
     jobs.dispatch(Burst("x", times=1))
 
@@ -261,7 +261,7 @@ def first_id(shop, jobs):
 
 @on(*QUEUED)
 @pytest.mark.parametrize("is_deferred", [False, True])
-def test_cancel_follows_the_first_id(shop, jobs, first_id, is_deferred):
+def test_cancel_accepts_the_original_id_of_a_retried_job(shop, jobs, first_id, is_deferred):
     if is_deferred:
         add(shop, "changed")
     cancellation = jobs.cancel(first_id)
@@ -273,7 +273,7 @@ def test_cancel_follows_the_first_id(shop, jobs, first_id, is_deferred):
 
 
 @on(*QUEUED)
-def test_stop_and_run_now_follow_the_first_id(jobs, first_id):
+def test_stop_and_run_now_accept_the_original_id_of_a_retried_job(jobs, first_id):
     release(jobs, pop_one(jobs.driver()))
 
     assert jobs.run_now(first_id)
@@ -282,7 +282,7 @@ def test_stop_and_run_now_follow_the_first_id(jobs, first_id):
     jobs.work_one().assert_failed_with(JobStopped)
 
 
-def test_commands_follow_the_first_id(shop, jobs, first_id, monkeypatch):
+def test_commands_accept_the_original_id_of_a_retried_job(shop, jobs, first_id, monkeypatch):
     monkeypatch.setattr("flask_jobs.cli.workers._WAIT_SECONDS", 0.0)
     current = [jobs.find_job(first_id).id]
     release(jobs, pop_one(jobs.driver()))
@@ -293,7 +293,7 @@ def test_commands_follow_the_first_id(shop, jobs, first_id, monkeypatch):
 
 
 @pytest.mark.parametrize(("action", "key"), [("promote", "due"), ("stop", "stopping"), ("cancel", "cancelled")])
-def test_the_dashboard_follows_the_first_id(shop, jobs, first_id, action, key):
+def test_dashboard_accepts_the_original_id_of_a_retried_job(shop, jobs, first_id, action, key):
     shop.app.register_blueprint(jobs.dashboard(authorize=lambda: Access("ada", "act")), url_prefix="/ops")
     current = jobs.find_job(first_id).id
     release(jobs, pop_one(jobs.driver()))

@@ -85,7 +85,7 @@ def test_an_outage_longer_than_the_lease_uses_an_attempt(shop, jobs, outage, sha
 @on(*STORES)
 @pytest.mark.parametrize("shape", [with_result, in_step, before_step])
 @pytest.mark.parametrize("error", [ConnectionLost, StoreRefused])
-def test_a_record_that_an_available_store_rejects_fails_the_job_once(shop, jobs, outage, shape, error):
+def test_job_fails_without_a_retry_if_the_store_rejects_its_record(shop, jobs, outage, shape, error):
     dispatch(jobs, shape, lambda: outage(10**6, RECORD_WRITES, error))
     (result,) = drain(jobs)
 
@@ -103,7 +103,7 @@ def test_a_step_is_stored_even_if_a_timeout_interrupts_the_write(shop, jobs, out
 
 @on(*SERVERS)
 @pytest.mark.parametrize("shape", [with_result, in_step, before_step, after_step])
-def test_losing_a_connection_that_only_read_does_not_rerun_the_job(shop, jobs, shape):
+def test_losing_a_connection_with_no_writes_does_not_rerun_the_job(shop, jobs, shape):
     def read_and_disconnect():
         shop.session.scalars(sa.select(Order)).all()
         shop.session.connection().connection.dbapi_connection.close()

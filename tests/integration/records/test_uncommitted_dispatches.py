@@ -96,7 +96,7 @@ def test_a_missing_commit_is_an_error_that_names_the_job(open_store, caplog, kin
 
 
 @on("postgresql")
-def test_a_write_inside_a_function_needs_a_commit_too(shop, caplog):
+def test_write_inside_a_sql_function_also_requires_a_commit(shop, caplog):
     request(shop, lambda: (dispatch_after_setting(shop), shop.session.execute(sa.text("SELECT lo_create(0)"))))
 
     assert (shop.noted, levels(caplog)) == ([], [logging.ERROR])
@@ -143,7 +143,7 @@ ENDINGS = {"return": int, "delete": lambda: current_job.delete(), "raise": lambd
 
 
 @pytest.mark.parametrize("ending", ENDINGS)
-def test_a_job_stores_its_follow_up_unless_it_raises(shop, jobs, ending):
+def test_follow_up_job_is_stored_unless_the_parent_job_raises(shop, jobs, ending):
     @jobs.task("first", max_attempts=1)
     def first():
         dispatch_after_setting(shop)

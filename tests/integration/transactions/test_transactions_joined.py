@@ -189,7 +189,7 @@ def test_read_only_session_without_an_outer_transaction_pushes_after_commit(shop
     assert outbox.log == [("after", ["A"])]
 
 
-def test_write_counts_for_all_sessions_joined_to_the_connection(make_session, make_outbox, model):
+def test_write_is_tracked_for_every_session_joined_to_the_connection(make_session, make_outbox, model):
     first, second = make_session("rollback_only"), make_session("rollback_only")
     first.scalars(sa.select(model)).all()
     second.scalars(sa.select(model)).all()

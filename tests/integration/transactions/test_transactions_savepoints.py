@@ -144,7 +144,7 @@ def test_each_thread_has_its_own_transaction(make_shop, make_outbox, kind):
     assert shop.orders == ["commit"]
 
 
-def test_a_commit_with_savepoints_still_open_commits_them_all(stored):
+def test_commit_includes_jobs_from_open_savepoints(stored):
     stored.add("outer")
     stored.dispatch("A")
     stored.session.begin_nested()

@@ -34,7 +34,7 @@ def test_then_and_finally_run_once_when_all_members_succeed(stage: Stage) -> Non
     assert batch.state().name == "statements"
 
 
-def test_the_first_failure_cancels_the_rest(queued: Stage) -> None:
+def test_first_failure_cancels_the_remaining_members(queued: Stage) -> None:
     batch = queued.batch([Step("1"), Step("2", does="fail"), Step("3"), Step("4")], **CALLBACKS)
     queued.work()
 
@@ -68,7 +68,7 @@ def test_members_are_counted_for_every_outcome(queued: Stage) -> None:
     assert "then" not in queued.noted
 
 
-def test_a_retried_member_keeps_its_batch(queued: Stage) -> None:
+def test_retried_member_stays_in_its_batch(queued: Stage) -> None:
     batch = queued.batch([Step("1", failures=1)], allow_failures=True, **CALLBACKS)
     queued.work()
     before = counts(batch)
@@ -220,7 +220,7 @@ def test_a_member_may_cancel_its_batch(stage: Stage) -> None:
     assert counts(batch) == (0, 1, 0, 1)
 
 
-def test_a_batch_waits_for_the_commit(stage: Stage) -> None:
+def test_batch_is_deferred_until_commit(stage: Stage) -> None:
     session = stage.shop.session
     session.add(Order())
     session.flush()

@@ -5,7 +5,7 @@ from tests.support.apps import Order
 from .conftest import Stage
 
 
-def test_the_next_job_of_the_partition_is_ready_after_the_commit(queued: Stage) -> None:
+def test_cancelling_a_job_unblocks_its_partition_after_the_commit(queued: Stage) -> None:
     @queued.shop.jobs.task("book", partition_key=lambda: "account")
     def book() -> None: ...
 

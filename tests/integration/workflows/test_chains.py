@@ -154,7 +154,7 @@ def test_job_on_a_different_connection_than_its_workflow_is_rejected(jobs_shop: 
     assert (jobs_shop.noted, jobs_shop.stored()) == ([], [])
 
 
-def test_a_chain_goes_to_the_connection_of_its_first_link(jobs_shop: InProcessShop) -> None:
+def test_chain_uses_the_connection_of_its_first_link(jobs_shop: InProcessShop) -> None:
     jobs_shop.jobs.register("step")(Step)
     jobs_shop.jobs.register("at-once")(AtOnce)
 

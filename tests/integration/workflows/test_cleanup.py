@@ -42,7 +42,7 @@ def delete_matching(stage: Stage, text: str) -> None:
 
 
 @pytest.mark.parametrize("how", ["prune", "flush", "flush a partition", "keep_failed", "search"])
-def test_cleanup_starts_no_job(queued: Stage, how: str) -> None:
+def test_cleanup_does_not_trigger_callbacks_or_chain_links(queued: Stage, how: str) -> None:
     queued.shop.jobs.register("in-order")(InOrder)
     member = (InOrder if how == "flush a partition" else Step)("member", "fail")
     queued.batch([member], then=Step("then"), finally_=Step("finally"), allow_failures=True)
@@ -65,7 +65,7 @@ def test_cleanup_starts_no_job(queued: Stage, how: str) -> None:
     assert (queued.driver.count_failed(), queued.driver.batches()) == (0, [])
 
 
-def test_forgetting_the_last_failed_member_runs_then(queued: Stage) -> None:
+def test_forgetting_the_last_failed_member_runs_the_then_callback(queued: Stage) -> None:
     queued.batch([Step("member", "fail")], then=Step("then"), allow_failures=True)
     queued.work()
 

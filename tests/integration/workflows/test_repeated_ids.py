@@ -23,7 +23,7 @@ def test_reusing_the_id_of_a_cancelled_job_returns_a_falsy_result(queued: Stage,
     assert queued.driver.find(first.id) is None
 
 
-def test_an_id_cancelled_in_the_same_transaction_is_reported_at_the_commit(
+def test_reusing_an_id_cancelled_in_the_same_transaction_is_reported_on_commit(
     queued: Stage, caplog: pytest.LogCaptureFixture
 ) -> None:
     first = queued.dispatch(Step("a"), delay=60)

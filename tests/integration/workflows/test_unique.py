@@ -15,7 +15,7 @@ from tests.support.apps import InProcessShop, Order, Ship, note
 from .conftest import Once, Stage, UntilRunning
 
 
-def test_duplicate_is_falsy_and_names_the_queued_job(queued: Stage) -> None:
+def test_duplicate_result_is_falsy_and_identifies_the_queued_job(queued: Stage) -> None:
     first, again, other = (queued.dispatch(Once(word)) for word in ("a", "a", "b"))
 
     assert bool(first), bool(other)
@@ -103,7 +103,7 @@ def test_delayed_job_holds_its_key(queued: Stage) -> None:
     assert queued.dispatch(Once("a")).holder == first.id
 
 
-def test_a_rollback_leaves_no_key(queued: Stage) -> None:
+def test_rollback_releases_the_unique_key(queued: Stage) -> None:
     session = queued.shop.session
     session.add(Order())
     session.flush()
@@ -121,7 +121,7 @@ def test_a_rollback_leaves_no_key(queued: Stage) -> None:
     assert queued.dispatch(Once("a"))
 
 
-def test_an_exception_in_a_request_leaves_no_key(queued: Stage) -> None:
+def test_exception_in_a_request_releases_the_unique_key(queued: Stage) -> None:
     @queued.shop.app.post("/")
     def order() -> str:
         queued.shop.session.add(Order())
@@ -207,7 +207,7 @@ def test_key_derived_from_a_row_is_freed_when_the_row_is_deleted(queued: Stage) 
     assert again_id is not None
 
 
-def test_a_failed_job_is_not_retried_while_another_one_holds_its_key(queued: Stage) -> None:
+def test_failed_job_is_not_retried_while_a_different_job_holds_its_key(queued: Stage) -> None:
     failed = queued.dispatch(Once("a", does="fail"))
     queued.work()
     holder = queued.dispatch(Once("a"))

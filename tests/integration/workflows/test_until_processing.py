@@ -19,7 +19,7 @@ def start_holder(stage: Stage) -> None:
     assert stage.driver.give_back_key(pop_one(stage.driver))
 
 
-def test_a_job_is_stored_if_the_holder_starts_before_the_commit(queued: Stage) -> None:
+def test_job_is_stored_if_the_key_holder_starts_before_the_commit(queued: Stage) -> None:
     queued.dispatch(UntilRunning("a"))
     queued.shop.session.add(Order())
     second, third = (queued.dispatch(UntilRunning("a")) for _ in range(2))
@@ -33,7 +33,7 @@ def test_a_job_is_stored_if_the_holder_starts_before_the_commit(queued: Stage) -
 
 @pytest.mark.parametrize("queued", ["postgresql"], indirect=True)
 @pytest.mark.parametrize("chained", [False, True])
-def test_a_job_is_stored_if_the_holder_starts_between_insert_and_commit(queued: Stage, chained: bool) -> None:
+def test_job_is_stored_if_the_key_holder_starts_between_insert_and_commit(queued: Stage, chained: bool) -> None:
     session = queued.shop.session
     queued.dispatch(UntilRunning("a"))
     session.add(Order())
@@ -73,7 +73,7 @@ def test_a_joined_session_does_not_wait_for_a_key_of_its_outer_transaction(queue
 
 
 @pytest.mark.parametrize("queued", ["database", "redis", "postgresql"], indirect=True)
-def test_the_holder_sees_a_change_committed_after_its_rows_were_loaded(queued: Stage) -> None:
+def test_key_holder_sees_a_change_committed_after_its_rows_were_loaded(queued: Stage) -> None:
     @queued.shop.jobs.register("index")
     class Index(Ship):
         unique = "until_processing"

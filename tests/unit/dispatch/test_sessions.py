@@ -66,7 +66,7 @@ def test_current_session_is_created_once(sessions):
     assert sessions.current() is session
 
 
-def test_existing_does_not_create_a_session(sessions):
+def test_looking_up_the_existing_session_does_not_create_one(sessions):
     assert sessions.existing() is None
     assert sessions.existing() is None
 
@@ -79,11 +79,11 @@ def test_existing_returns_none_without_an_app_context(session_app):
     assert session_app.sessions.existing() is None
 
 
-def test_removing_without_an_app_context_does_nothing(session_app):
+def test_remove_is_a_no_op_without_an_app_context(session_app):
     session_app.sessions.remove()
 
 
-def test_setting_aside_without_an_app_context_does_nothing(session_app):
+def test_set_aside_is_a_no_op_without_an_app_context(session_app):
     with session_app.sessions.set_aside():
         assert session_app.sessions.existing() is None
 
@@ -146,7 +146,7 @@ def test_session_created_inside_set_aside_does_not_outlive_the_block(sessions):
     assert sessions.existing() is None
 
 
-def test_setting_aside_can_be_nested(sessions):
+def test_set_aside_blocks_can_be_nested(sessions):
     outer = sessions.current()
 
     with sessions.set_aside():
@@ -226,7 +226,7 @@ def test_remove_closes_other_sessions_when_one_fails_to_close():
         db.engine.dispose()
 
 
-def test_a_factory_without_an_engine_has_no_engine(make_sessions):
+def test_engine_is_none_for_an_unbound_session_factory(make_sessions):
     assert make_sessions(scoped_session(sessionmaker())).engine() is None
 
 

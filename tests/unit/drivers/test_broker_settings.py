@@ -68,7 +68,7 @@ def test_omitted_url_parts_use_the_rabbitmq_defaults():
     assert whole == Address("host", 7, "a@b", "c/", "/shop", tls={"server_hostname": "host"})
 
 
-def test_broker_connections_remember_ids_for_a_day():
+def test_broker_connections_deduplicate_ids_for_a_day_by_default():
     app = app_with(
         rabbit={"driver": "rabbitmq", "store": "database"},
         other={"driver": "rabbitmq", "store": "redis"},

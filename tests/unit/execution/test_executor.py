@@ -180,7 +180,7 @@ def test_timeout_outcome_carries_the_limit(app: App):
     assert app.run(job(raising(error), timeout=7)).outcome == TimedOut(7.0, error)
 
 
-def test_current_job_fail_is_unretryable_and_keeps_the_error(app: App):
+def test_current_job_fail_marks_the_error_as_unretryable(app: App):
     error = ValueError("bad order")
 
     attempt = app.run(job(lambda self: current_job.fail(error)))
@@ -301,17 +301,17 @@ def test_the_first_middleware_is_the_outermost(app: App):
     assert app.calls[2:-2] == ["one in", "two in", "handle", "two out", "one out"]
 
 
-def test_middleware_that_omits_call_next_skips_the_job_and_is_named(app: App):
+def test_middleware_that_omits_call_next_is_named_in_the_skip_reason(app: App):
     attempt = app.run(job_with_middleware(lambda call_next: None))
 
     assert attempt.outcome == Skipped("Layer did not call call_next()")
 
 
-def test_middleware_release_before_the_body_is_marked_not_started(app: App):
+def test_middleware_release_before_handle_is_marked_as_not_started(app: App):
     assert app.run(job_with_middleware(raising(ReleaseJob(5, "full")))).outcome == Released(5, "full", started=False)
 
 
-def test_middleware_release_after_the_body_is_marked_started(app: App):
+def test_middleware_release_after_handle_is_marked_as_started(app: App):
     def layer(call_next: Callable[[], None]) -> None:
         call_next()
         raise ReleaseJob(5, "again")
@@ -345,7 +345,7 @@ def test_no_middleware_can_swallow_or_replace_a_timeout_or_an_interruption(
     assert isinstance(app.run(job_with_middleware(replace, raising(abort))).outcome, kind)
 
 
-def test_body_runs_once_even_if_middleware_calls_call_next_twice(app: App):
+def test_handle_runs_once_even_if_middleware_calls_call_next_twice(app: App):
     starts: list[int] = []
 
     def layer(call_next: Callable[[], None]) -> None:
@@ -368,7 +368,7 @@ def test_async_middleware_is_an_error(app: App):
     assert "coroutine" in str(attempt.outcome.error)
 
 
-def test_timer_covers_only_middleware_and_body(app: App):
+def test_timeout_covers_only_middleware_and_handle(app: App):
     def timer(limit: float, body: Callable[[], None], *, grace: float = 0) -> None:
         app.calls.append(f"timer {limit:g}")
         body()
@@ -402,7 +402,7 @@ def test_there_is_no_current_job_after_the_attempt(app: App):
         _ = current_job.id
 
 
-def test_current_job_is_stopping_when_the_worker_is(app: App):
+def test_stopping_flag_is_set_while_the_worker_shuts_down(app: App):
     seen: list[bool] = []
 
     app.run(job(lambda self: seen.append(current_job.stopping)), is_stopping=lambda: True)
@@ -413,7 +413,7 @@ def test_current_job_is_stopping_when_the_worker_is(app: App):
 @pytest.mark.parametrize(
     ("limit", "elapsed", "is_near"), [(10, 8.9, False), (10, 9.1, True), (1000, 994, False), (1000, 996, True)]
 )
-def test_current_job_is_stopping_shortly_before_the_time_limit(
+def test_stopping_flag_is_set_shortly_before_the_timeout(
     app: App, limit: float, elapsed: float, is_near: bool, monkeypatch: pytest.MonkeyPatch
 ):
     seen: list[bool] = []
@@ -429,7 +429,7 @@ def test_current_job_is_stopping_shortly_before_the_time_limit(
     assert seen == [is_near]
 
 
-def test_progress_goes_to_the_reporter(app: App):
+def test_progress_is_passed_to_the_reporter(app: App):
     reports: list[Progress] = []
 
     app.run(job(lambda self: current_job.progress(1, 2, "half")), report=reports.append)
@@ -476,7 +476,7 @@ def test_job_does_not_inherit_the_workers_context_variables(app: App):
 # Signals
 
 
-def test_job_processing_is_sent_inside_the_app_context_before_the_body(app: App):
+def test_job_processing_is_sent_inside_the_app_context_before_handle(app: App):
     def receive(sender: App, job: Job, **facts: object) -> None:
         sender.calls.append("processing")
 

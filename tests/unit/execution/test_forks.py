@@ -33,7 +33,7 @@ def raising() -> None:
     ("last", "code"),
     [(nothing, 0), (exiting(None), 0), (exiting(7), 7), (exiting("a complaint"), 1), (raising, 1)],
 )
-def test_forked_child_exits_after_the_body_and_the_parent_continues(
+def test_forked_child_exits_after_handle_and_the_parent_continues(
     harness: WorkerHarness, last: Callable[[], None], code: int
 ) -> None:
     exit_codes: list[int] = []

@@ -97,7 +97,7 @@ def test_worker_death_after_an_expired_lease_backs_off():
 # Releases
 
 
-def test_release_before_the_body_refunds_the_attempt_and_counts_as_a_release():
+def test_release_before_handle_refunds_the_attempt_and_counts_as_a_release():
     result = released(
         decide(reservation(attempts=1), Released(30, "rate limited", started=False), options(max_attempts=1))
     )
@@ -107,13 +107,13 @@ def test_release_before_the_body_refunds_the_attempt_and_counts_as_a_release():
     assert result.entry == Entry(Event.RELEASED, NOW, 1, "rate limited", NOW + 30)
 
 
-def test_release_from_the_body_counts_as_an_attempt_and_not_as_a_release():
+def test_release_from_handle_counts_as_an_attempt_and_not_as_a_release():
     result = released(decide(reservation(attempts=1), Released(30, "not yet", started=True)))
 
     assert result.counters == Counters(attempts=1, releases=0)
 
 
-def test_release_from_the_body_on_the_last_attempt_fails_the_job():
+def test_release_from_handle_on_the_last_attempt_fails_the_job():
     result = failed(decide(reservation(attempts=3), Released(0, "not yet", started=True), options(max_attempts=3)))
 
     assert result.error.type.endswith("MaxAttemptsExceeded")
@@ -121,7 +121,7 @@ def test_release_from_the_body_on_the_last_attempt_fails_the_job():
     assert result.entry == Entry(Event.RELEASED, NOW, 3, "not yet")
 
 
-def test_release_with_spends_counts_as_both_an_attempt_and_a_release():
+def test_release_configured_to_use_an_attempt_increments_both_counters():
     result = released(
         decide(reservation(attempts=1), Released(30, "busy", started=False, spends=True), options(max_attempts=2))
     )
@@ -129,7 +129,7 @@ def test_release_with_spends_counts_as_both_an_attempt_and_a_release():
     assert (result.counters.attempts, result.counters.releases) == (1, 1)
 
 
-def test_release_with_spends_on_the_last_attempt_fails_the_job():
+def test_release_that_uses_the_last_attempt_fails_the_job():
     result = failed(
         decide(reservation(attempts=2), Released(30, "busy", started=False, spends=True), options(max_attempts=2))
     )
@@ -156,7 +156,7 @@ def test_release_counter_does_not_overflow_at_forty_thousand():
     assert result.counters.releases == 40_001
 
 
-def test_a_deadline_bounds_releases():
+def test_release_past_the_deadline_fails_the_job():
     held = reservation(retry_until=NOW + 60)
 
     within = decide(held, Released(60, "rate limited", started=False))
@@ -185,7 +185,7 @@ def test_error_on_the_last_attempt_fails_the_job_with_the_original_error():
     assert result.entry == Entry(Event.ERROR, NOW, 3, "ValueError: boom")
 
 
-def test_max_exceptions_fails_before_the_attempts_are_spent():
+def test_max_exceptions_fails_the_job_before_its_attempts_are_exhausted():
     job_options = options(max_attempts=10, max_exceptions=2)
 
     assert isinstance(decide(reservation(attempts=5, errors=0), Raised(BOOM), job_options), Release)
@@ -365,7 +365,7 @@ def test_job_alternating_between_unknown_and_newer_eventually_fails():
 # Rejection before running
 
 
-def test_job_with_exhausted_attempts_is_rejected_with_the_causes():
+def test_max_attempts_error_lists_why_each_attempt_failed():
     expired = Entry(Event.LEASE_EXPIRED, NOW - 5, 3, "the worker fell silent")
     held = reservation(attempts=4, history=(*entries(Event.ERROR, 1), expired))
 
@@ -468,7 +468,7 @@ class Lifecycle:
 
 
 @given(LIMITS, st.none() | st.floats(NOW, NOW + 500), st.lists(OUTCOMES, max_size=80))
-def test_body_never_starts_more_often_than_max_attempts_allows(limits, deadline, outcomes):
+def test_handle_never_runs_more_often_than_max_attempts_allows(limits, deadline, outcomes):
     lifecycle = Lifecycle(limits, deadline)
     for outcome in outcomes:
         if lifecycle.end is None:

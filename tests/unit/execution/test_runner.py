@@ -29,7 +29,7 @@ def test_deadline_that_passes_while_the_job_is_prefetched_fails_it(harness: Work
     assert "deadline" in late.settlement.error.message
 
 
-def test_run_neither_settles_nor_reports_the_result(harness: WorkerHarness):
+def test_runner_neither_settles_the_job_nor_reports_its_result(harness: WorkerHarness):
     harness.register("demo", lambda self: None)
 
     finished = runner(harness).run(delivery(waited=0))

@@ -20,7 +20,7 @@ except JobInterrupted:
 """
 
 
-def test_code_runs_under_a_profiler_after_a_job_in_a_thread():
+def test_profiling_still_works_after_a_job_runs_in_a_thread():
     result = subprocess.run([sys.executable, "-c", PROFILED], capture_output=True, text=True, timeout=60)
 
     assert result.stdout == "after a success\nafter an interruption\n", result.stderr

@@ -32,7 +32,7 @@ def spin(seconds: float) -> None:
         pass
 
 
-def test_body_is_aborted_at_its_time_limit(alarm: SignalTimer):
+def test_job_is_aborted_at_its_time_limit(alarm: SignalTimer):
     began = clock.monotonic()
 
     with pytest.raises(JobTimeout, match="time limit"):
@@ -54,14 +54,14 @@ def test_limit_of_0_disables_the_timeout(alarm: SignalTimer):
     alarm(0, lambda: spin(0.02))
 
 
-def test_timer_is_cancelled_when_the_body_returns(alarm: SignalTimer):
+def test_timer_is_cancelled_when_the_job_returns(alarm: SignalTimer):
     alarm(0.02, lambda: None)
 
     spin(0.06)
     assert signal.getitimer(signal.ITIMER_REAL)[0] > 1 or signal.getitimer(signal.ITIMER_REAL)[0] == 0
 
 
-def test_error_from_the_body_propagates(alarm: SignalTimer):
+def test_error_from_the_job_propagates(alarm: SignalTimer):
     with pytest.raises(ZeroDivisionError):
         alarm(10, lambda: print(1 / 0))
 
@@ -96,7 +96,7 @@ def run_a_loop() -> None:
 
 
 @pytest.mark.parametrize("wait", [lambda: time.sleep(10), run_a_loop], ids=["plain", "event loop"])
-def test_body_waiting_on_a_greenlet_times_out(alarm: SignalTimer, wait: Callable[[], None]):
+def test_job_waiting_on_a_greenlet_times_out(alarm: SignalTimer, wait: Callable[[], None]):
     greenlet = pytest.importorskip("greenlet")  # Playwright's sync API runs its event loop in one
 
     began = clock.monotonic()
@@ -125,7 +125,7 @@ def test_timeout_never_escapes_the_timed_region(alarm: SignalTimer):
     assert survived > 20
 
 
-def test_timeout_is_raised_inside_the_body_however_short_the_limit(alarm: SignalTimer):
+def test_very_short_timeout_is_still_raised_inside_the_timed_region(alarm: SignalTimer):
     stacks: list[list[str]] = []
 
     def body() -> None:
@@ -141,7 +141,7 @@ def test_timeout_is_raised_inside_the_body_however_short_the_limit(alarm: Signal
     assert all("_inside" in stack for stack in stacks)
 
 
-def test_alarm_after_the_body_is_ignored(alarm: SignalTimer):
+def test_alarm_after_the_job_finishes_is_ignored(alarm: SignalTimer):
     with pytest.raises(JobTimeout):
         alarm(0.001, lambda: spin(1))
     before = signal.getitimer(signal.ITIMER_REAL)
@@ -175,7 +175,7 @@ def test_timeout_swallowed_by_a_finalizer_is_raised_again(alarm: SignalTimer, mo
     assert finalized
 
 
-def test_interrupt_aborts_a_body_without_a_limit(alarm: SignalTimer):
+def test_interrupt_aborts_a_job_that_has_no_timeout(alarm: SignalTimer):
     timer = threading.Timer(0.05, os.kill, (os.getpid(), signal.SIGUSR1))
     previous = signal.signal(signal.SIGUSR1, lambda number, frame: alarm.interrupt())
     try:
@@ -187,7 +187,7 @@ def test_interrupt_aborts_a_body_without_a_limit(alarm: SignalTimer):
         signal.signal(signal.SIGUSR1, previous)
 
 
-def test_no_body_starts_after_an_interrupt(alarm: SignalTimer):
+def test_no_job_starts_after_an_interrupt(alarm: SignalTimer):
     ran: list[int] = []
     alarm.interrupt()
 

@@ -105,7 +105,7 @@ def test_queue_draining_after_a_burst_is_not_reported_as_growing() -> None:
     assert finding.problem.endswith("It will be empty in about 90 s.")
 
 
-def test_urgent_findings_are_ranked_by_affected_jobs_below_the_store() -> None:
+def test_store_findings_rank_first_and_urgent_ones_follow_by_affected_jobs() -> None:
     affected = {"store": 0, "stopped-partition": 500, "unserved-queue": 2, "late-queue": 9_000}
 
     ranked = worst_first(Finding(kind, "", affected=affected[kind]) for kind in sorted(affected))

@@ -87,7 +87,7 @@ def test_warning_names_the_base_class_with_the_misspelling() -> None:
         "url",
     ],
 )
-def test_an_attribute_unlike_any_option_causes_no_warning(name: str) -> None:
+def test_attribute_that_resembles_no_option_causes_no_warning(name: str) -> None:
     assert register(mail_with(**{name: "x"})) == []
 
 

@@ -17,7 +17,9 @@ from flask_jobs import InvalidArgument, next_tick
     ],
 )
 @pytest.mark.parametrize("zone", ["Europe/Berlin", ZoneInfo("Europe/Berlin")])
-def test_the_next_tick_follows_the_time_zone_and_is_in_utc(after: str, expected: str, zone: str | ZoneInfo) -> None:
+def test_next_tick_respects_the_time_zone_and_is_returned_in_utc(
+    after: str, expected: str, zone: str | ZoneInfo
+) -> None:
     tick = next_tick("30 2 * * *", after=dt.datetime.fromisoformat(after), timezone=zone)
 
     assert tick.isoformat() == f"{expected}:00+00:00"
@@ -31,6 +33,6 @@ def test_the_next_tick_follows_the_time_zone_and_is_in_utc(after: str, expected:
         *({"after": after} for after in (dt.datetime(2030, 1, 1), 0)),
     ],
 )
-def test_invalid_input_is_rejected(invalid: dict[str, object]) -> None:
+def test_next_tick_rejects_invalid_arguments(invalid: dict[str, object]) -> None:
     with pytest.raises(InvalidArgument):
         next_tick(**{"cron": "@daily", "after": dt.datetime.now(dt.UTC), "timezone": "UTC", **invalid})

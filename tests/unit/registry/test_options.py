@@ -92,7 +92,7 @@ def test_a_slotted_dataclass_sets_options_as_fields():
 
 
 @pytest.mark.parametrize("timeout", [0, None])
-def test_a_worker_without_a_timeout_means_no_limit(timeout: float | None):
+def test_jobs_have_no_time_limit_if_the_worker_has_no_timeout(timeout: float | None):
     assert resolve(Plain(), WorkerDefaults(timeout=timeout)).timeout == 0
 
 
@@ -100,7 +100,7 @@ def test_job_can_disable_the_worker_timeout():
     assert resolve(job_with(timeout=0)(), PLAIN).timeout == 0
 
 
-def test_a_job_that_cannot_be_rebuilt_has_the_defaults():
+def test_unrebuildable_job_uses_the_worker_defaults():
     resolved = resolve(None, WorkerDefaults(tries=2, timeout=9, backoff=5))
 
     assert resolved == JobOptions(max_attempts=2, timeout=9.0, backoff=(5.0,))
@@ -156,7 +156,7 @@ def test_valid_options_pass_the_check(cls: type[Job]):
     options.check(cls())
 
 
-def test_a_property_is_checked_on_instances_only():
+def test_option_defined_as_a_property_is_validated_only_on_instances():
     class Patient(Plain):
         @property
         def timeout(self) -> float:  # type: ignore[override]

@@ -142,7 +142,7 @@ def test_reloaded_class_replaces_the_old_one(registry: Registry) -> None:
 
 
 @pytest.mark.parametrize(("name", "aliases"), [("post", ["mail"]), ("post", ["old"]), ("old", []), ("x", ["x"])])
-def test_an_alias_that_is_taken_is_an_error(registry: Registry, name: str, aliases: list[str]) -> None:
+def test_duplicate_alias_is_rejected(registry: Registry, name: str, aliases: list[str]) -> None:
     registry.register("mail", aliases=["old"])(SendMail)
 
     with pytest.raises(ConfigurationError, match="alias"):
@@ -222,7 +222,7 @@ def test_subclass_does_not_inherit_its_parents_name(registry: Registry) -> None:
 
 
 @pytest.mark.parametrize("thing", [Order, 7, None, "mail"])
-def test_name_of_rejects_non_jobs(registry: Registry, thing: Any) -> None:
+def test_name_lookup_rejects_objects_that_are_not_jobs(registry: Registry, thing: Any) -> None:
     with pytest.raises(InvalidArgument, match="is not a job"):
         registry.name_of(thing)
 
@@ -265,7 +265,7 @@ def nightly(day: str, *, dry: bool = False) -> str:
     return f"{day} {dry}"
 
 
-def test_a_function_becomes_a_task(registry: Registry) -> None:
+def test_task_decorator_registers_a_function_as_a_job(registry: Registry) -> None:
     task = registry.task("reports.nightly", aliases=["nightly"], max_attempts=1, queue="slow")(nightly)
 
     job = task("monday", dry=True)

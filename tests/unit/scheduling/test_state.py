@@ -20,7 +20,7 @@ def stored(timing: Cron | Interval = AT_7, next_tick: str = "02 07:00", **parts:
     return replace(StoredSchedule(str(timing), at(next_tick), declared_at=at("01 00:00")), **parts)  # type: ignore[arg-type]
 
 
-def test_a_new_schedule_never_fires_for_the_past() -> None:
+def test_new_schedule_does_not_fire_for_past_ticks() -> None:
     schedule, ticks = next_state(None, AT_7, now=at("02 07:00"), started_at=at("02 07:00"))
 
     assert (schedule.next, ticks) == (at("03 07:00"), ())

@@ -43,7 +43,7 @@ def test_corrupt_message_is_discarded() -> None:
     assert ring.read() == [b"second"]
 
 
-def test_a_supervisor_reads_what_its_worker_has_written() -> None:
+def test_supervisor_reads_messages_written_by_its_worker() -> None:
     supervisor, descriptor = Scoreboard.create(2)
     worker = Scoreboard.open(descriptor, 2)
     os.close(descriptor)

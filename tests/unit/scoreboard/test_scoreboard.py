@@ -108,7 +108,7 @@ LIFECYCLE_BYTES = 40_000
 
 
 @given(st.integers(0, LIFECYCLE_BYTES))
-def test_death_during_a_write_leaves_the_state_before_or_after_it(last: int) -> None:
+def test_worker_death_during_a_write_leaves_the_old_or_the_new_state(last: int) -> None:
     seen: dict[str, ThreadView] = {}
     _, scoreboard, writer = new_scoreboard()
     order = ["nothing"]
@@ -177,7 +177,7 @@ def test_new_job_does_not_inherit_the_previous_limit_and_options() -> None:
         assert before is None
 
 
-def test_renewal_applies_only_to_the_pop_it_was_made_for() -> None:
+def test_lease_renewal_does_not_carry_over_to_the_next_pop() -> None:
     _, scoreboard, writer = new_scoreboard()
     writer.fetching("a")
     writer.fetched("a", reservations_for("a"))

@@ -215,7 +215,7 @@ def test_two_classes_with_the_same_name_in_an_annotation_are_rejected(
         serializer.encode(job)
 
 
-def test_a_dataclass_is_restored_without_its_constructor_and_with_all_its_attributes(
+def test_dataclass_attributes_are_restored_without_calling_the_constructor(
     registry: Registry, round_trip: Callable[[Job], Any]
 ) -> None:
     job: Any = registry.register("holder")(annotated(Counted))()

@@ -49,7 +49,7 @@ def round_trip(value: object) -> Any:
         (AMBIGUOUS.replace(tzinfo=tz.gettz("Europe/Berlin"), fold=1), BERLIN),
     ],
 )
-def test_a_third_party_zone_becomes_a_standard_one_with_the_same_offset(value: Any, zone: dt.tzinfo) -> None:
+def test_third_party_time_zone_is_converted_to_stdlib_with_the_same_offset(value: Any, zone: dt.tzinfo) -> None:
     received = round_trip(value)
 
     assert (received.isoformat(), str(received.tzinfo)) == (value.isoformat(), str(zone))

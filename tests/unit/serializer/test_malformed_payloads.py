@@ -110,7 +110,7 @@ def check_decoding(body: str, name: str = "echo") -> None:
 @example("")
 @example(".")
 @example("a.b")
-def test_any_text_is_malformed(body: str) -> None:
+def test_arbitrary_text_is_rejected_as_malformed(body: str) -> None:
     with pytest.raises(MalformedEnvelope):
         SERIALIZER.decode(Envelope("id", "echo", "default", body))
     assert SERIALIZER.describe(Envelope("id", "echo", "default", body))["problem"]
@@ -118,13 +118,13 @@ def test_any_text_is_malformed(body: str) -> None:
 
 @given(garbage)
 @FUZZ_SETTINGS
-def test_any_signed_json_is_decoded_or_rejected(raw: object) -> None:
+def test_arbitrary_signed_json_is_decoded_or_rejected(raw: object) -> None:
     check_decoding(SIGNER.sign(json.dumps(raw)))
 
 
 @given(garbage, garbage, garbage, st.sampled_from([1, 1, 1, 2, 0, True, "1", None]))
 @FUZZ_SETTINGS
-def test_any_header_is_decoded_or_rejected(name: object, version: object, fields: object, layout: object) -> None:
+def test_arbitrary_header_is_decoded_or_rejected(name: object, version: object, fields: object, layout: object) -> None:
     check_decoding(SIGNER.sign(json.dumps({"v": layout, "job": name, "jv": version, "fields": fields})))
 
 
@@ -144,13 +144,13 @@ def test_any_header_is_decoded_or_rejected(name: object, version: object, fields
 @example({"$codec": ["lost", 1]})
 @example({"$model": [[], [1]]})
 @example({"$enum": [{}, {}]})
-def test_any_field_is_decoded_or_rejected(raw: object) -> None:
+def test_arbitrary_field_value_is_decoded_or_rejected(raw: object) -> None:
     check_decoding(SIGNER.sign(json.dumps({"v": 1, "job": "echo", "jv": 1, "fields": {"value": raw}})))
 
 
 @given(st.dictionaries(text | st.sampled_from(["one", "two", "__class__", "__dict__"]), garbage, max_size=3))
 @FUZZ_SETTINGS
-def test_any_arguments_are_decoded_or_rejected(fields: dict[str, object]) -> None:
+def test_arbitrary_arguments_are_decoded_or_rejected(fields: dict[str, object]) -> None:
     check_decoding(SIGNER.sign(json.dumps({"v": 1, "job": "add", "jv": 1, "fields": fields})), name="add")
     check_decoding(SIGNER.sign(json.dumps({"v": 1, "job": "echo", "jv": 1, "fields": fields})))
 

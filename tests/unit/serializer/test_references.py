@@ -331,7 +331,9 @@ def test_composite_and_non_integer_keys_work(serializer: Serializer, saved: Save
     assert (second.day, second.room) == (dt.date(2024, 2, 29), "b")
 
 
-def test_primary_key_assigned_as_another_type_is_found(serializer: Serializer, session: Session, store: Store) -> None:
+def test_row_is_found_if_its_primary_key_was_assigned_as_a_string(
+    serializer: Serializer, session: Session, store: Store
+) -> None:
     order = Order(id="7")
     session.add(order)
     session.flush()
@@ -454,7 +456,7 @@ def test_missing_row_discards_the_job_with_delete_when_missing(
     assert failure.value.quietly
 
 
-def test_job_fails_if_any_missing_row_lacks_delete_when_missing(
+def test_job_fails_unless_all_missing_rows_allow_delete_when_missing(
     serializer: Serializer, saved: Saved, store: Store, session: Session
 ) -> None:
     order = saved(Order(id=7, items=[Item(position=2)]))

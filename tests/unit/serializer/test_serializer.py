@@ -51,7 +51,7 @@ def signed(signer: Signer, **changes: object) -> Envelope:
     return Envelope("id", "echo", "default", signer.sign(json.dumps(payload)))
 
 
-def test_the_constructor_runs_once_at_dispatch(registry: Registry, round_trip: RoundTrip) -> None:
+def test_constructor_is_not_called_again_on_deserialization(registry: Registry, round_trip: RoundTrip) -> None:
     constructed = []
 
     @registry.register("once")

@@ -25,7 +25,7 @@ def test_any_changed_character_is_detected() -> None:
             Signer("key").verify(changed)
 
 
-def test_a_replaced_key_is_accepted_while_it_is_a_fallback() -> None:
+def test_old_key_is_accepted_only_while_listed_as_a_fallback() -> None:
     signed = Signer("old").sign(TEXT)
 
     assert Signer("new", ["older", "old"]).verify(signed) == TEXT
@@ -37,7 +37,7 @@ def test_signatures_match_earlier_releases() -> None:
     assert Signer("key").sign(TEXT) == SIGNED
 
 
-def test_the_newest_key_signs() -> None:
+def test_signing_uses_the_current_key_and_ignores_fallbacks() -> None:
     assert Signer("new", ["old", "older"]).sign(TEXT) == Signer("new").sign(TEXT)
 
 

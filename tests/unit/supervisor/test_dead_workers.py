@@ -49,7 +49,7 @@ def test_running_job_records_the_cause_of_death() -> None:
     assert "was ended by signal 9 (SIGKILL)" in str(outcome.error)
 
 
-def test_job_whose_body_had_not_started_is_interrupted() -> None:
+def test_job_is_interrupted_if_its_worker_died_before_calling_handle() -> None:
     outcome = outcome_of(view(JobStage.ENTERED))
 
     assert isinstance(outcome, Interrupted)
@@ -71,7 +71,7 @@ def test_job_past_its_limit_has_timed_out(state: JobStage) -> None:
     assert "1.5 s" in str(outcome.error)
 
 
-def test_held_nothing_requires_no_unsettled_job_and_no_pending_pop() -> None:
+def test_dead_worker_holds_nothing_only_without_unsettled_jobs_or_pending_pops() -> None:
     assert dead_worker(view(JobStage.SETTLED, JobStage.SETTLED), view()).held_nothing
     assert not dead_worker(view(JobStage.SETTLED, JobStage.HELD)).held_nothing
     assert not dead_worker(view(JobStage.SETTLED), view(JobStage.DONE)).held_nothing

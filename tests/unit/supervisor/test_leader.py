@@ -27,7 +27,7 @@ def test_one_supervisor_leads_and_another_takes_over_when_it_exits(monkeypatch: 
     assert done[-1] == "last of second"
 
 
-def test_final_task_runs_even_when_exiting_before_the_first_round() -> None:
+def test_final_task_runs_even_if_the_supervisor_exits_before_the_first_round() -> None:
     done = list[str]()
 
     with LeaderElection(MemoryDriver(), [lambda: done.append("round")], last=lambda: done.append("last")):

@@ -172,7 +172,7 @@ def test_pool_with_an_idle_worker_does_not_query_queue_sizes(host: Callable[[Poo
     assert node.driver.size_queries == 0
 
 
-def test_one_job_at_a_time_starts_no_second_worker(host: Callable[[PoolRules], Host]) -> None:
+def test_pool_does_not_scale_up_for_sequential_jobs(host: Callable[[PoolRules], Host]) -> None:
     node = host(PoolRules(1, 20))
     node.run_round()
 
@@ -292,7 +292,7 @@ def test_total_is_exceeded_only_briefly_as_hosts_join_and_leave(monkeypatch: pyt
         assert too_many <= 20
 
 
-def test_hosts_share_the_whole_total_evenly(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_total_worker_limit_is_split_evenly_across_hosts(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = Cluster(monkeypatch, PoolRules(1, 5, jobs_each=1, total=6))
     for name in ("web-0", "web-1", "web-2"):
         cluster.start(name)

@@ -57,7 +57,7 @@ def test_pool_size_matches_the_workload(
 @pytest.mark.parametrize("rules", [BY_TIME, BY_NUMBER, PoolRules(1, 7, clear_in=7)])
 @pytest.mark.parametrize("seconds", [0.001, 0.3, 7.0, 3_600.0])
 @pytest.mark.parametrize("threads", [1, 3])
-def test_enough_jobs_saturates_the_pool(rules: PoolRules, seconds: float, threads: int) -> None:
+def test_large_backlog_scales_the_pool_to_its_maximum(rules: PoolRules, seconds: float, threads: int) -> None:
     enough = saturating_jobs(rules, seconds, threads=threads)
 
     for jobs in (enough, 10 * enough):

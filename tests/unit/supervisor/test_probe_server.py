@@ -38,7 +38,7 @@ def fetch(port: int, path: str, method: str = "GET") -> tuple[int, str]:
     return response.status, text
 
 
-def test_each_path_returns_its_response(port: int) -> None:
+def test_probe_server_routes_requests_by_path_and_method(port: int) -> None:
     assert fetch(port, "/good?now") == (200, "Fine.\n")
     assert fetch(port, "/bad") == (503, "No.\n")
     assert fetch(port, "/good", "HEAD") == (200, "")

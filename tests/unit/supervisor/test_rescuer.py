@@ -177,7 +177,7 @@ def test_settlement_error_for_one_thread_does_not_block_other_rescues() -> None:
 
 
 @pytest.mark.parametrize("others_die", [False, True])
-def test_pop_applied_after_its_token_was_recovered_is_recovered_again(others_die: bool) -> None:
+def test_pop_that_takes_effect_after_recovery_triggers_a_second_recovery(others_die: bool) -> None:
     """A server executes a command that it has received, even if the client has disconnected."""
     driver, hooks = MemoryDriver(), Hooks()
     rescuer = start_rescuer(driver, hooks)

@@ -76,7 +76,7 @@ def test_unsettled_jobs_delay_exit_only_for_a_limited_time(
 
 
 @pytest.mark.timeout(60)
-def test_supervisor_does_not_wait_for_a_store_that_its_worker_gave_up_on(caplog: pytest.LogCaptureFixture) -> None:
+def test_supervisor_exits_promptly_after_a_worker_gives_up_on_the_store(caplog: pytest.LogCaptureFixture) -> None:
     code, seconds = run_until_exit(UnavailableDriver(), StopReason.STORE_UNAVAILABLE)
 
     assert code == 3
@@ -324,7 +324,7 @@ time.sleep(60)
 
 
 @pytest.mark.timeout(60)
-def test_a_supervisor_reports_its_workers_their_jobs_and_their_deaths(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_supervisor_report_lists_workers_running_jobs_and_worker_deaths(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "STORE_POLL_INTERVAL", 0.05)
     seen: list[SupervisorReport] = []
 

@@ -160,7 +160,7 @@ def test_fetch_error_is_raised_in_every_combined_request(store: Gate, fetcher: F
     assert after.result is not None
 
 
-def test_request_marked_alone_does_not_wait_for_others(store: Gate, fetcher: Fetcher) -> None:
+def test_uncombined_request_does_not_wait_for_other_requests(store: Gate, fetcher: Fetcher) -> None:
     queue_requests(fetcher, store, [])
 
     alone = Requester(fetcher, alone=True)
@@ -184,7 +184,7 @@ def test_empty_result_reports_when_other_threads_took_all_jobs(store: Gate, fetc
     assert not first.result.others_took_all
 
 
-def test_short_jobs_are_distributed_evenly_and_never_behind_a_long_job(store: Gate, fetcher: Fetcher) -> None:
+def test_short_jobs_are_distributed_evenly_and_never_queued_behind_a_long_job(store: Gate, fetcher: Fetcher) -> None:
     fetcher.run_times.record([("short", 0.004)])
     first, *others = queue_requests(fetcher, store, [], [])
     for one in others:

@@ -69,7 +69,7 @@ def test_lease_is_measured_from_when_the_request_was_sent():
     assert not HeldJob(reservation(), clock.monotonic() + 1).has_expired
 
 
-def test_a_renewed_lease_lasts_longer():
+def test_renewal_extends_the_lease():
     driver = MemoryDriver(retry_after=0.3, now=lambda: NOW)
     driver.push([Push(envelope())])
     (held,) = driver.pop(["default"], "token", Room()).reservations

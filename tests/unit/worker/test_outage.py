@@ -138,7 +138,7 @@ def test_logging_errors_do_not_affect_outage_handling(
     assert "a bug of the application" in capfd.readouterr().err
 
 
-def test_a_job_that_an_outage_interrupts_does_not_change_the_exit_code(harness: WorkerHarness) -> None:
+def test_job_interrupted_by_an_outage_does_not_change_the_exit_code(harness: WorkerHarness) -> None:
     errors = [JobInterrupted("its record is unavailable")]
 
     def handle(self: Job) -> None:

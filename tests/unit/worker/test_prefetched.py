@@ -92,7 +92,7 @@ def test_long_jobs_are_not_prefetched(harness: WorkerHarness, supervised: Worker
 
 @pytest.mark.usefixtures("no_prefetch_timeout")
 @pytest.mark.parametrize("settings", [{"prefetch": 1}, {"once": True, "stop_when_empty": False}])
-def test_prefetch_1_and_once_disable_prefetching(
+def test_prefetch_of_one_or_once_mode_disables_prefetching(
     harness: WorkerHarness, supervised: WorkerFactory, settings: dict[str, object]
 ) -> None:
     script = Script(harness)
@@ -167,7 +167,7 @@ def add_jobs_around_a_slow_one(harness: WorkerHarness, script: Script, until: Ca
 
 
 @pytest.mark.usefixtures("short_jobs")
-def test_slow_job_causes_waiting_jobs_to_be_returned_and_finished_ones_acked(
+def test_slow_job_triggers_requeueing_of_waiting_jobs_and_acking_of_finished_jobs(
     harness: WorkerHarness, supervised: WorkerFactory
 ) -> None:
     script = Script(harness)

@@ -16,7 +16,7 @@ def test_without_renewal_a_timeout_must_be_below_the_lease(timeout: float | None
     assert "turn renew on" in finding.advice
 
 
-def test_a_timeout_well_below_the_lease_is_fine():
+def test_timeout_well_below_the_lease_is_accepted():
     assert check_timeouts(4.5, {}, retry_after=5, renew=False) == []
 
 
@@ -39,5 +39,5 @@ def test_longest_timeout_is_reported_if_it_exceeds_the_grace_period():
     assert "--grace 600" in finding.advice
 
 
-def test_grace_period_covering_the_longest_timeout_is_fine():
+def test_grace_period_covering_the_longest_timeout_is_accepted():
     assert check_timeouts(60, {"slow": 90}, retry_after=90, renew=True, grace=90) == []

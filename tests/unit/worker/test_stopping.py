@@ -57,7 +57,7 @@ def test_signal_takes_precedence_over_other_stop_reasons() -> None:
     assert reason_to_stop(state, WorkerSettings(("default",), max_jobs=1)) is StopReason.SIGNAL
 
 
-def test_once_runs_one_job(harness: WorkerHarness) -> None:
+def test_once_mode_runs_a_single_job(harness: WorkerHarness) -> None:
     harness.register("demo", lambda self: None)
     harness.store.add("demo")
     harness.store.add("demo")
@@ -68,7 +68,7 @@ def test_once_runs_one_job(harness: WorkerHarness) -> None:
     assert harness.store.size("default") == Sizes(ready=1)
 
 
-def test_once_does_not_wait_for_a_job(harness: WorkerHarness) -> None:
+def test_once_mode_does_not_wait_for_a_job(harness: WorkerHarness) -> None:
     assert harness.work(once=True, stop_when_empty=False) is StopReason.ONCE
     assert harness.store.calls == ["pop"]
 

@@ -32,7 +32,7 @@ from tests.unit.support.worker_harness import WorkerHarness, connection_lost, fa
 from ..support.values import NOW
 
 
-def test_jobs_run_in_order_and_leave_the_store(harness: WorkerHarness) -> None:
+def test_jobs_run_in_order_and_are_removed_from_the_store(harness: WorkerHarness) -> None:
     ran: list[str] = []
     harness.register("demo", lambda self: ran.append(current_job.id))
     ids = [harness.store.add("demo") for _ in range(3)]
@@ -163,7 +163,7 @@ def test_skipped_job_sends_job_processed_with_the_reason(harness: WorkerHarness)
     assert facts["reason"] == "deleted by the job"
 
 
-def test_release_uses_an_attempt_only_if_the_body_started(harness: WorkerHarness) -> None:
+def test_release_uses_an_attempt_only_if_handle_started(harness: WorkerHarness) -> None:
     class Full:
         def handle(self, job: Job, call_next: Callable[[], None]) -> None:
             raise ReleaseJob(5)
@@ -302,7 +302,7 @@ def test_worker_idle_is_sent_once_per_idle_period(harness: WorkerHarness) -> Non
 
 
 @pytest.mark.parametrize("freeze", [freezegun.freeze_time, lambda at: time_machine.travel(at, tick=False)])
-def test_no_wait_hangs_on_a_frozen_clock(
+def test_worker_does_not_hang_on_a_frozen_clock(
     harness: WorkerHarness, freeze: Callable[[str], contextlib.AbstractContextManager]
 ) -> None:
     harness.register("demo", lambda self: None)
@@ -508,7 +508,7 @@ def test_zero_backoff_retries_immediately(harness: WorkerHarness) -> None:
     assert attempts == [1, 2, 3]
 
 
-def test_a_job_that_closes_stderr_does_not_end_the_worker(
+def test_job_that_closes_stderr_does_not_crash_the_worker(
     harness: WorkerHarness, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     closed = (tmp_path / "stderr").open("w")

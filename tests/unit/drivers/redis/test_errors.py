@@ -82,7 +82,7 @@ def test_rejected_command_reports_the_cause_and_is_retried_only_after_a_failover
         exceptions.ResponseError("UNBLOCKED force unblock from blocking operation, instance state changed"),
     ],
 )
-def test_temporarily_unavailable_server_has_stored_nothing(reply):
+def test_temporary_server_error_reports_the_job_as_not_stored(reply):
     server, _ = fake_server(reply)
 
     with pytest.raises(ConnectionLost) as lost:

@@ -22,7 +22,7 @@ def create_driver(tmp_path, settings, *, testing=False):
     return factory("redis", BUILT_IN)(read.connection("redis"), surroundings)
 
 
-def test_a_redis_connection_exists_without_being_configured(tmp_path):
+def test_redis_connection_is_available_without_configuration(tmp_path):
     driver = create_driver(tmp_path, {})
 
     assert isinstance(driver, RedisDriver)

@@ -111,7 +111,7 @@ def test_metrics_of_all_hosts_are_read_from_the_store(jobs_shop: InProcessShop) 
     assert labels <= {"queue", "name", "outcome", "le", "pool", "state", "kind"}
 
 
-def test_a_former_leader_stops_reporting_the_store(jobs_shop: InProcessShop, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_former_leader_stops_reporting_store_metrics(jobs_shop: InProcessShop, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("flask_jobs.supervisor.leader.ROUND_EVERY", 0.01)
     leader = LeaderTasks(
         BoundConnection(jobs_shop.state, jobs_shop.state.connections.settings(None), jobs_shop.driver())

@@ -142,7 +142,7 @@ def test_a_job_is_explained_in_one_sentence(job: StoredJob | FailedJob, pause: P
     assert explain(job, now=NOW, pause=pause).sentence == sentence
 
 
-def test_a_first_attempt_is_not_bound_by_the_deadline() -> None:
+def test_explanation_omits_the_deadline_for_a_first_attempt() -> None:
     late = stored(State.READY, retry_until=NOW - 60)
 
     assert "deadline" not in explain(late, now=NOW).sentence

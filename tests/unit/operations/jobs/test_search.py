@@ -72,7 +72,7 @@ def test_a_field_is_found_by_its_value(text: str) -> None:
 @pytest.mark.parametrize(
     "text", ["order=471", "address=Rome", "city=Rome", "order.city=4711", "broken=5", "other=4711"]
 )
-def test_a_field_with_another_value_is_not_found(text: str) -> None:
+def test_field_filter_does_not_match_a_different_value(text: str) -> None:
     assert not finds(text)
 
 
@@ -94,7 +94,7 @@ def test_since_accepts_a_duration_or_a_local_time_or_date(text: str, begins: str
     assert [finds(f"since:{text}", at=at - 1), finds(f"since:{text}", at=at)] == [False, True]
 
 
-def test_until_a_date_includes_the_day() -> None:
+def test_until_filter_includes_the_whole_end_date() -> None:
     ends = dt.datetime(2026, 12, 1, 23, tzinfo=dt.UTC).timestamp()
 
     assert [finds("until:2026-12-01", at=at) for at in (ends - 1, ends + 1)] == [True, False]

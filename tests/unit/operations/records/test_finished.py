@@ -62,7 +62,7 @@ def test_finished_jobs_per_supervisor_are_capped() -> None:
     assert MAX_FINISHED / 2 <= sum(1 for _ in finished_jobs(driver)) <= MAX_FINISHED / 2 + 100
 
 
-def test_finished_job_is_found_by_id_with_its_body_if_stored() -> None:
+def test_finished_job_lookup_includes_the_body_only_if_it_was_stored() -> None:
     driver = MemoryDriver()
     now = driver.write_notes([])
     driver.write_notes(

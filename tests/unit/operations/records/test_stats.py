@@ -72,7 +72,7 @@ def test_stats_are_summed_by_queue_by_name_and_overall() -> None:
     assert stats.total().runs.total == stats.total().waits.total == 3
 
 
-def test_names_beyond_the_limit_are_counted_as_others() -> None:
+def test_job_names_beyond_the_limit_are_aggregated_into_one_bucket() -> None:
     stats = make_stats(*(attempt(name=f"job-{number}") for number in range(MAX_JOBS + 50)))
 
     assert stats.total().outcomes["done"] == MAX_JOBS + 50
