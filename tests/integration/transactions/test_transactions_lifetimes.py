@@ -14,7 +14,7 @@ from flask_sqlalchemy_lite import SQLAlchemy as SQLAlchemyLite
 from sqlalchemy.orm import Session, sessionmaker
 
 from flask_jobs.dispatch import session_events, transactions
-from flask_jobs.dispatch.commit_queue import CommitQueue, Reason
+from flask_jobs.dispatch.commit_queue import QUEUE, Reason
 from flask_jobs.dispatch.session_discovery import sessions_of, watch_from_first_context
 
 
@@ -120,15 +120,17 @@ def test_long_lived_connection_does_not_retain_joined_sessions(make_shop, model)
     shop = make_shop("sessionmaker")
     factory = sessionmaker(join_transaction_mode="rollback_only")
     session_events.watch(factory)
+    queues = weakref.WeakSet()
     with shop.engine.connect() as connection, connection.begin():
         for _ in range(20):
             with factory(bind=connection) as session:
                 session.scalars(sa.select(model)).all()
+                queues.add(session.info[QUEUE])
                 session.commit()
         del session
         gc.collect()
 
-        assert sum(isinstance(kept, CommitQueue) for kept in gc.get_objects()) <= 1
+        assert len(queues) <= 1
 
 
 def test_garbage_collected_session_reports_its_jobs_as_discarded(make_shop, make_outbox, model):
