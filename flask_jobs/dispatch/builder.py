@@ -40,7 +40,7 @@ class NamedConnection:
     driver: Driver
 
     def require_keys(self) -> None:
-        """Raise `CapabilityMissing` if the driver cannot hold unique keys."""
+        """Raise `CapabilityMissing` if the driver does not support unique keys."""
         if not isinstance(self.driver, HoldsKeys):
             raise CapabilityMissing(
                 f"The driver of the connection {self.settings.name!r} does not support unique jobs."
@@ -56,9 +56,9 @@ class NamedConnection:
 
 
 class EnvelopeBuilder:
-    """Builds the envelopes of one app's jobs. Sends nothing.
+    """Builds the envelopes for an app's jobs without sending them.
 
-    `serializer` returns the serializer for the jobs of a driver. `check` raises if the app could not run a job.
+    `serializer` returns the serializer to use with a driver. `check` raises if the app would be unable to run a job.
     """
 
     def __init__(
@@ -74,9 +74,9 @@ class EnvelopeBuilder:
         self._serializer = serializer
 
     def connection_for(self, job: Job | None, options: Options, subject: Subject = ()) -> NamedConnection:
-        """Return the connection that the call names, else the job's class, else the default one.
+        """Return the connection passed by the caller, falling back to the job's connection and then to the default.
 
-        `subject` says what the driver is needed for, if not for this job alone.
+        `subject` describes what the driver is needed for. It defaults to the job's class.
         """
         name = read_option(job, "connection") if job is not None and options.connection is None else options.connection
         settings = self._config.connection(name)
@@ -93,22 +93,22 @@ class EnvelopeBuilder:
         if expires := _own_expiry(job) if options.expires is None else expiry(options.expires):
             overrides = {**(overrides or {}), **_expiry_option(expires, due, connection)}
         envelope = self._envelope(job, connection, queue, None, id_, overrides)
-        # Positional arguments, because keywords in a constructor call allocate a dictionary for each job.
+        # Pass the arguments positionally, because keyword arguments would allocate a dictionary for every job.
         push = Push(envelope, due, options.front, deadline(job), False, not is_named, is_named)
         if (recorded := record_options(type(job))) is not None and recorded.keep_result:
-            push = replace(push, is_named=True)  # bypasses a broker, in which `find_job` could not see the job
+            push = replace(push, is_named=True)  # bypass the broker, where `find_job` cannot see the job
         return push if envelope.ties is None else _require_order(push)
 
     def build_scheduled(self, job: Job, connection: NamedConnection, tick: JobTick | None, id_: str) -> Push:
-        """Build the push of a job that a schedule created for a tick, or a consumer for a message."""
+        """Build the push for a job created by a schedule tick or by a message consumer."""
         overrides = _expiry_option(_own_expiry(job), NOW if tick is None else At(tick.at), connection)
         envelope = self._envelope(job, connection, read_option(job, "queue"), None, id_, overrides, tick)
         return Push(envelope, retry_until=deadline(job))
 
     def build_changed(self, job: Job, connection: NamedConnection, before: Envelope) -> Push:
-        """Build the push of a job that replaces a failed one. It keeps the queue, the tick and the options.
+        """Build the push for a job that replaces a failed job, keeping the original queue, tick and options.
 
-        Its id is derived from the failed job's, so a form that is submitted twice stores one job.
+        The new id is derived from the failed job's id, so submitting a form twice stores only one job.
         """
         id_ = derived_id(f"{before.id}\0changed", milliseconds=uuid.UUID(before.id).int >> 80)
         envelope = self._envelope(job, connection, before.queue, None, id_, options_of(before), tick_of(before))
@@ -117,7 +117,7 @@ class EnvelopeBuilder:
     def build_chain(
         self, jobs: Sequence[Job], catch: Job | None, connection: NamedConnection, options: Options
     ) -> ChainPush:
-        """Build a chain. Each job goes to its class's queue, else to the call's; only the first is delayed."""
+        """Build a chain. A job's own queue overrides the queue in `options`. Only the first job is delayed."""
         id_ = new_id()
         links = [
             self._part(job, connection, options, Ties(chain=id_, link=link)) for link, job in enumerate(jobs, start=1)
@@ -136,7 +136,7 @@ class EnvelopeBuilder:
         name: str,
         allow_failures: bool,
     ) -> BatchPush:
-        """Build a batch. Each member goes to its class's queue, else to the call's, and has the call's delay."""
+        """Build a batch. A member's own queue overrides the queue in `options`. The delay applies to all members."""
         id_ = new_id()
         callback_pushes = {
             role: self._part(job, connection, options, Ties(batch=id_, is_callback=True))
@@ -149,7 +149,7 @@ class EnvelopeBuilder:
     def build_members(
         self, jobs: Iterable[Job], batch_id: str, connection: NamedConnection, options: Options
     ) -> tuple[Push, ...]:
-        """Build members of the batch with this id."""
+        """Build the pushes that add these jobs to a batch."""
         due = _due(options)
         return tuple(self._part(job, connection, options, Ties(batch=batch_id), due) for job in jobs)
 
@@ -217,7 +217,7 @@ def _own_expiry(job: Job) -> When | None:
 
 
 def _expiry_option(expires: When | None, due: When, connection: NamedConnection) -> Metadata:
-    """Resolve the expiry to a timestamp now, because a job's `pushed_at` excludes time spent in a broker."""
+    """Resolve the expiry to a timestamp at dispatch, because `pushed_at` excludes time spent in a broker."""
     if expires is None:
         return {}
     now = connection.driver.recording.now() if isinstance(connection.driver, FakeDriver) else clock.now()

@@ -1,4 +1,4 @@
-"""Cancels stored jobs, and deferred jobs that wait for the same commit as their cancellation."""
+"""Cancels stored jobs, as well as deferred jobs that are still waiting for the current transaction to commit."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class PendingCancel:
 
     @property
     def job_id(self) -> str:
-        """The id under which the job is stored. After a manual retry it differs from the id that the caller passed."""
+        """The id under which the job is stored. After a manual retry, this is no longer the id passed to `cancel`."""
         return self.result.id if self.found is None else self.found.envelope.id
 
 
@@ -47,7 +47,7 @@ Pending = PendingPush | PendingCancel
 
 
 def separate(pending: Iterable[Pending]) -> tuple[list[PendingPush], list[PendingCancel]]:
-    """Return the pushes and the cancellations."""
+    """Split the pending operations into pushes and cancellations."""
     pushes: list[PendingPush] = []
     cancels: list[PendingCancel] = []
     for item in pending:
@@ -59,13 +59,13 @@ def separate(pending: Iterable[Pending]) -> tuple[list[PendingPush], list[Pendin
 
 
 def latest_id(driver: Driver, job_id: str) -> str:
-    """Return the id of the job's latest manual retry if its record names one, else `job_id`."""
+    """Return the id of the job's latest manual retry according to its record, defaulting to `job_id`."""
     record = driver.find_record(job_id) if isinstance(driver, KeepsRecords) else None
     return job_id if record is None else record.job_id
 
 
 def find_latest(driver: Inspectable, job_id: str) -> StoredJob | None:
-    """Return the stored job with this id, or else its latest manual retry."""
+    """Return the stored job with this id, falling back to its latest manual retry."""
     if (job := driver.find(job_id)) is not None:
         return job
     retry_id = latest_id(driver, job_id)
@@ -73,7 +73,7 @@ def find_latest(driver: Inspectable, job_id: str) -> StoredJob | None:
 
 
 def cancel_now(cancel: PendingCancel) -> CancelStatus:
-    """Remove the job from its store, and return what happened."""
+    """Remove the job from its store, and return the status of the cancellation."""
     driver = _inspectable(cancel)
     cancel.found = None if driver is None else find_latest(driver, cancel.result.id)
     if driver is None or cancel.found is None:
@@ -84,7 +84,7 @@ def cancel_now(cancel: PendingCancel) -> CancelStatus:
 
 
 def cancel_within(connection: sa.Connection, cancels: Sequence[PendingCancel]) -> None:
-    """Remove jobs of one driver from its store, in a transaction of the app that is about to commit."""
+    """Remove jobs from a driver's store as part of an app transaction that is about to commit."""
     named = cancels[0].connection
     if not isinstance(named.driver, CancelsWithin):
         raise CapabilityMissing(
@@ -119,7 +119,7 @@ def find_status(cancel: PendingCancel) -> CancelStatus:
 
 
 def is_job_queued(queued: Iterable[Pending], cancel: PendingCancel) -> bool:
-    """Whether the job itself is deferred until the commit, and no earlier cancellation removes it."""
+    """Whether the job is deferred until the commit and has not already been cancelled."""
     is_queued = False
     for item in queued:
         if item.connection.settings.name == cancel.connection.settings.name:
@@ -131,9 +131,9 @@ def is_job_queued(queued: Iterable[Pending], cancel: PendingCancel) -> bool:
 
 
 def without_cancelled(queued: Sequence[Pending]) -> list[Pending]:
-    """Return the remaining operations in order, without the jobs that a later cancellation removes.
+    """Return the operations in order, omitting jobs that are cancelled later in the same transaction.
 
-    Such a cancellation records which jobs it removed, and is also omitted.
+    The matching cancellations are omitted too, and each records the jobs that it removed.
     """
     remaining: list[Pending] = []
     for item in queued:
@@ -143,7 +143,7 @@ def without_cancelled(queued: Sequence[Pending]) -> list[Pending]:
 
 
 def report_removed(cancels: Iterable[PendingCancel], events: JobEvents) -> None:
-    """After the commit, report one connection's jobs that were cancelled before they were stored."""
+    """Report the jobs that were cancelled before being stored. Called per connection after the commit."""
     envelopes = []
     for cancel in cancels:
         if cancel.removed_from is not None:
@@ -156,7 +156,7 @@ def report_removed(cancels: Iterable[PendingCancel], events: JobEvents) -> None:
 
 
 def report_cancelled(cancels: Iterable[PendingCancel], events: JobEvents) -> None:
-    """Report one connection's stored jobs that were cancelled."""
+    """Report the stored jobs that were cancelled on a connection."""
     for cancel in cancels:
         if cancel.found is not None and cancel.result.status is CancelStatus.CANCELLED:
             events.removed(cancel.found, reason="cancelled")
@@ -178,14 +178,14 @@ def _remove_from(queued: list[Pending], cancel: PendingCancel) -> bool:
 
 
 def _jobs_cancelled_by(pending: PendingPush, job_id: str) -> Sequence[Push]:
-    """Return the jobs that cancelling this id removes: a single job or batch member, or a first job's whole chain."""
+    """Return the jobs that cancelling this id would remove. Cancelling a chain's first job removes the whole chain."""
     if isinstance(pending.package, BatchPush):
         return [push for push in pending.package.members if push.envelope.id == job_id]
     return pushes_in(pending.package) if id_of(pending.package) == job_id else ()
 
 
 def _inspectable(cancel: PendingCancel) -> Inspectable | None:
-    """Return the driver if it can find and cancel jobs; None if it runs jobs inline, so that no job ever waits."""
+    """Return the driver if it can find and cancel jobs. Return None for inline drivers, which never queue jobs."""
     driver = cancel.connection.driver
     if isinstance(driver, Inspectable):
         return driver

@@ -28,22 +28,26 @@ if TYPE_CHECKING:
 Item = TypeVar("Item")
 
 QUEUE = "flask_jobs.commit_queue"
-"""The key of the queue in its session's `info`, and of the queues in a connection's execution options."""
+"""The key under which commit queues are stored in `Session.info` and in a connection's execution options."""
 
 
 class CommitQueue:
-    """The jobs that wait for one session's transaction, and the engines through which it has written.
+    """Holds the jobs waiting for a session's transaction, and tracks which engines the transaction has written to.
 
     - `frames`: the transaction's frame, then one per open savepoint. Empty while no transaction is open.
     - `stored`, `discarded`: jobs stored within the transaction, and jobs whose savepoint was rolled back. Their
       handlers are notified when the transaction ends.
     - `began_unwatched`: the transaction began before the session was watched, so it may have written to any engine.
-    - `has_jobs`: a job was added during this transaction. `has_failed`: its request or job has failed.
-    - `statements`: the effects of its statements, except those of `after_begin` listeners. `streams`: streamed queries.
-    - `error`: the latest statement error. `aborted_by`: the error on which the database rolled back the jobs' data.
-    - `last_write`: the execution context of a write that may turn out to match no row.
-    - `tracker`: belongs to the job that uses the session. `context`: the app context in which the session connected.
-    - `hidden_writes`: connections that had written by the time of `close()`, although no statement showed it.
+    - `has_jobs`: a job was added during this transaction.
+    - `has_failed`: the request or job that uses the transaction has failed.
+    - `statements`: the effects of the transaction's statements, excluding statements run by `after_begin` listeners.
+    - `streams`: the streamed queries.
+    - `error`: the latest statement error.
+    - `aborted_by`: the error that made the database roll back the jobs' data.
+    - `last_write`: the execution context of a write that may turn out to match no rows.
+    - `tracker`: the write tracker of the job that uses the session.
+    - `context`: the app context in which the session connected.
+    - `hidden_writes`: connections found to have written at `close()`, although no statement looked like a write.
     """
 
     tracker: WriteTracker | None = None
@@ -52,12 +56,12 @@ class CommitQueue:
         self.clear()
 
     def __del__(self) -> None:
-        # A session that is garbage collected with an open transaction sends no event, but its jobs must be reported.
+        # SQLAlchemy fires no event when a session is garbage collected mid-transaction, so report its jobs here.
         if self.frames:
             report_discarded(self._unreported(), Reason.DROPPED)
 
     def clear(self) -> None:
-        """Return to the state before the first transaction."""
+        """Reset the queue to its initial state."""
         self.frames: list[TransactionFrame] = []
         self.connections: dict[sa.Engine, sa.Connection] = {}
         self.hidden_writes: list[sa.Connection] = []
@@ -81,7 +85,7 @@ class CommitQueue:
 
     @property
     def has_written(self) -> bool:
-        """Whether the transaction has written anything that can still be committed. Unknown counts as written."""
+        """Whether the transaction has writes that can still be committed. True if this cannot be determined."""
         return self.is_open and (self.began_unwatched or any(frame.written for frame in self.frames))
 
     @property
@@ -97,12 +101,12 @@ class CommitQueue:
 
     @property
     def writes(self) -> int:
-        """The number of writes that are lost unless the transaction commits."""
+        """The number of writes that would be lost if the transaction did not commit."""
         return self.executed_writes + sum(frame.expunged for frame in self.frames)
 
     @property
     def executed_writes(self) -> int:
-        """The number of those writes that have reached the database."""
+        """The number of uncommitted writes that have reached the database."""
         self.check_last_write()
         return sum(frame.changed.total() for frame in self.frames)
 
@@ -117,7 +121,7 @@ class CommitQueue:
         return self.began_unwatched or self.writes > 0 or any(job.needs_commit for job in self.queued())
 
     def check_last_write(self) -> None:
-        """Stop counting the latest write if it matched no row. An after-execute event would be far more expensive."""
+        """Stop counting the latest write if it matched no rows. This is much cheaper than an after-execute listener."""
         last, self.last_write = self.last_write, None
         if last is not None and last[1].rowcount == 0:
             self.frames[-1].changed -= Counter([last[0]])
@@ -141,7 +145,7 @@ class CommitQueue:
         self.frames.append(TransactionFrame(transaction))
 
     def begin_unwatched(self, innermost: SessionTransaction | None) -> None:
-        """Open the frames of a transaction that was open before the session was watched."""
+        """Open frames for a transaction that began before the session was watched."""
         self.clear()
         self.began_unwatched = True
         while innermost is not None:
@@ -160,7 +164,7 @@ class CommitQueue:
         frame.queued = []
 
     def end_savepoint(self) -> None:
-        """Close the innermost frame: its jobs move to the enclosing frame, or are discarded."""
+        """Close the innermost frame, and either move its jobs to the enclosing frame or discard them."""
         self.check_last_write()
         frame, outer = self.frames.pop(), self.frames[-1]
         (outer.queued if frame.is_committed else self.discarded).extend(frame.queued)
@@ -170,10 +174,10 @@ class CommitQueue:
         outer.expunged += frame.expunged
 
     def store_within(self, connection: sa.Connection) -> None:
-        """Store the jobs that can be stored through this connection, which is about to commit.
+        """Store eligible jobs through this connection just before it commits.
 
-        Does so only if the transaction has written through this connection's engine and no other. No commit covers two
-        engines, and the database may reject a write from a connection that has only read.
+        Does nothing unless this connection's engine is the only one that the transaction has written to. A commit
+        cannot span two engines, and the database may reject writes on a connection that has only been used for reads.
         """
         root = self.frames[0] if self.frames else None
         if root is None or not root.queued or self.began_unwatched:
@@ -184,8 +188,8 @@ class CommitQueue:
     def end(self) -> None:
         """Close the transaction's frame and pass its jobs to their handlers.
 
-        A transaction that has changed nothing needs no commit: its jobs are stored if it is closed without an error.
-        The queue is empty before any handler is called, because a handler may dispatch jobs itself.
+        A read-only transaction needs no commit, so its jobs are stored as long as it closes without an error. The queue
+        is emptied before any handler is called, because a handler may dispatch more jobs.
         """
         if not self.has_jobs:
             self.clear()
@@ -250,17 +254,17 @@ class CommitHandler(Protocol[Item]):
         """Whether the job can be stored through a connection of this engine."""
 
     def store_within(self, connection: sa.Connection, items: Sequence[Item], *, is_joined: bool) -> Sequence[Item]:
-        """Store the jobs through a connection whose transaction is about to commit. An error rolls it back.
+        """Store the jobs through a connection that is about to commit. An error rolls the transaction back.
 
-        Returns the jobs postponed to `store_after_commit`. If the session `is_joined` to an outer transaction, none may
-        be postponed: another connection could wait for that transaction's locks indefinitely.
+        Returns the jobs postponed to `store_after_commit`. If the session has joined an outer transaction
+        (`is_joined`), no job may be postponed, because a second connection could block on that transaction's locks.
         """
 
     def confirm_stored(self, items: Sequence[Item]) -> None:
-        """Report the jobs of `store_within`, now that their transaction has committed. Does not raise."""
+        """Report the jobs stored by `store_within` once their transaction has committed. Does not raise."""
 
     def store_after_commit(self, items: Sequence[Item]) -> None:
-        """Store or run the jobs now that the transaction has committed, and try all of them before raising."""
+        """Store or run the jobs after the transaction has committed. Every job is tried before an error is raised."""
 
     def report_discarded(self, items: Sequence[Item], reason: Reason) -> None:
         """Report that the jobs will never be stored. Does not raise."""
@@ -316,25 +320,25 @@ class TransactionFrame:
 
 
 def is_in_transaction(connection: sa.Connection) -> bool:
-    """Whether the connection is in a transaction. Once the session's has ended, this can only be an outer one."""
+    """Whether the connection is in a transaction. After the session's transaction ends, this means an outer one."""
     return not connection.closed and connection.in_transaction()
 
 
 def count_changes(session: Session) -> int:
-    """Count the objects that the next flush would write. The owner of a collection counts only if nothing else does."""
+    """Count the objects that the next flush would write. If only collections have changed, the count is 1."""
     dirty = session.dirty
     changed = sum(session.is_modified(row, include_collections=False) for row in dirty)
     return len(session.new) + len(session.deleted) + changed or any(map(session.is_modified, dirty))
 
 
 def report_discarded(jobs: Sequence[QueuedItem], reason: Reason) -> None:
-    """Report to each handler, in one call, which of its jobs will never be stored."""
+    """Tell each handler which of its jobs will never be stored, using one call per handler."""
     for handler, items in _by_handler(jobs):
         handler.report_discarded(items, reason)
 
 
 def store_after_commit(jobs: Sequence[QueuedItem]) -> None:
-    """Pass the jobs to their handlers. Calls all handlers, then raises their errors as one."""
+    """Pass the jobs to their handlers. Any errors are combined and raised after all handlers have been called."""
     errors: list[Exception] = []
     groups = _by_handler(jobs)
     while groups:
@@ -351,7 +355,7 @@ def store_after_commit(jobs: Sequence[QueuedItem]) -> None:
 
 
 def _is_failure(error: BaseException | None) -> bool:
-    """Whether this exception is an error. A successful CLI command also exits by raising one."""
+    """Whether the exception indicates a failure. CLI commands raise an exception to exit even on success."""
     exit_code = error.code if isinstance(error, SystemExit) else getattr(error, "exit_code", 1)
     return error is not None and exit_code not in (0, None)
 

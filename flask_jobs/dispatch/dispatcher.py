@@ -61,15 +61,15 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 REPUSH_RETENTION = 90 * 86_400.0
-"""How many seconds the id of a job that was pushed again is remembered, so that it is not stored twice."""
+"""Seconds for which the id of a re-pushed job is remembered, to avoid storing the job twice."""
 
 P = TypeVar("P", PendingPush, PendingCancel, Pending)
 
 
 class Dispatcher:
-    """Dispatches and cancels the jobs of one app.
+    """Dispatches and cancels an app's jobs.
 
-    Also the app's `CommitHandler`: the commit queue calls `shares` and the methods below it when a transaction ends.
+    It also implements `CommitHandler`, whose methods the commit queue calls when a transaction ends.
     """
 
     def __init__(
@@ -105,15 +105,15 @@ class Dispatcher:
         return [push.result for push in pending]
 
     def push_or_defer(self, pending: Sequence[PendingPush], options: Options) -> None:
-        """Push the jobs that need not wait, and queue the others for the commit of the current transaction."""
-        # Resolve the session only now, because building the jobs may have been its first use.
+        """Push the jobs, deferring any that must wait for the current transaction to commit."""
+        # Resolve the session this late because building the jobs may have created it.
         session = self.session_for(options)
         if not transactions.is_commit_ahead(session, self):
             self._push_now(pending)
             return
         pushed_now: list[PendingPush] = []
         deferred: list[PendingPush] = []
-        waits: dict[tuple[bool | None, str], bool] = {}  # nothing else differs between the jobs of one call
+        waits: dict[tuple[bool | None, str], bool] = {}  # within a call, the decision depends only on this key
         for push in pending:
             case = push.after_commit, push.connection.settings.name
             if case not in waits:
@@ -151,7 +151,7 @@ class Dispatcher:
         return result
 
     def run_now(self, job: object, options: Options) -> bool:
-        """Make a delayed job due immediately, and return whether it was delayed."""
+        """Make a delayed job due immediately. Return False if the job was not delayed."""
         if isinstance(job, Dispatched):
             options = replace(options, connection=options.connection or job.connection)
             job = job.id
@@ -168,7 +168,7 @@ class Dispatcher:
         return was_delayed
 
     def push_again(self, error: StoreError, options: Options) -> list[PendingPush]:
-        """Push what a dispatch or commit could not store, and cancel what it could not cancel."""
+        """Retry the pushes and cancellations that failed during a dispatch or commit."""
         if not isinstance(error, StoreError) or not (error.packages or error.not_cancelled):
             raise InvalidArgument(
                 f"This {type(error).__name__} has no jobs to push again: the call that raised it sent nothing. Repeat "
@@ -183,9 +183,9 @@ class Dispatcher:
     def push_packages(
         self, packages: Iterable[Package], options: Options, connections: Mapping[str, str] = MappingProxyType({})
     ) -> list[PendingPush]:
-        """Push jobs from an error or the recovery log. In each returned push, `stored` lists the newly stored jobs.
+        """Push jobs taken from an error or the recovery log. Each returned push lists its new jobs in `stored`.
 
-        `connections` maps ids to connection names, and applies unless the options name a connection.
+        `connections` maps ids to connection names. It is ignored if `options` specifies a connection.
         """
         session = self.session_for(options)
         pending = []
@@ -215,7 +215,7 @@ class Dispatcher:
             )
 
     def session_for(self, options: Options) -> Session | None:
-        """Return the session that the call names, else the app's session of the current context, if it has one."""
+        """Return the session passed by the caller, defaulting to the current context's existing session, if any."""
         return self._sessions().existing() if options.session is None else named_session(options.session)
 
     def shares(self, item: Pending, engine: sa.Engine) -> bool:
@@ -225,7 +225,7 @@ class Dispatcher:
         return isinstance(driver, capability) and driver.shares(engine)
 
     def store_within(self, connection: sa.Connection, items: Sequence[Pending], *, is_joined: bool) -> list[Pending]:
-        """Store and cancel jobs through the app's own connection, and return those to push after its commit."""
+        """Store and cancel jobs through the app's connection. Return the jobs that must be pushed after the commit."""
         postponed: list[Pending] = []
         for group in _by_connection(cancellation.without_cancelled(items)):
             for pushes, cancels in map(separate, _by_type(group)):
@@ -236,7 +236,7 @@ class Dispatcher:
         return postponed
 
     def confirm_stored(self, items: Sequence[Pending]) -> None:
-        """Report the jobs of `store_within`, now that their transaction has committed."""
+        """Report the jobs stored by `store_within` once their transaction has committed."""
         pushes, cancels = separate(items)
         if cancels:
             self._report_removed(cancels)
@@ -278,7 +278,7 @@ class Dispatcher:
             raise raised[0]
 
     def report_discarded(self, items: Sequence[Pending], reason: Reason) -> None:
-        """Report jobs whose transaction did not commit. Jobs that it would have cancelled remain stored."""
+        """Report jobs whose transaction did not commit. Its pending cancellations are not applied."""
         pushes, cancels = separate(items)
         for cancel in cancels:
             cancel.result.status = CancelStatus.DISCARDED
@@ -293,7 +293,7 @@ class Dispatcher:
             events.discarded(envelopes, reason=reason.text, lacks_commit=reason.is_mistake)
 
     def _must_wait(self, push: PendingPush, session: Session | None, options: Options) -> bool:
-        """Whether the job waits for the session's commit. Raises if it can neither wait nor be stored now."""
+        """Whether the job must wait for the session's commit. Raises if it can be neither deferred nor stored now."""
         default = push.connection.settings.after_commit if push.after_commit is None else push.after_commit
         if transactions.must_wait(session, self, call=options.after_commit, default=default):
             return True
@@ -323,7 +323,7 @@ class Dispatcher:
                 raise
 
     def _cancel_now(self, cancels: Sequence[PendingCancel]) -> None:
-        """Remove jobs of one connection from its store, and report them."""
+        """Remove jobs from a connection's store, and report them as cancelled."""
         for cancel in cancels:
             cancel.result.status = cancellation.cancel_now(cancel)
         if cancels:
@@ -368,7 +368,7 @@ class Dispatcher:
                 holder = None if holder in cancelled else holder
             elif holder is None and (other_key := unique_key_of(other.package)) and other_key.digest == key.digest:
                 holder = leading_pushes(other.package)[0].envelope.id
-        # A stored holder may start before the commit, and then would not see this transaction's changes.
+        # The stored job that holds the key may start before the commit and miss this transaction's changes.
         if holder is None and not key.until_processing and isinstance(driver := push.connection.driver, HoldsKeys):
             shared = transactions.open_connection(session, driver.shares) if isinstance(driver, Transactional) else None
             find = driver.holder if shared is None else partial(driver.holder_within, shared)
@@ -377,7 +377,7 @@ class Dispatcher:
 
 
 def _count_repush(push: PendingPush, amount: int = 1) -> int:
-    """Add to the job's count of repeated pushes and return it; 0 if the driver has no counters."""
+    """Add `amount` to the job's re-push counter and return the total, or 0 if the driver has no counters."""
     driver = push.connection.driver
     if not isinstance(driver, KeepsLocks):
         return 0
@@ -385,7 +385,7 @@ def _count_repush(push: PendingPush, amount: int = 1) -> int:
 
 
 def _by_connection(pending: Sequence[P]) -> list[list[P]]:
-    """Group by connection and driver (a fake may have replaced the driver meanwhile), each group in order."""
+    """Group by connection and driver, preserving order. A fake may have replaced the driver since the dispatch."""
     if len(pending) == 1:
         return [[pending[0]]]
     groups: dict[tuple[str, int], list[P]] = {}
@@ -395,12 +395,12 @@ def _by_connection(pending: Sequence[P]) -> list[list[P]]:
 
 
 def _by_type(pending: Sequence[Pending]) -> list[list[Pending]]:
-    """Split into runs of pushes and runs of cancellations, in order."""
+    """Group consecutive pushes and consecutive cancellations, preserving order."""
     return [list(group) for _, group in groupby(pending, key=type)]
 
 
 def _mark_failed(pending: list[Pending]) -> list[Pending]:
-    """Mark the results of the operations that are still deferred as failed."""
+    """Mark all operations that are still deferred as failed."""
     pushes, cancels = separate(pending)
     for push in pushes:
         if push.result.status is Status.DEFERRED:
@@ -412,5 +412,5 @@ def _mark_failed(pending: list[Pending]) -> list[Pending]:
 
 
 def _is_only_logged(failure: Failure) -> bool:
-    """Whether the connection is set to only log push failures, and the recovery log has everything needed."""
+    """Whether to log the failure instead of raising. The connection must opt in, and the log must be complete."""
     return failure[0][0].connection.settings.push_failed == "log" and is_in_log(failure)

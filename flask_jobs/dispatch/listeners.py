@@ -1,4 +1,4 @@
-"""Signal receivers that run as jobs: `Jobs.listen`."""
+"""Implements `Jobs.listen`, which runs signal receivers as jobs."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 P = ParamSpec("P")
 R = TypeVar("R")
 
-# Arguments of the library's own signals that cannot be stored. They are for receivers in the same process.
+# Arguments of the library's signals that cannot be serialized. Only in-process receivers get them.
 _LOCAL = frozenset({"job", "error"})
 
 _POSITIONAL = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
@@ -47,9 +47,9 @@ class ListenerContext(Protocol):
 
 
 class Listeners:
-    """The listeners of one `Jobs` object, which share its lifetime.
+    """The listeners registered on a `Jobs` object. They live as long as that object.
 
-    `state_of` returns the state of an app (None: the current one), or None if the app does not use that object.
+    `state_of` returns an app's state, or None if the app does not use this `Jobs`. It defaults to the current app.
     """
 
     def __init__(self, registry: Registry, state_of: Callable[[Flask | None], ListenerContext | None]) -> None:
@@ -85,11 +85,11 @@ class Listeners:
         return add
 
     def state_for(self, sender: object) -> ListenerContext | None:
-        """Return the state of the app that sends the signal, else that of the current app."""
+        """Return the state of the sending app, defaulting to the current app."""
         return self._state_of(sender if isinstance(sender, Flask) else None)
 
     def would_recurse(self, signal: Signal, payload: Mapping[str, object]) -> bool:
-        """Whether a library signal is about the job of a listener to library signals, which would loop forever."""
+        """Whether this library signal was caused by a listener to library signals. Handling it would loop forever."""
         name = payload.get("job_name")
         if not _is_library_signal(signal) or not isinstance(name, str):
             return False
@@ -102,7 +102,7 @@ class Listeners:
 
 @dataclass(frozen=True, slots=True)
 class _ListenerParameters:
-    """A listener's parameters: the name of the first, which receives the sender, and the arguments it accepts."""
+    """The name of a listener's sender parameter, and the signal arguments that the listener accepts."""
 
     sender: str
     required: frozenset[str]
@@ -110,12 +110,12 @@ class _ListenerParameters:
     takes_all: bool
 
     def select(self, payload: Mapping[str, object]) -> dict[str, object]:
-        """Return the arguments of the signal that the listener takes."""
+        """Return the signal arguments that the listener accepts."""
         return {key: value for key, value in payload.items() if self.takes_all or key in self.required | self.optional}
 
 
 class _Listener:
-    """The receiver of a signal. Dispatches the task with the arguments of the signal."""
+    """A signal receiver that dispatches a task with the signal's arguments."""
 
     def __init__(
         self, listeners: Listeners, signal: Signal, name: str, task: Task[..., Any], params: _ListenerParameters
@@ -144,7 +144,7 @@ class _Listener:
             )
 
     def _would_outlive_test_run(self, state: ListenerContext, payload: Mapping[str, object]) -> bool:
-        """Whether this would store a job about a `Jobs.run` job, which is not stored and cannot be looked up."""
+        """Whether a stored listener job would refer to a job from `Jobs.run`, which cannot be looked up later."""
         is_test_run = _is_library_signal(self.signal) and payload.get("job_id") in state.test_run_ids
         return is_test_run and state.connections.stores(read_or_default(self._task.job, "connection"), [self._task.job])
 
@@ -194,7 +194,7 @@ def _unwrap_proxy(sender: Any) -> Any:
 
 
 def _context_of(state: ListenerContext) -> AbstractContextManager[None]:
-    """Use the app's current context, so that the dispatch follows its transaction; otherwise create a new one."""
+    """Reuse the app's current context so that the dispatch follows its transaction, or create a new context."""
     has_context = has_app_context() and _unwrap_proxy(current_app) is state.app
     return nullcontext() if has_context else state.isolated_context()
 

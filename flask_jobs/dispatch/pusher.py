@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 class Pusher:
-    """Pushes jobs to their drivers. `events` returns the events of a connection, by its name."""
+    """Pushes jobs to their drivers. `events` maps a connection name to that connection's events."""
 
     def __init__(
         self, events: Callable[[str], JobEvents], find_rollback_fixture: Callable[[], RollbackFixture | None]
@@ -34,7 +34,7 @@ class Pusher:
         self._find_rollback_fixture = find_rollback_fixture
 
     def push(self, pending: Sequence[PendingPush]) -> None:
-        """Push to one driver, in order. If the driver raises, the preceding jobs are stored and reported."""
+        """Push jobs to a driver in order. If the driver raises, the jobs stored so far are still reported."""
         driver = pending[0].connection.driver
         status = Status.RAN if driver.runs_inline else Status.PUSHED
         done = 0
@@ -55,10 +55,10 @@ class Pusher:
     def push_within(
         self, connection: sa.Connection, pending: Sequence[PendingPush], *, is_joined: bool
     ) -> list[PendingPush]:
-        """Push to one driver through the app's own connection, so that the jobs exist only if it commits.
+        """Push jobs through the app's own connection, so that they are only stored if its transaction commits.
 
-        Returns the jobs to push again after the commit: the holder of their `until_processing` key may start before it,
-        and miss the transaction's changes. `is_joined` means that the commit belongs to an outer transaction.
+        Returns the duplicates to push again after the commit, because the job holding their `until_processing` key may
+        start first and miss the transaction's changes. `is_joined` means that an outer transaction owns the commit.
         """
         named = pending[0].connection
         if not isinstance(named.driver, Transactional):
@@ -83,7 +83,7 @@ class Pusher:
         return postponed
 
     def record_results(self, pending: PendingPush, pushes: Sequence[Push], results: Sequence[Pushed]) -> None:
-        """Record which jobs were stored, and report those that were dropped because their unique key is held."""
+        """Record which jobs were stored, and report the jobs that were dropped as duplicates."""
         pairs = list(zip(pushes, results, strict=True))
         pending.stored = [push for push, result in pairs if result.stored]
         for push, result in pairs:
@@ -93,7 +93,7 @@ class Pusher:
     def report_stored(self, pending: Sequence[PendingPush], status: Status) -> None:
         """Set the results to `status`, and send `job_dispatched` for each stored job."""
         for push in pending:
-            if push.result.holder is None:  # else the job is a duplicate
+            if push.result.holder is None:  # otherwise the job is a duplicate
                 push.result.status = status
                 if not push.stored:
                     self._report_if_cancelled(push)
@@ -107,7 +107,7 @@ class Pusher:
                 events.dispatched(stored.envelope, delay=delay)
 
     def report_duplicate(self, pending: PendingPush, package: Package, holder: str) -> None:
-        """Report a job that is not stored, because the job `holder` holds its unique key."""
+        """Report that a job was not stored because the job with the id `holder` holds its unique key."""
         dropped = leading_pushes(package)[0]
         if not isinstance(pending.package, BatchPush):
             pending.result.status, pending.result.holder = Status.DUPLICATE, holder
@@ -125,13 +125,13 @@ class Pusher:
                 self._events(one.connection.settings.name).trace_failure("send", push.envelope, error)
 
     def _report_if_cancelled(self, pending: PendingPush) -> None:
-        """Correct the status of a push that repeats the id of a cancelled job."""
+        """Correct the status of a push that reuses the id of a cancelled job."""
         driver, result = pending.connection.driver, pending.result
         if isinstance(pending.package, BatchPush) or not isinstance(driver, Inspectable):
             return
         try:
             was_cancelled = driver.was_cancelled(result.id)
-        except JobsError:  # other jobs of this call or commit are stored, so it must not fail
+        except JobsError:  # do not fail the call or commit, because its other jobs are already stored
             result.status, result.holder = Status.DUPLICATE, result.id
             return
         if was_cancelled:
@@ -142,7 +142,7 @@ class Pusher:
             )
 
     def _push_group(self, connection: NamedConnection, pending: Sequence[PendingPush]) -> None:
-        """Push packages of one type: single jobs in one call, chains and batches one by one."""
+        """Push packages of the same type. Single jobs are pushed in bulk, while chains and batches go one at a time."""
         driver = connection.driver
         if (fixture := self._find_rollback_fixture()) is not None:
             within = partial(self.push_within, pending=pending, is_joined=True)
@@ -179,7 +179,7 @@ class PendingPush:
 
 
 def run_if_inline(pending: Sequence[PendingPush]) -> None:
-    """Run the stored jobs if their driver has no worker, and update the results of jobs that it dropped."""
+    """Run the stored jobs if their driver is inline, and update the results of any jobs that it drops."""
     driver = pending[0].connection.driver
     if not isinstance(driver, RunsInline):
         return
@@ -237,7 +237,7 @@ def has_unique_key(package: Package) -> bool:
 
 
 def unique_key_of(package: Package) -> Key | None:
-    """Return the package's unique key. None for a batch, whose members acquire their keys individually."""
+    """Return the package's unique key. Batches return None, because their members acquire keys individually."""
     ties = None if isinstance(package, BatchPush) else leading_pushes(package)[0].envelope.ties
     return None if ties is None else ties.key
 
@@ -249,7 +249,7 @@ def _push_workflow(driver: Driver, package: Package, _: Sequence[Push]) -> list[
 
 
 def _by_type(pending: Sequence[PendingPush]) -> Iterable[Sequence[PendingPush]]:
-    """Split into runs of single jobs, of chains and of batches, in order."""
+    """Group consecutive packages of the same type (job, chain or batch), preserving order."""
     if len(pending) == 1:
         return (pending,)
     return (list(group) for _, group in groupby(pending, key=attrgetter("package.__class__")))

@@ -1,6 +1,6 @@
-"""Jobs that could not be stored or cancelled after their transaction had committed: the error and the recovery log.
+"""Builds the error and the recovery log for jobs that could not be stored or cancelled after a commit.
 
-The logger `flask_jobs.recovery` gets one record for each job, with everything `flask jobs push-again` needs to push or
+The `flask_jobs.recovery` logger gets one record per job, with everything `flask jobs push-again` needs to push or
 cancel the job later.
 """
 
@@ -33,11 +33,11 @@ NOT_STORED, NOT_CANCELLED = "not stored after the commit: ", "not cancelled afte
 _MAX_LISTED = 20
 
 Failure = tuple[Sequence[Pending], Exception]
-"""Jobs of one connection that should have been stored or cancelled, and the error."""
+"""A connection's failed pushes and cancellations, paired with the error."""
 
 
 def add_lost(error: StoreError, lost: Sequence[PendingPush]) -> None:
-    """Add the lost jobs to the error of a dispatch, so that `Jobs.push_again` can repeat it."""
+    """Attach the lost jobs to a dispatch error, so that `Jobs.push_again` can retry them."""
     error.packages = tuple(push.package for push in lost)
     error.ids = tuple(push.result.id for push in lost)
     error.connections = _connections(lost)
@@ -67,7 +67,6 @@ def combine_failures(failures: Sequence[Failure], raised: Sequence[Exception]) -
 
 
 def _lost_of(items: Sequence[Pending]) -> list[PendingPush]:
-    """Return the pushes that could not be stored."""
     return [item for item in separate(items)[0] if item.result.status is Status.FAILED]
 
 
@@ -99,7 +98,7 @@ def is_in_log(failure: Failure) -> bool:
 
 
 def _row_of(item: PendingPush, push: Push, place: int, *, at: float, may_be_stored: bool) -> dict[str, object]:
-    """Return the push as a record. The body of a job with sensitive fields is left out."""
+    """Convert the push to a log record, omitting the body if the job has sensitive fields."""
     envelope = push.envelope
     record: dict[str, object] = {
         "connection": item.connection.settings.name,
@@ -174,7 +173,7 @@ _decode = json.JSONDecoder().raw_decode
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """A logged job's position in its chain or batch, and that workflow's name and options."""
+    """A logged job's position in its chain or batch, along with the workflow's name and options."""
 
     place: int
     of: int
@@ -185,10 +184,10 @@ class Part:
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """One job that was not stored or, if `push` is None, not cancelled.
+    """A logged job that could not be stored. If `push` is None, the job could not be cancelled instead.
 
-    `at` is when the record was written; None in records from early releases. `may_be_stored` means that the store did
-    not reply to the push.
+    `at` is the time of logging, or None in records from early releases. `may_be_stored` means that the store did not
+    reply to the push.
     """
 
     connection: str
@@ -222,7 +221,7 @@ def read_record(text: str) -> Record:
 
 
 def package_of(records: Sequence[Record]) -> Package:
-    """Return the job, chain or batch of these records. Raises `InvalidArgument` if a record is missing."""
+    """Reassemble a job, chain or batch from its records. Raises `InvalidArgument` if a record is missing."""
     first = records[0]
     assert first.push is not None
     if first.whole is None:

@@ -1,4 +1,4 @@
-"""Repeats a request once if its connection was lost, as happens to idle connections and after a failover."""
+"""Retries a request once after a lost connection, which can happen when it is idle or after a failover."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from .builder import NamedConnection
 
 T = TypeVar("T")
 
-# A connection attempt that takes this many seconds to fail has timed out, and so would the next one.
+# A connection attempt that fails after this many seconds has timed out, and a retry would time out too.
 _CONNECT_FAILS_WITHIN = 1.0
 
 # A silently dropped connection fails within this many seconds. After that, the server or its pooler is not responding.
@@ -40,7 +40,7 @@ def send(
 
 
 def retry_once(request: Callable[[], T]) -> tuple[T, bool]:
-    """Return the result of an idempotent request, and whether it had to be repeated."""
+    """Retry an idempotent request once if the connection is lost. Return its result and whether it was retried."""
     started = clock.monotonic()
     try:
         return request(), False
@@ -53,4 +53,4 @@ def retry_once(request: Callable[[], T]) -> tuple[T, bool]:
         except StoreError:
             if not may_have_run:
                 raise
-        raise  # the second error might claim that nothing is stored
+        raise  # the second error might wrongly imply that nothing was stored

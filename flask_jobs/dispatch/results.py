@@ -32,18 +32,19 @@ class Status(Enum):
 
 @dataclass(slots=True)
 class Dispatched:
-    """The result of a dispatch: the job's id and status. False for `DUPLICATE`, `CANCELLED` and `DROPPED`.
+    """The id and status of a dispatched job. It is falsy for `DUPLICATE`, `CANCELLED` and `DROPPED`.
 
-    `PUSHED`: the job is stored. `DUPLICATE`: it is not, because the job with the id `holder` has its unique key. On a
-    `sync` connection a job has run (`RAN`), or was released without a queue to wait in (`DROPPED`).
+    `PUSHED` means that the job is stored. `DUPLICATE` means that it was not stored because the job with the id `holder`
+    holds its unique key. On a `sync` connection, a job either runs (`RAN`) or, if it is released, is dropped
+    (`DROPPED`).
 
-    A dispatch that repeats an id stores nothing. Its status is `PUSHED` if the first job is still stored or has run,
-    and `CANCELLED` if that job was cancelled or cleared.
+    Reusing an id stores nothing. The status is `PUSHED` if the original job is still stored or has run, and `CANCELLED`
+    if it was cancelled or cleared.
 
-    `DEFERRED`: the job waits for the commit, and then gets one of these statuses, or `FAILED` if it could not be
-    stored. After a rollback or a cancellation it is `DISCARDED`.
+    `DEFERRED` means that the job is waiting for the commit. It then gets one of the statuses above, or `FAILED` if it
+    could not be stored. After a rollback or a cancellation, the status is `DISCARDED`.
 
-    For a chain, `id` is the id of its first job and `chain` its own. `connection` is the name of the connection.
+    For a chain, `id` is the first job's id and `chain` is the chain's id. `connection` is the name of the connection.
     """
 
     id: str
@@ -70,14 +71,14 @@ class CancelStatus(Enum):
 
 @dataclass(slots=True)
 class Cancellation:
-    """The result of `Jobs.cancel`: true if the job is cancelled, or will be with the commit.
+    """The result of `Jobs.cancel`. It is truthy if the job was cancelled or will be cancelled on commit.
 
-    `CANCELLED`: the job is removed and will not run. `RUNNING`: a worker has the job and continues. `UNKNOWN`: no job
-    with this id is waiting. It has ended, has failed, or was never stored.
+    `CANCELLED` means that the job was removed and will not run. `RUNNING` means that a worker is running it and will
+    continue. `UNKNOWN` means that no such job is waiting, because it has finished, failed or was never stored.
 
-    `DEFERRED`: the job was still waiting, and will be removed with the commit. A worker may reserve it first, so the
-    status is final only after the commit: one of those above, or `FAILED` if the store did not respond. After a
-    rollback it is `DISCARDED`, and the job stays.
+    `DEFERRED` means that the job will be removed on commit. A worker may still reserve it first, so the status is only
+    final after the commit. It then becomes one of the statuses above, or `FAILED` if the store did not respond. After a
+    rollback, the status is `DISCARDED` and the job remains queued.
     """
 
     id: str
@@ -90,7 +91,7 @@ class Cancellation:
 
 @fast_dataclass
 class Options:
-    """The options of one dispatch. None falls back to the job's class, then to the connection.
+    """The options of a dispatch. An option set to None defaults to the job class's value, then to the connection's.
 
     `overrides` is the result of `options_of_dispatch`.
     """
@@ -157,25 +158,25 @@ class Batch:
 
     @property
     def progress(self) -> float:
-        """The fraction of its members that have ended, from 0 to 1."""
+        """The fraction of members that have finished, from 0 to 1."""
         state = self.state()
         return (state.total - state.pending) / state.total if state.total else 1.0
 
     @property
     def is_finished(self) -> bool:
-        """Whether all members have ended."""
+        """Whether all members have finished."""
         return self.state().finished_at is not None
 
     @property
     def is_cancelled(self) -> bool:
-        """Whether the batch was cancelled, so members that have not started are skipped."""
+        """Whether the batch was cancelled. If so, members that have not started are skipped."""
         return self.state().cancelled_at is not None
 
     def cancel(self) -> bool:
-        """Cancel the batch: members that have not started are skipped. False if it had ended already.
+        """Cancel the batch, skipping members that have not started. Return False if it had already ended.
 
-        This happens immediately, not with a commit. Raises `BatchNotFound` if the batch itself waits for a commit, and
-        `StoreRefused` on SQLite if the current transaction has written to the same file.
+        This takes effect immediately rather than on commit. Raises `BatchNotFound` if the batch is still deferred. On
+        SQLite, raises `StoreRefused` if the current transaction has written to the same file.
         """
         self._require_writable()
         is_cancelled = self._driver.cancel_batch(self.id)
@@ -199,5 +200,4 @@ class Batch:
         self._require_free_lock()
 
     def __repr__(self) -> str:
-        """Return the id, for logs."""
         return f"<Batch {self.id}>"

@@ -20,7 +20,7 @@ from .statement_events import queues_on
 
 
 class RollbackFixture:
-    """The `bound` connections that hold a test's transaction. Outside such a fixture there are none."""
+    """The connections in `bound` that hold a test's transaction. Empty unless a rollback fixture is in use."""
 
     def __init__(self, session: Session | None, bound: Sequence[sa.Connection]) -> None:
         self._session = session
@@ -33,15 +33,15 @@ class RollbackFixture:
         return next((each for each in self._connections if driver.shares(each.engine)), None)
 
     def release_savepoint(self) -> None:
-        """End the session's transaction if it has only read. Otherwise closing the session would undo later writes."""
+        """End a read-only session transaction, so that closing the session does not undo later writes."""
         if self._connections and self._session is not None and transactions.has_only_read(self._session):
             transactions.end_snapshot(self._session)
             self._session._autobegin_t()  # so that the app's next commit() or rollback() still expires its rows
 
     def store(self, driver: Driver, packages: Sequence[Package], within: Callable[[sa.Connection], object]) -> bool:
-        """Keep these jobs from outliving the test, and return whether they were stored by a call of `within`.
+        """Ensure that the jobs do not outlive the test. Return True if they were stored by calling `within`.
 
-        Where possible the driver commits them itself, so that the app can read, cancel and run them.
+        Where possible, the driver commits the jobs itself, so that the app can read, cancel and run them.
         """
         if not isinstance(driver, DatabaseDriver) or (connection := self.find_connection(driver)) is None:
             return False
@@ -60,7 +60,7 @@ class RollbackFixture:
 
 
 def _would_block(connection: sa.Connection, driver: DatabaseDriver, pushes: Sequence[Push]) -> bool:
-    """Whether the driver might wait for the test's transaction: for SQLite's write lock, an id or a unique key."""
+    """Whether the driver might block on SQLite's write lock, an id or a unique key held by the test's transaction."""
     if connection.dialect.name == "sqlite":
         return bool(getattr(connection.connection.driver_connection, "in_transaction", False))
     ids = [push.envelope.id for push in pushes if not push.has_new_id]
@@ -71,7 +71,7 @@ def _would_block(connection: sa.Connection, driver: DatabaseDriver, pushes: Sequ
 
 
 def _remove(driver: DatabaseDriver, ids: Sequence[str], connection: sa.Connection) -> None:
-    """Remove these jobs and batches, and let the next test use their ids again."""
+    """Remove these jobs and batches, so that the next test can reuse their ids."""
     with suppress(JobsError, sa.exc.SQLAlchemyError, connection.dialect.loaded_dbapi.Error):
         connection.connection.rollback()  # the event fires before the rollback, and the transaction may hold locks
         for job_id in ids:
@@ -82,7 +82,7 @@ def _remove(driver: DatabaseDriver, ids: Sequence[str], connection: sa.Connectio
 
 
 def _has_begun(session: Session | None, connection: sa.Connection) -> bool:
-    """Whether the connection's transaction is the session's own."""
+    """Whether the session itself began the connection's transaction."""
     transaction = None if session is None else session.get_transaction()
     if transaction is None or connection not in transaction._connections:
         return False

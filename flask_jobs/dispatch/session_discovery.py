@@ -1,4 +1,4 @@
-"""Finds the app's SQLAlchemy sessions: Flask-SQLAlchemy's, Flask-SQLAlchemy-Lite's, or those passed to `Jobs`."""
+"""Finds the app's SQLAlchemy sessions, whether from Flask-SQLAlchemy, Flask-SQLAlchemy-Lite or `Jobs(session=...)`."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 def sessions_of(app: Flask, session_option: SessionOption | None = None) -> Sessions:
-    """Return the sessions passed to `Jobs`, or else those of the app's SQLAlchemy extension, if it has one yet."""
+    """Return the sessions passed to `Jobs`, defaulting to the app's SQLAlchemy extension if it is initialised."""
     extension = app.extensions.get("sqlalchemy")
     if session_option is None and extension is None:
         return NoSessions()
@@ -36,9 +36,9 @@ def named_session(session: object) -> Session:
 def watch_from_first_context(
     app: Flask, find: Callable[[], Sessions], *, also: Callable[[], None] = lambda: None
 ) -> Callable[[], None]:
-    """Watch the sessions that `find` returns, from the first app context on, before any session is used.
+    """Start watching the sessions returned by `find` when an app context is pushed, before any session is used.
 
-    If `find` returns none, it is called again in the next context, because extensions can be initialised in any order.
+    If `find` finds nothing, it is retried in the next context, because extensions can be initialised in any order.
     `also` is called once, when the sessions are found.
 
     Returns a function that stops the search. The caller must keep it, because the signal holds only a weak reference.

@@ -55,14 +55,14 @@ def watch(target: SessionSource) -> None:
 
 
 def watch_extension(extension: object) -> None:
-    """Watch the sessions of any `scoped_session` that is assigned to the extension's `session`. Idempotent."""
+    """Watch any `scoped_session` assigned to the extension's `session` attribute. Idempotent."""
     with _installing:
         if all(each() is not extension for each in _extensions):
             _extensions[:] = [*(each for each in _extensions if each() is not None), weakref.ref(extension)]
 
 
 def watch_engine(engine: sa.Engine) -> None:
-    """Watch the statements of watched sessions on this engine. Idempotent; otherwise done at the first use."""
+    """Watch the statements that watched sessions run on this engine. Idempotent, and called on first use anyway."""
     # Listen on the dialect: listeners on the engine or its connections would slow down every operation.
     with _installing:
         if _WATCHED in vars(engine.dialect):
@@ -81,7 +81,7 @@ def on_dispose(engine: sa.Engine, method: Callable[[], None]) -> None:
         if (alive := reference()) is not None:
             alive()
 
-    # The flag makes every connection check for listeners in every operation. This event fires without it.
+    # This flag slows down every operation with a listener check, and `engine_disposed` fires without it.
     had_events = "_has_events" in vars(engine)
     event.listen(engine, "engine_disposed", call)
     if not had_events:
@@ -89,7 +89,7 @@ def on_dispose(engine: sa.Engine, method: Callable[[], None]) -> None:
 
 
 def watch_expunge(session: Session) -> None:
-    """Count the unflushed changes that closing the session discards. Idempotent."""
+    """Count the unflushed changes that are discarded when the session is closed. Idempotent."""
     _intercept(session, "expunge_all", _before_expunge_all)  # close() calls it first
 
 
@@ -102,7 +102,7 @@ def track(session: Session) -> None:
 
 
 def _intercept(session: Session, method: str, before: Callable[..., tuple[Any, ...]]) -> None:
-    """Hook a method that has no event: `before` receives its positional arguments and returns those to pass on."""
+    """Hook into a method that has no event. `before` receives the positional arguments and may replace them."""
     if method in vars(session):
         return
     reference = weakref.ref(session)
@@ -282,7 +282,7 @@ def _on_transaction_end(session: Session, transaction: SessionTransaction) -> No
 
 
 def listen_to_commit(connection: sa.Connection, jobs: Sequence[QueuedItem]) -> None:
-    """Store queued jobs right before the connection commits, if any of these can be stored through it."""
+    """Add a listener that stores queued jobs just before the connection commits, if any of the jobs can use it."""
     # Adding a listener costs as much as the rest of a dispatch, so only the one that will be called is added.
     if not any(job.handler.shares(job.item, connection.engine) for job in jobs):
         return

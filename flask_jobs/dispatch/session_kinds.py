@@ -1,4 +1,4 @@
-"""The kinds of SQLAlchemy sessions that an app may have: from an extension, or passed to `Jobs`."""
+"""Adapters for the SQLAlchemy sessions that an app gets from an extension or passes to `Jobs`."""
 
 from __future__ import annotations
 
@@ -26,21 +26,21 @@ class ScopedSessions(Sessions):
         return self._initial
 
     def current(self) -> Session:
-        """Return the session of the scope. Creates it if there is none."""
+        """Return the current scope's session, creating it if necessary."""
         return self._scoped()
 
     def existing(self) -> Session | None:
-        """Return the session of the scope, or None if there is none."""
+        """Return the current scope's session, or None if there is none."""
         return self._scoped() if self._is_in_scope() and self._scoped.registry.has() else None
 
     def remove(self) -> None:
-        """Close the session of the scope."""
+        """Close the current scope's session."""
         if self._is_in_scope():
             self._scoped.remove()
 
     @contextmanager
     def set_aside(self) -> Iterator[None]:
-        """Empty the scope for the block. A session that is created in the block is closed after it."""
+        """Hide the current scope's session within the block. Any session created in the block is closed on exit."""
         previous = self.existing()
         if previous is not None:
             self._scoped.registry.clear()
@@ -56,7 +56,7 @@ class ScopedSessions(Sessions):
         return bind.engine if bind is not None else None
 
     def engines(self) -> Sequence[sa.Engine]:
-        """Return the engine of a `sessionmaker`. Any other factory would have to be called first."""
+        """Return the engine of a `sessionmaker`. The engines of other factories are unknown until they are called."""
         factory = self._scoped.session_factory
         engine = self.engine() if isinstance(factory, sessionmaker) else None
         return () if engine is None else (engine,)
@@ -69,11 +69,9 @@ class ScopedSessions(Sessions):
         return _connections_in(default, getattr(self._scoped.session_factory, "kw", {}))
 
     def factories(self) -> Sequence[SessionSource]:
-        """Return the `scoped_session`."""
         return (self._scoped,)
 
     def _is_in_scope(self) -> bool:
-        """Whether the code runs in a scope."""
         return True
 
     def _restore(self, previous: Session | None) -> None:
@@ -107,7 +105,7 @@ class _FlaskSQLAlchemy(Protocol):
 
 
 class FlaskSQLAlchemySessions(ScopedSessions):
-    """Sessions of Flask-SQLAlchemy: one for each app context, unless the app chose another scope.
+    """Flask-SQLAlchemy's sessions, which are scoped to the app context by default.
 
     A test fixture may replace `db.session`, or put a connection in `db.engines`, so neither is cached.
     """
@@ -123,7 +121,7 @@ class FlaskSQLAlchemySessions(ScopedSessions):
         return scoped if issubclass(type(scoped), scoped_session) else self._initial  # not a mock
 
     def engine(self) -> sa.Engine | None:
-        """Return the current app's engine without a bind key. Needs an app context."""
+        """Return the current app's default engine. Needs an app context."""
         return self.binds().get(None)
 
     def binds(self) -> Mapping[Any, sa.Engine]:
@@ -131,7 +129,7 @@ class FlaskSQLAlchemySessions(ScopedSessions):
         return {key: bind.engine for key, bind in self._extension.engines.items()}
 
     def bound_connections(self) -> list[sa.Connection]:
-        """Also return the connections that replace the current app's engines. Needs an app context."""
+        """Return the bound connections, including any that replace the app's engines. Needs an app context."""
         replacements = [bind for bind in self._extension.engines.values() if isinstance(bind, sa.Connection)]
         return replacements or super().bound_connections()
 
@@ -143,7 +141,7 @@ class FlaskSQLAlchemySessions(ScopedSessions):
         if not has_app_context():
             try:
                 self._scoped.registry.has()
-            except RuntimeError:  # the scope is the app context, and not the thread
+            except RuntimeError:  # sessions are scoped to the app context rather than the thread
                 return False
         return True
 
@@ -164,13 +162,13 @@ class _Lite(Protocol):
 
 
 class LiteSessions(Sessions):
-    """Sessions of Flask-SQLAlchemy-Lite: a default one for each app context, and named ones."""
+    """Flask-SQLAlchemy-Lite's sessions. Each app context has a default session and may have named sessions."""
 
     def __init__(self, extension: _Lite) -> None:
         self._extension = extension
 
     def current(self) -> Session:
-        """Return the default session of the app context. Creates it if there is none."""
+        """Return the app context's default session, creating it if necessary."""
         session = self._extension.session
         if self.existing() is not session:
             raise ConfigurationError(
@@ -198,7 +196,7 @@ class LiteSessions(Sessions):
 
     @contextmanager
     def set_aside(self) -> Iterator[None]:
-        """Remove all sessions from the app context for the block. Sessions created in the block are closed after it."""
+        """Hide the app context's sessions within the block. Sessions created in the block are closed on exit."""
         previous = g.pop(_LITE_SESSIONS, None) if has_app_context() else None
         try:
             yield
@@ -210,7 +208,7 @@ class LiteSessions(Sessions):
                     setattr(g, _LITE_SESSIONS, previous)
 
     def engine(self) -> sa.Engine | None:
-        """Return the current app's engine "default". Needs an app context."""
+        """Return the current app's "default" engine. Needs an app context."""
         return self._extension.engines.get("default")
 
     def binds(self) -> Mapping[Any, sa.Engine]:
@@ -222,7 +220,7 @@ class LiteSessions(Sessions):
         return tuple(self.binds().values())
 
     def bound_connections(self) -> list[sa.Connection]:
-        """Return the connections that the sessions are bound to, or the ones that `db.test_isolation()` uses."""
+        """Return the connections that the sessions are bound to or that `db.test_isolation()` uses."""
         options = self._extension.sessionmaker.kw
         # `test_isolation()` sets this option, and patches each engine to return one connection.
         patched = [each for each in self.engines() if "join_transaction_mode" in options and "connect" in vars(each)]
@@ -234,16 +232,16 @@ class LiteSessions(Sessions):
 
 
 def _connections_in(default: object, options: Mapping[str, Any]) -> list[sa.Connection]:
-    """Return the connections among a session's default bind and the `binds` in its factory's options."""
+    """Return every `Connection` found in a session's default bind or its factory's `binds` option."""
     return [bind for bind in (default, *(options.get("binds") or {}).values()) if isinstance(bind, sa.Connection)]
 
 
 SessionOption = scoped_session[Session] | sessionmaker[Session]
-"""The values of ``Jobs(session=...)``, for apps without one of the extensions."""
+"""The types accepted by ``Jobs(session=...)``, for apps that use neither extension."""
 
 
 def of_extension(extension: Any) -> Sessions:
-    """Return the sessions of this extension, which is initialised on the current app."""
+    """Return the sessions of an extension that is initialised on the current app."""
     if isinstance(vars(extension).get("session"), scoped_session):
         return FlaskSQLAlchemySessions(extension)
     if hasattr(type(extension), "get_session") and hasattr(type(extension), "sessionmaker"):

@@ -23,27 +23,27 @@ SESSION_SETUP_ADVICE = (
 
 
 class Sessions(ABC):
-    """The sessions of one app, as the current context sees them."""
+    """Access to an app's sessions from the current context."""
 
     @abstractmethod
     def current(self) -> Session:
-        """Return the session of the context. Creates it if there is none."""
+        """Return the current context's session, creating it if necessary."""
 
     @abstractmethod
     def existing(self) -> Session | None:
-        """Return the session of the context, or None if there is none. Works without an app context."""
+        """Return the current context's session, or None if there is none. Works without an app context."""
 
     def owns(self, session: Session) -> bool:
         """Whether this is the app's session in the current context."""
         return self.existing() is session
 
     def for_deferral(self) -> Session:
-        """Return the session whose next commit a job waits for if the context has no session yet."""
+        """Return the session to defer jobs to when the current context has no session yet."""
         return self.current()
 
     @abstractmethod
     def remove(self) -> None:
-        """Close the sessions of the context. The next use creates new ones."""
+        """Close the current context's sessions. New sessions are created on next use."""
 
     @abstractmethod
     def set_aside(self) -> AbstractContextManager[None]:
@@ -54,7 +54,7 @@ class Sessions(ABC):
         """Return the engine of models without a bind key, or None if it is not known."""
 
     def binds(self) -> Mapping[Any, sa.Engine]:
-        """Return the engines by bind key; empty if engines have no keys. Needs an app context."""
+        """Return the engines by bind key, or an empty mapping if there are no bind keys. Needs an app context."""
         return {}
 
     @abstractmethod
@@ -67,15 +67,15 @@ class Sessions(ABC):
 
     @abstractmethod
     def factories(self) -> Sequence[SessionSource]:
-        """Return the factories of the sessions."""
+        """Return the session factories."""
 
     def holds_sqlite_lock(self) -> bool:
-        """Whether the session of the context holds the write lock of a SQLite database."""
+        """Whether the current session holds the write lock of a SQLite database."""
         session = self.existing()
         return session is not None and holds_write_lock(session, lambda engine: engine.dialect.name == "sqlite")
 
     def expire_rows(self) -> None:
-        """Reload the rows in the session of the context on their next use. Unflushed changes are kept."""
+        """Expire the current session's instances, so that they are reloaded on next use. Keeps unflushed changes."""
         if (session := self.existing()) is None:
             return
         for state in session.identity_map.all_states():
@@ -83,7 +83,7 @@ class Sessions(ABC):
                 session.expire(row, unchanged)
 
     def end_snapshot(self) -> None:
-        """End the session's transaction if it has only read, so that the session sees later commits."""
+        """End the session's transaction if it is read-only, so that the session sees later commits."""
         if (session := self.existing()) is not None:
             end_snapshot(session)
 
@@ -97,7 +97,7 @@ class Sessions(ABC):
             session_events.watch_engine(engine)
 
     def on_dispose(self, method: Callable[[], None]) -> None:
-        """Call a bound method whenever an engine is disposed, while its object is alive. Needs an app context."""
+        """Call a bound method whenever an engine is disposed, as long as its object exists. Needs an app context."""
         from . import session_events
 
         for engine in self.engines():
@@ -105,7 +105,7 @@ class Sessions(ABC):
 
 
 class NoSessions(Sessions):
-    """An app without known sessions. Only a job that needs a session raises an error."""
+    """A null object for apps with no known sessions. It only raises an error if a job needs a session."""
 
     def current(self) -> Session:
         """Raise `ConfigurationError`, explaining how to configure a session."""

@@ -1,4 +1,4 @@
-"""Records in the commit queues of a connection what each statement has written, and what an error has undone."""
+"""Updates a connection's commit queues when a statement writes or an error rolls writes back."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def on_execute(
     if not queues:
         return
     if len(queues) > 1:
-        # A statement does not identify its session, so it counts for all that joined the connection in this context.
+        # The originating session is unknown, so count the statement for every session joined in this context.
         queues = [queue for queue in queues if queue.context == context_id()] or queues
     effect, options = statements.effect_of(statement, context), context.execution_options
     for queue in queues:
@@ -73,7 +73,7 @@ def _count_write(queue: CommitQueue, context: ExecutionContext, statement: str) 
 
 
 def on_error(failure: ExceptionContext) -> None:
-    """Stop counting a write that failed, and detect whether the database has rolled back the earlier ones."""
+    """Stop counting a failed write, and detect whether the database has rolled back earlier writes too."""
     connection, context = failure.connection, failure.execution_context
     if connection is None:
         return

@@ -1,4 +1,4 @@
-"""Determines what a statement of the app, or its failure, does to the transaction."""
+"""Determines how an app's SQL statements and their failures affect the transaction."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ _LOCKING = re.compile(
     re.IGNORECASE,
 )
 
-# A write starts a common table expression, or follows one or EXPLAIN. SELECT … INTO creates a table.
+# A write can appear inside or after a common table expression, or after EXPLAIN. SELECT … INTO creates a table.
 _WRITING = re.compile(
     r"\bINTO\b(?!\s*@)|(?:[()]|\b(?:EXPLAIN|ANALYZE|VERBOSE)\b)\s*(?:INSERT|UPDATE|DELETE)\s+(?!\()", re.IGNORECASE
 )
@@ -65,7 +65,7 @@ _POSTGRESQL_IN_ERROR = 3
 
 
 def effect_of(statement: str, context: ExecutionContext | None) -> Effect:
-    """Classify a statement: by its structure if SQLAlchemy built it, else by its text."""
+    """Classify a statement by its structure if SQLAlchemy built it, and by its text otherwise."""
     compiled = context.compiled if context is not None else None
     element = compiled.statement if compiled is not None else None
     if isinstance(element, UpdateBase):
@@ -106,7 +106,7 @@ def first_word(statement: str) -> str:
 
 
 def reports_row_count(statement: str) -> bool:
-    """Whether a row count of 0 proves that this write has changed nothing. With RETURNING, SQLite counts too late."""
+    """Whether a row count of 0 proves that the write changed nothing. SQLite updates the count late for RETURNING."""
     return first_word(statement) in ("INSERT", "UPDATE", "DELETE") and _RETURNING.search(statement) is None
 
 
@@ -118,7 +118,7 @@ def is_bulk(statement: str, context: ExecutionContext) -> bool:
 
 
 def commits_itself(statement: str, connection: sa.Connection) -> bool:
-    """Whether this write, and every earlier one on the connection, is committed as soon as it has run."""
+    """Whether running this write implicitly commits it, along with all earlier writes on the connection."""
     word, dialect = first_word(statement), connection.dialect.name
     if word in ("COMMIT", "END") or autocommits(connection):
         return True
@@ -129,7 +129,7 @@ def commits_itself(statement: str, connection: sa.Connection) -> bool:
 
 
 def autocommits(connection: sa.Connection) -> bool:
-    """Check the DBAPI connection, because `connect_args` and event listeners can also turn autocommit on."""
+    """Whether the DBAPI connection is in autocommit mode, which `connect_args` or a listener may have enabled."""
     raw: Any = connection.connection.dbapi_connection
     is_on = raw.get_autocommit() if hasattr(raw, "get_autocommit") else getattr(raw, "autocommit", None) is True
     if connection.dialect.name == "sqlite":  # many apps turn off sqlite3's own BEGIN and emit it in a listener
@@ -150,7 +150,7 @@ def has_rolled_back(connection: sa.Connection, error: BaseException) -> bool:
 
 
 def has_hidden_write(connection: sa.Connection) -> bool:
-    """Query PostgreSQL for whether a transaction of plain reads has written through a function that it called."""
+    """Ask PostgreSQL whether an apparently read-only transaction has written through a function call."""
     if connection.dialect.name != "postgresql" or connection.closed or connection.invalidated or is_aborted(connection):
         return False
     with suppress(sa.exc.DBAPIError):  # the connection is lost, or the server lacks the function
@@ -159,7 +159,7 @@ def has_hidden_write(connection: sa.Connection) -> bool:
 
 
 def is_aborted(connection: sa.Connection) -> bool:
-    """Whether PostgreSQL would turn a COMMIT into a rollback, for which its drivers raise no error."""
+    """Whether PostgreSQL would turn a COMMIT into a rollback. Its drivers raise no error when this happens."""
     if connection.closed or connection.invalidated:
         return False
     info = getattr(connection.connection.dbapi_connection, "info", None)

@@ -39,15 +39,15 @@ _deferring: ContextVar[tuple[object, ...]] = ContextVar("flask_jobs.deferring", 
 
 
 def is_commit_ahead(session: Session | None, handler: CommitHandler[Item]) -> bool:
-    """Whether the handler's jobs could wait for a commit, either of an open transaction or of a later one."""
+    """Whether there is a current or future transaction whose commit the handler's jobs could wait for."""
     return (session is not None and session.in_transaction()) or handler in _deferring.get()
 
 
 def must_wait(session: Session | None, handler: CommitHandler[Item], *, call: bool | None, default: bool) -> bool:
-    """Whether a job waits for the session's commit. `call` is the call's `after_commit`, `default` the job's.
+    """Whether a job must wait for the commit. `call` and `default` are the caller's and the job's `after_commit`.
 
-    `call=True` waits for any open transaction, `default=True` only for one that has written. A transaction that was
-    rolled back, but which the session has not left yet, is not waited for.
+    `call=True` waits for any open transaction, while `default=True` only waits if the transaction has written. Jobs
+    never wait for a transaction that was rolled back, even if the session has not left it yet.
     """
     if call is False:
         return False
@@ -59,9 +59,9 @@ def must_wait(session: Session | None, handler: CommitHandler[Item], *, call: bo
 
 
 def defer(session: Session, handler: CommitHandler[Item], items: Sequence[Item], *, call: bool | None = None) -> None:
-    """Queue the jobs for the session's outermost commit. `call` is the call's `after_commit`.
+    """Queue the jobs for the session's outermost commit. `call` is the `after_commit` passed by the caller.
 
-    If no transaction is open, one is begun (SQLAlchemy sends no statement for that), so that every end is reported.
+    Begins a transaction if none is open, so that an event fires however it ends. SQLAlchemy emits no SQL for this.
     """
     from . import session_events
 
@@ -86,7 +86,7 @@ def _check_response(queue: CommitQueue, response: Response) -> Response:
 
 
 def watch_request_errors(app: Flask, find_session: Callable[[], Session | None]) -> None:
-    """Discard the waiting jobs of a request that raises, unless it commits."""
+    """Discard a request's deferred jobs if it raises an exception and does not commit."""
     handle_user_exception = app.handle_user_exception
 
     def mark_failed(*_: object, **__: object) -> None:
@@ -113,7 +113,7 @@ def queued_for(session: Session | None, handler: CommitHandler[Item]) -> list[It
 
 @contextmanager
 def deferring(handler: CommitHandler[Item]) -> Iterator[None]:
-    """Within this block, defer each of the handler's jobs until the next commit, unless its call overrides this."""
+    """Defer the handler's jobs until the next commit within this block. Individual dispatches can override this."""
     token = _deferring.set((*_deferring.get(), handler))
     try:
         yield
@@ -122,7 +122,7 @@ def deferring(handler: CommitHandler[Item]) -> Iterator[None]:
 
 
 def has_written(session: Session) -> bool:
-    """Whether the session's open transaction has written, or is about to with its next flush."""
+    """Whether the session's open transaction has written, or will write on the next flush."""
     if not session.in_transaction():
         return False
     queue = _queue_of(session)
@@ -153,7 +153,7 @@ def close_streams(session: Session) -> bool:
 
 
 def is_pinned(session: Session) -> bool:
-    """Whether the app depends on this transaction: it began it explicitly, or holds a lock or setting in it."""
+    """Whether the app began this transaction explicitly, or relies on a lock or setting that it holds."""
     from sqlalchemy.orm import SessionTransactionOrigin
 
     transaction = session.get_transaction()
@@ -191,14 +191,14 @@ def roll_back_if_aborted(session: Session) -> None:
 
 
 def has_only_read(session: Session) -> bool:
-    """Whether the session has a transaction that can be committed or rolled back without losing anything."""
+    """Whether the session has a read-only transaction, which can be ended without losing anything."""
     if not session.in_transaction() or not session.is_active or is_pinned(session):
         return False
     return not has_uncommitted_work(session) and not _queue_of(session).queued()
 
 
 def commit(session: Session) -> None:
-    """Commit, and ignore a lost connection if the transaction has only read."""
+    """Commit the session, ignoring a lost connection if the transaction was read-only."""
     from sqlalchemy.exc import DBAPIError
 
     is_read_only = has_only_read(session)
@@ -211,7 +211,7 @@ def commit(session: Session) -> None:
 
 
 def end_snapshot(session: Session) -> None:
-    """End a transaction that has only read, without expiring any rows. Any other transaction stays open."""
+    """End the transaction if it is read-only, without expiring any instances."""
     if not has_only_read(session):
         return
     before, session.expire_on_commit = session.expire_on_commit, False
@@ -230,7 +230,7 @@ def watch(session: Session) -> None:
 
 
 def holds_write_lock(session: Session, is_shared: Callable[[sa.Engine], bool]) -> bool:
-    """Whether the session's open transaction has written to a SQLite file, through an engine that `is_shared`."""
+    """Whether the open transaction has written to a SQLite file through an engine that matches `is_shared`."""
     queue: CommitQueue | None = session.info.get(QUEUE)
     if queue is None:
         return False
@@ -238,7 +238,7 @@ def holds_write_lock(session: Session, is_shared: Callable[[sa.Engine], bool]) -
 
 
 def open_connection(session: Session | None, is_shared: Callable[[sa.Engine], bool]) -> sa.Connection | None:
-    """Return the connection of the session's open transaction to an engine that `is_shared`, if it is usable."""
+    """Return the open transaction's connection to an engine that matches `is_shared`, if it is usable."""
     queue: CommitQueue | None = None if session is None else session.info.get(QUEUE)
     if queue is None or not queue.is_open or queue.error is not None:
         return None
@@ -253,7 +253,7 @@ def _has_begun(connection: sa.Connection | None) -> bool:
 
 
 def _queue_of(session: Session) -> CommitQueue:
-    """Return the session's commit queue with its open transaction, and watch the session if it was not watched."""
+    """Return the session's commit queue, updated with its open transaction. Starts watching the session if needed."""
     queue: CommitQueue | None = session.info.get(QUEUE)
     if queue is not None and queue.frames:
         return queue

@@ -20,9 +20,9 @@ from .results import Dispatched, Options, Status
 
 
 class WorkflowDispatcher:
-    """Dispatches one app's chains and batches through its `Dispatcher`.
+    """Dispatches an app's chains and batches through its `Dispatcher`.
 
-    `events` returns the events of a connection, by its name.
+    `events` maps a connection name to that connection's events.
     """
 
     def __init__(self, dispatcher: Dispatcher, events: Callable[[str], JobEvents]) -> None:
@@ -81,7 +81,7 @@ class WorkflowDispatcher:
         return self._batch(connection, driver, Dispatched(batch_id, Status.PUSHED, connection=connection.settings.name))
 
     def restore_batch(self, batch_id: str, connection: str | None) -> results.Batch:
-        """Return the batch that a step or job has returned. It may have been pruned since."""
+        """Rebuild a `Batch` that a step or job returned. The batch may have been pruned since."""
         named = self._builder.connection_for(None, Options(connection=connection), batch_id)
         return self._batch(named, _require_batches(named), Dispatched(batch_id, Status.PUSHED, connection=connection))
 
@@ -106,7 +106,10 @@ class WorkflowDispatcher:
         return len(pending.stored)
 
     def _connection_for(self, jobs: Iterable[Job | None], options: Options) -> NamedConnection:
-        """Return the connection that the call names, else the first job's. The builder rejects any other."""
+        """Return the connection passed by the caller, defaulting to the first job's.
+
+        The builder rejects jobs on a different connection.
+        """
         actual = [job for job in jobs if job is not None]
         for job in actual:
             require_job(job)

@@ -21,13 +21,16 @@ if TYPE_CHECKING:
 current_tracker: ContextVar[WriteTracker | None] = ContextVar("flask_jobs.write_tracker", default=None)
 """The tracker of the running attempt."""
 
-# A job may detach millions of rows to save memory, so garbage-collected rows are pruned above this count.
+# A job may detach millions of instances to save memory. Above this count, garbage-collected entries are pruned.
 _MIN_DETACHED = 1_000
 
 
 @dataclass(frozen=True, slots=True)
 class Loss:
-    """Changes or jobs that cannot be committed. `error` caused a rollback; `is_rollback` means that the app did it."""
+    """Changes or jobs that cannot be committed.
+
+    `error` is the error that caused a rollback. `is_rollback` means that the app itself rolled back.
+    """
 
     cause: str
     advice: str
@@ -36,7 +39,7 @@ class Loss:
 
     @property
     def is_transient(self) -> bool:
-        """Whether a deadlock, a timeout or a lost connection was the cause, so that another attempt may succeed."""
+        """Whether the loss was caused by a deadlock, timeout or lost connection, so that a retry may succeed."""
         from sqlalchemy.exc import OperationalError  # an app without sessions never imports SQLAlchemy
 
         return isinstance(self.error, OperationalError)
@@ -68,7 +71,7 @@ _USE_A_SAVEPOINT = "Put statements that may fail, or that you may want to undo, 
 
 
 def rolled_back(error: BaseException | None, *, by_app: bool) -> Loss:
-    """Describe a rollback. Database errors quote parameters, so only their class is included."""
+    """Describe a rollback. Only the error's class is included, because database errors quote their parameters."""
     cause = "the transaction was rolled back" + ("" if error is None else f" after {type(error).__name__}")
     return Loss(cause, _USE_A_SAVEPOINT, error, is_rollback=by_app)
 
@@ -77,7 +80,7 @@ class AppSessions(Protocol):
     """The part of `Sessions` that the tracker uses."""
 
     def existing(self) -> Session | None:
-        """Return the session of the context, or None if there is none."""
+        """Return the current context's session, or None if there is none."""
 
     def owns(self, session: Session) -> bool:
         """Whether this is the app's session in the current context."""
@@ -110,7 +113,7 @@ class WriteTracker:
         self.deleted_rows: dict[Reference, object] = {}
 
     def adopt(self, session: Session) -> bool:
-        """Track the session's new transaction, if it is the app's session. Other sessions are the job's own concern."""
+        """Track the session's new transaction. Sessions that do not belong to the app are ignored."""
         queue: CommitQueue = session.info[QUEUE]
         if queue.tracker is not self and not self.sessions.owns(session):
             return False
@@ -123,11 +126,11 @@ class WriteTracker:
 
     @property
     def has_detached_rows(self) -> bool:
-        """Whether any rows have left a session."""
+        """Whether any instances have been detached from a session."""
         return bool(self._detached)
 
     def on_expunge(self, session: Session) -> None:
-        """Remember the rows that are about to leave the session. Their changes are lost unless they return to one."""
+        """Remember the instances that are about to be detached. Their changes are lost unless they are reattached."""
         if len(self._detached) >= self._prune_at:
             self._detached = {
                 key: state for key, state in self._detached.items() if _is_alive(state) or _is_unsaved(state)
@@ -147,7 +150,7 @@ class WriteTracker:
             self._detached.pop(state, None)
 
     def on_save(self, rows: Iterable[object]) -> None:
-        """Forget detached rows whose changes these rows are about to write."""
+        """Stop tracking detached instances whose changes are about to be saved through `rows`."""
         for state in map(_state_of, rows if self._detached else ()):
             self._detached.pop(state.key or state, None)
 
@@ -168,7 +171,7 @@ class WriteTracker:
         return losses
 
     def find_unintended_loss(self) -> Loss | None:
-        """After the job has returned, return any loss that its own `rollback()` did not cause."""
+        """Return any loss that was not caused by the job's own `rollback()`. Called after the job returns."""
         session = self.sessions.existing()
         if session in self.open_sessions:
             queue = self.open_sessions[session]
@@ -178,7 +181,7 @@ class WriteTracker:
         return next((loss for loss in self.find_losses(session) if not loss.is_rollback), None)
 
     def reset(self) -> None:
-        """Start again after a checkpoint, or after a rollback to the last one."""
+        """Clear the tracked state after a checkpoint, or after a rollback to the last checkpoint."""
         self._losses, self._changed_rows, self.updated_tables, self.has_committed = {}, [], set(), False
         self._detached = {
             key: state for key, state in self._detached.items() if _is_alive(state) and not _is_unsaved(state)
@@ -205,7 +208,7 @@ def _is_alive(state: InstanceState[Any]) -> bool:
 
 
 def _is_unsaved(state: InstanceState[Any]) -> bool:
-    """Whether a detached object has changes. A garbage-collected one counts if it was assigned to."""
+    """Whether a detached object has unsaved changes. For a garbage-collected object, any assignment counts."""
     if state.session_id is not None or not (state.modified or state.key is None):
         return False
     return state.key is None or not _is_alive(state) or any(each.history.has_changes() for each in state.attrs)

@@ -1,13 +1,13 @@
 """Runs one attempt of a job.
 
-An attempt passes through these in order:
+An attempt passes through these stages:
 
 - `runner.JobRunner` runs a reserved job and decides how to settle it.
 - `executor.Executor` opens an app context, rebuilds the job, and removes the job's sessions afterwards.
-- `pipeline.JobRun` calls the middleware and the body within the time limit.
-- `outcome` has a class for each way in which an attempt can end.
+- `pipeline.JobRun` calls the middleware and `handle()` within the time limit.
+- `outcome` has a class for each way an attempt can end.
 - `policy.decide` turns the outcome into a settlement: ack, release or fail.
 - `reporter.OutcomeReporter` calls `failed()`, sends signals and logs, once the settlement is stored.
 
-`timeouts` interrupts bodies, `coroutines` runs async ones, and `inline` does all of the above without a worker.
+`timeouts` interrupts jobs, `coroutines` runs async jobs, and `inline` does all of the above without a worker.
 """

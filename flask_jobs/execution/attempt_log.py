@@ -14,7 +14,7 @@ from ..driver.notes import LONGEST_NOTE
 from .executor import Attempt, AttemptAndSettlement
 
 DONE, SKIPPED, FAILED, RETRIED, RELEASED = OUTCOMES = ("done", "skipped", "failed", "retried", "released")
-"""The outcomes of an attempt. The first three end the job; `retried` means that it runs again after an error."""
+"""The outcomes of an attempt. The first three are final. `retried` means that the job runs again after an error."""
 
 _ERRORS = {Event.ERROR, Event.TIMED_OUT, Event.WORKER_DIED}
 
@@ -48,9 +48,9 @@ _FIELD_COUNT = len(EndedAttempt._fields)
 
 
 class AttemptLog:
-    """Sends finished attempts as messages, one per group of settlements. Thread-safe.
+    """Sends finished attempts to the supervisor, with one message per group of settlements. Thread-safe.
 
-    `send` must not block, and returns whether the message fit. Attempts that do not fit are only counted.
+    `send` must not block, and returns whether the message fit. Attempts that do not fit are counted and dropped.
     """
 
     def __init__(self, send: Callable[[bytes], bool], *, keep_fields: bool = False) -> None:
@@ -79,7 +79,7 @@ class AttemptLog:
 
 
 def read_attempts(message: bytes) -> tuple[int, Sequence[EndedAttempt]]:
-    """Return the number of earlier attempts that were dropped for lack of space, and the message's attempts."""
+    """Parse a message. Return the number of attempts previously dropped for lack of space, and the new attempts."""
     lost, rows, *_ = marshal.loads(message)
     if max(map(len, rows), default=0) > _FIELD_COUNT:  # sent by a worker of a later release
         rows = [row[:_FIELD_COUNT] for row in rows]

@@ -35,12 +35,12 @@ def close_coroutine(result: object) -> None:
 
 
 def _run_awaitable(awaitable: Awaitable[object], *, limit: float) -> object:
-    """Run the awaitable on an event loop, cancel it after `limit` seconds (0: no limit), and cancel leftover tasks.
+    """Run the awaitable on an event loop, then cancel leftover tasks. `limit` is in seconds, and 0 means no limit.
 
-    Within `shared_event_loop` that loop is used, otherwise a new one. The awaitable sees the caller's context
-    variables; the caller does not see what it sets in them. After a cancellation this raises `JobTimeout`, even if the
-    awaitable handles the cancellation. If this thread already runs a loop, another thread runs the awaitable, because a
-    thread can run only one loop at a time.
+    Uses the loop of `shared_event_loop` if there is one, and a new loop otherwise. The awaitable gets a copy of the
+    caller's context variables. At the limit it is cancelled and `JobTimeout` is raised, even if it handles the
+    cancellation. If this thread is already running a loop, the awaitable runs in a separate thread, because loops
+    cannot be nested.
     """
     if _is_in_event_loop():
         with ThreadPoolExecutor(1) as pool:
@@ -61,9 +61,9 @@ def shared_event_loop() -> Iterator[None]:
 
 
 class _SharedLoop:
-    """An event loop for many jobs. Connections that async clients open on it stay usable for the next job.
+    """An event loop shared between jobs, so that connections opened by async clients can be reused.
 
-    The loop is created for the first coroutine. If a job is interrupted, it is closed and the next job gets a new one.
+    The loop is created lazily. If a job is interrupted, the loop is closed and the next job gets a new one.
     """
 
     def __init__(self) -> None:
@@ -114,7 +114,7 @@ _thread = _ThreadState()
 async def _cancel_leftover_tasks() -> None:
     """Cancel the tasks that a job has left running, and wait for them.
 
-    Tasks of installed packages keep running: they serve the connections of a client, which the next job needs.
+    Tasks from installed packages keep running, because they manage client connections that the next job needs.
     """
     await asyncio.sleep(0)  # lets dropped generators start closing, each in a task
     this = asyncio.current_task()
@@ -131,7 +131,7 @@ def _is_third_party(task: asyncio.Task[Any]) -> bool:
 
 
 def _file_of(task: asyncio.Task[Any]) -> str | None:
-    """Return the file with the task's code, or None for a task that closes a generator."""
+    """Return the file that defines the task's code, or None if the task is closing a generator."""
     code = getattr(task.get_coro(), "cr_code", None)
     return None if code is None else code.co_filename
 

@@ -78,7 +78,7 @@ class Executor:
     def run(
         self, reservation: Reservation, worker: WorkerRuntime, *, report: Callable[[Progress], None], now: float
     ) -> Attempt:
-        """Run the job once and return what happened. The app context is closed before this returns.
+        """Run the job once and return the attempt. The app context is closed before this returns.
 
         The job's errors are returned rather than raised, including `SystemExit` and `KeyboardInterrupt`. An interactive
         caller may re-raise them. A `KeyboardInterrupt` while the worker is stopping counts as an interruption.
@@ -86,7 +86,7 @@ class Executor:
         `report` stores the job's progress. `now` is the store's time.
         """
         began, defaults = clock.monotonic(), worker.defaults
-        # Positional arguments, because keywords in a constructor call allocate a dictionary for each job.
+        # Pass the arguments positionally, because keyword arguments would allocate a dictionary for every job.
         run = JobRun(reservation, worker, self._app, report)
         attempt: AttemptCall = partial(self._attempt, run, defaults, now)
         if self._scope.run_in_span is not None:
@@ -160,8 +160,8 @@ class Executor:
     ) -> Hook:
         """Rebuild the job in a fresh context, call its `failed(error)`, and return how the call ended. Never raises.
 
-        `limit` is called right before the hook and returns its time limit in seconds (0: no limit). `driver` is queried
-        for the job's checkpoints if one of its rows was deleted.
+        `limit` is called right before the hook and returns the time limit in seconds, or 0 for no limit. `driver` is
+        queried for the job's checkpoints if one of the job's rows was deleted.
         """
         result = [Hook.RAISED]
 
@@ -211,7 +211,7 @@ class Executor:
         try:
             error = call()
         finally:
-            # Before the context is closed, so that no session stays open if a teardown function raises.
+            # Do this before closing the context, so that no session stays open if a teardown function raises.
             _log_errors(self._scope.remove_sessions, "Removing the sessions of a job", reservation)
             if run_cleanups():
                 _log_errors(self._scope.remove_sessions, "Removing the sessions of a middleware", reservation)
@@ -221,10 +221,10 @@ class Executor:
 
 @dataclass(slots=True)
 class Attempt:
-    """What happened in one attempt.
+    """The result of one attempt.
 
-    `job` is None if it could not be rebuilt. `seconds` is the attempt's duration, including rebuilding. `undo` cancels
-    the job's bookings for a later attempt. `started_at` is on the store's clock, 0 if unknown. `redactor` must be
+    `job` is None if it could not be rebuilt. `seconds` is the attempt's duration, including rebuilding. `undo` frees
+    the slots reserved for a later attempt. `started_at` is on the store's clock, or 0 if unknown. `redactor` must be
     active wherever the outcome's error is converted to text.
     """
 
@@ -239,11 +239,11 @@ class Attempt:
     sentry_scope: sentry.SentryScope | None = None
 
     def run_undo(self) -> None:
-        """Cancel the job's bookings, because it will not be released. Never raises, since bookings expire anyway."""
+        """Free the slots reserved for a job that will not be released. Never raises, since they expire anyway."""
         for call in self.undo:
             try:
                 call()
-            except Exception:  # the store may be unavailable, and middleware of the application may raise anything
+            except Exception:  # the store may be unavailable, and application middleware may raise anything
                 message = "Could not cancel a rate limit booking of a finished job; the booking expires by itself."
                 log.exception(logger, message, level=logging.WARNING)
 

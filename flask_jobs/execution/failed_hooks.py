@@ -27,8 +27,8 @@ logger = logging.getLogger(__name__)
 class FailedHooks:
     """Calls `failed()` within the job's own time limit, and records in the store how the call ended.
 
-    `requests` are ids of stored failed jobs whose own workers died before the call. Other threads may add to them.
-    `on_call` is called after each of them.
+    `requests` holds the ids of failed jobs whose workers died before calling the hook. Other threads may add ids.
+    `on_call` is called after each request is processed.
     """
 
     def __init__(
@@ -51,7 +51,7 @@ class FailedHooks:
         self._on_call = on_call
 
     def call(self, attempt: Attempt, fail: Fail, error: BaseException) -> None:
-        """Call `failed()` of a job that has failed in this process."""
+        """Call `failed()` for a job that has failed in this process."""
         if _may_have_hook(attempt):
             timeout = attempt.options.timeout
             self._call(fail.reservation, error, limit=lambda job: timeout, rebuilding_limit=timeout)
@@ -83,13 +83,13 @@ class FailedHooks:
             log.write(logger, logging.WARNING, message, error)
 
     def _call_stored(self, job_id: str) -> None:
-        """Call `failed()` of a stored failed job, unless it was already called."""
+        """Call `failed()` for a stored failed job, unless the hook has already been called."""
         if not isinstance(self._driver, StoresFailedJobs):
             return
         failed = self._driver.find_failed(job_id)
         if failed is None or failed.hook is not Hook.PENDING:
             return
-        # Recorded before the call: if the hook kills this process, no other worker calls the hook again.
+        # Record this first, so that no other worker repeats the call if the hook kills this process.
         self._driver.note_hook(job_id, Hook.RAISED)
         default = resolve(None, self._defaults).timeout
 
@@ -142,7 +142,7 @@ _SUPERVISOR_ERRORS = (JobStopped, JobTimeout, WorkerDied, MaxAttemptsExceeded)
 
 
 def _error_of(failed: FailedJob) -> BaseException:
-    """Rebuild the stored error. An unknown class becomes a `MaxAttemptsExceeded` that names the class."""
+    """Rebuild the stored error. An unknown exception class is replaced by a `MaxAttemptsExceeded` that mentions it."""
     name = failed.error.type.rpartition(".")[2]
     known: dict[str, type[BaseException]] = {error.__name__: error for error in _SUPERVISOR_ERRORS}
     if name in known:

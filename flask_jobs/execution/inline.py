@@ -1,4 +1,4 @@
-"""Runs jobs without a worker: for the sync driver and for tests."""
+"""Runs jobs without a worker, for the sync driver and for tests."""
 
 from __future__ import annotations
 
@@ -53,9 +53,9 @@ def run_inline(
 
 
 class InlineWorker:
-    """Runs, settles and reports jobs as a worker does, for a caller that reserves them itself.
+    """Runs, settles and reports jobs like a worker. The caller reserves the jobs.
 
-    Without `has_queue`, a released job is reported as dropped.
+    If `has_queue` is false, a released job is reported as dropped.
     """
 
     def __init__(
@@ -87,7 +87,7 @@ def _without_retry(attempt: Attempt) -> Attempt:
 
 
 def _timeout_error(reservation: Reservation, outcome: TimedOut) -> TimeoutError:
-    # The calling job's limit may have stopped this one. `outcome.error` identifies which limit it was.
+    # The limit that was exceeded may belong to the calling job. `outcome.error` identifies the limit.
     own = f" (time limit {outcome.limit:g} s)" if outcome.limit else ""
     error = TimeoutError(f"{reservation.envelope.name}{own} was stopped: {outcome.error}")
     error.__cause__ = outcome.error

@@ -8,12 +8,12 @@ from ..errors import MaxAttemptsExceeded, WorkerDied
 
 @fast_dataclass
 class Done:
-    """The body returned."""
+    """The job's `handle()` returned."""
 
 
 @fast_dataclass
 class Skipped:
-    """The job ended without an error and without a full run: a middleware, the job itself or a deleted row ended it."""
+    """The job was skipped without an error, by middleware, by the job itself or because a row was deleted."""
 
     reason: str
 
@@ -22,8 +22,8 @@ class Skipped:
 class Released:
     """The job is released back to its queue.
 
-    `started`: the body had started, and the worker was not stopping. `spends`: the release costs an attempt even if the
-    body had not started.
+    `started` means that `handle()` had started and the worker was not stopping. `spends` means that the release uses an
+    attempt even if `handle()` had not started.
     """
 
     delay: float
@@ -39,14 +39,14 @@ class Yielded:
 
 @fast_dataclass
 class Raised:
-    """The body, a middleware or the rebuilding of the job raised an error."""
+    """An error was raised by `handle()`, by middleware or while rebuilding the job."""
 
     error: BaseException
 
 
 @fast_dataclass
 class TimedOut:
-    """The attempt reached its time limit of `limit` seconds. `was_killed`: the worker process was killed for it."""
+    """The attempt timed out after `limit` seconds. `was_killed` means that the worker process had to be killed."""
 
     limit: float
     error: BaseException
@@ -62,37 +62,37 @@ class Interrupted:
 
 @fast_dataclass
 class Died:
-    """The worker process died unexpectedly while the body ran."""
+    """The worker process died unexpectedly while running the job."""
 
     error: WorkerDied
 
 
 @fast_dataclass
 class Unretryable:
-    """The job failed and a retry cannot help: it is undecodable, a row was deleted, or it called `fail()`."""
+    """The job failed permanently because it cannot be decoded, a row was deleted, or it called `fail()`."""
 
     error: BaseException
 
 
 @fast_dataclass
 class Refused:
-    """The body did not start, because the job had used up its attempts or passed its deadline (`policy.refuse`)."""
+    """The job did not start because it had used up its attempts or passed its deadline. See `policy.refuse`."""
 
     error: MaxAttemptsExceeded
 
 
 @fast_dataclass
 class UnknownJobName:
-    """This worker's code has no job class of that name. Another worker's code may have one."""
+    """The job's name is not registered on this worker. A worker running different code may know it."""
 
     error: BaseException
 
 
 @fast_dataclass
 class NewerThanWorker:
-    """The job was stored by a newer version of its class than this worker has, or signed with a key that it lacks.
+    """The job has a newer class version than this worker's, or is signed with a key that this worker lacks.
 
-    Both share one history event, because earlier releases discard a history that contains an unknown event.
+    Both cases share one history event, because earlier releases discard a history that contains an unknown event.
     """
 
     error: BaseException

@@ -1,4 +1,4 @@
-"""Calls a job's middleware and body within the time limit, and records how the attempt ended."""
+"""Calls a job's middleware and `handle()` within the time limit, and records how the attempt ended."""
 
 from __future__ import annotations
 
@@ -41,12 +41,13 @@ logger = logging.getLogger(__name__)
 # only for one that blocks the loop or ignores the cancellation.
 GRACE = 1.0
 
-# `current_job.stopping` turns true when this fraction of the time limit or these seconds remain, whichever is less.
+# `current_job.stopping` becomes true when the remaining time falls to this fraction of the time limit or to this many
+# seconds, whichever is less.
 _STOPPING_SHARE, _STOPPING_SECONDS = 0.1, 5.0
 
 
 class Timer(Protocol):
-    """Calls a body and raises `JobTimeout` or `JobInterrupted` only within it."""
+    """Calls a function with a time limit. `JobTimeout` and `JobInterrupted` are only raised inside that function."""
 
     def __call__(self, limit: float, body: Callable[[], None], *, grace: float = 0) -> None:
         """Call `body` and interrupt it after `limit` plus `grace` seconds. A `limit` of 0 means no limit."""
@@ -80,7 +81,7 @@ class AttemptRecord(Steps, Protocol):
 
 @dataclass(frozen=True, slots=True)
 class WorkerRuntime:
-    """What a worker provides to each attempt. `driver` holds the job, its batch, its unique key and its record."""
+    """The resources that a worker provides to each attempt. `driver` stores the job, batch, unique key and record."""
 
     driver: Driver
     defaults: WorkerDefaults
@@ -91,7 +92,7 @@ class WorkerRuntime:
 
 @dataclass(frozen=True, slots=True)
 class AppRuntime:
-    """What the app provides to each attempt.
+    """The resources that the app provides to each attempt.
 
     `middleware` wraps every job, and gets its limiters and stores from `services`. `record_options` looks up
     `keep_result` and `atomic` by job name, and `new_checkpoints` opens the record of an attempt.
@@ -108,9 +109,9 @@ class AppRuntime:
 
 
 class JobRun:
-    """One attempt of one job: `run` calls the middleware and the body, and sets `outcome`.
+    """A single attempt of a job. `run` calls the middleware and `handle()`, and sets `outcome`.
 
-    Middleware reaches this object through `current_job.run`.
+    Middleware accesses this object through `current_job.run`.
     """
 
     has_started = False
@@ -141,7 +142,7 @@ class JobRun:
         self._report = report
 
     def run(self) -> BaseException | None:
-        """Call middleware and body within the time limit, set the outcome, and return the error that they raised."""
+        """Call the middleware and `handle()` within the time limit, set the outcome, and return any error raised."""
         assert self.job is not None
         assert self.options is not None
         options, limit, scoreboard = self.options, self.options.timeout, self._worker.scoreboard
@@ -184,15 +185,15 @@ class JobRun:
                 self._worker.scoreboard.job_done(skipped=True)
 
     def has_checkpoint(self, *, surely: bool = False) -> bool:
-        """Whether an earlier attempt passed a checkpoint. Unless `surely`, a possibly committed first step counts."""
+        """Whether an earlier attempt passed a checkpoint. `surely` excludes a first step whose commit is uncertain."""
         return self.skip_rules.has_checkpoint(surely=surely)
 
     def has_yielded(self) -> bool:
-        """Whether this attempt continues one that yielded."""
+        """Whether this attempt resumes an attempt that yielded."""
         return self.skip_rules.has_yielded()
 
     def reload_rows(self) -> None:
-        """Reload the job's rows, and expire all others. A deleted row ends the job, as it would at the start."""
+        """Reload the job's model instances and expire the rest. A deleted row is handled as it is at job start."""
         reload, context = partial(self._app.reload_rows, self.reservation.envelope), self._outer_context
         if context is not None and self.writes is not None:
             find_session = self.writes.sessions.existing
@@ -208,8 +209,8 @@ class JobRun:
     def waiting_for_store(self) -> Iterator[Callable[[float], None]]:
         """Yield a `sleep` function for use after the time limit. Only a forced shutdown interrupts it.
 
-        The supervisor then treats the worker as waiting to settle a job. This continues after an error, because killing
-        the worker for its expired lease would refund the attempt.
+        The supervisor then treats the worker as waiting to settle a job. That state persists after an error, because
+        killing the worker for its expired lease would refund the attempt.
         """
 
         def sleep(seconds: float) -> None:
@@ -231,7 +232,7 @@ class JobRun:
         self._report(progress)
 
     def should_yield(self) -> bool:
-        """Whether the worker is stopping or half of the time limit is used."""
+        """Whether the worker is stopping or half of the time limit has elapsed."""
         assert self.options is not None
         return self._worker.is_stopping() or clock.monotonic() >= self._deadline - self.options.timeout / 2
 
@@ -251,7 +252,7 @@ class JobRun:
         return dt.datetime.fromtimestamp(self.reservation.pushed_at, time_zone(self.services.timezone))
 
     def find_batch(self) -> Batch | None:
-        """Return the job's batch, or None if the job belongs to none."""
+        """Return the job's batch, or None if it is not part of a batch."""
         ties = self.reservation.envelope.ties
         return None if ties is None else self._app.find_batch(ties.batch)
 
@@ -276,11 +277,11 @@ class JobRun:
         """Return the functions to call if the job is not released."""
         if self.has_started or not _may_have_booked(self.reservation):
             return tuple(self.undo)
-        # An earlier attempt may have booked a slot of a rate limit, and this one ended before it could use the slot.
+        # An earlier attempt may have reserved a rate limit slot that this attempt ended without using.
         return (*self.undo, self._cancel_booking)
 
     def _cancel_booking(self) -> None:
-        with contextlib.suppress(ConfigurationError):  # without a store there is no booking
+        with contextlib.suppress(ConfigurationError):  # without a store, no slot can be reserved
             self.services.lock_backend(None).store.give_back(self.reservation.envelope.id)
 
     def _call_middleware(self) -> None:
@@ -340,13 +341,13 @@ class JobRun:
         return value
 
     def _release_unique_key(self) -> None:
-        """Release a unique key that the job holds only until its body starts."""
+        """Release the job's unique key if it is only held until the job starts."""
         ties = self.reservation.envelope.ties
         if ties is None or ties.key is None or not ties.key.until_processing:
             return
         if isinstance(self.driver, HoldsKeys) and not self.driver.give_back_key(self.reservation):
             raise JobInterrupted("its lease passed to another worker before its body started")
-        # The job's rows were loaded while it held the key, so changes since then did not dispatch another job.
+        # The instances were loaded while the key was held, so later changes did not dispatch a new job.
         self.reload_rows()
 
     def _call_backoff(self, options: JobOptions) -> None:
@@ -355,13 +356,13 @@ class JobRun:
         def call() -> None:
             self.options = options.with_backoff_for(self.reservation.attempt)
 
-        if self.options is options or self.options is None:  # if the call fails, `policy` must not repeat it untimed
+        if self.options is options or self.options is None:  # if the call fails, `policy` must not retry it untimed
             self.options = replace(options, backoff=None)
         self._worker.scoreboard.timer_started(options.timeout, self.options.json_text)
         self._worker.timer(options.timeout, call)
 
     def _call_backoff_again(self, options: JobOptions) -> None:
-        """Call `backoff()` after a failure: its value may have changed, and the job's models can still be loaded."""
+        """Call `backoff()` again after a failure, while models can still be loaded. Its value may have changed."""
         if not callable(options.backoff):
             return
         try:
@@ -383,7 +384,7 @@ class JobRun:
         return skipped if skip_error is None else self.open_checkpoints().start() or Unretryable(skip_error)
 
     def _end_transactions(self, writes: WriteTracker, outcome: Outcome) -> Outcome:
-        """Report what the job has left uncommitted, and store jobs that wait for a commit they do not need."""
+        """Report the job's uncommitted changes, and store any deferred jobs that do not need a commit."""
         reservation = self.reservation
         if isinstance(outcome, Done) and (loss := writes.find_unintended_loss()) is not None:
             names, fields = (reservation.envelope.id, reservation.envelope.name), log_fields(reservation)
@@ -408,7 +409,7 @@ class JobRun:
         match error:
             case ReleaseJob():
                 spends = self.services.releases_spend_attempts if error.spend_attempt is None else error.spend_attempt
-                # A job that releases itself because the worker is stopping uses no attempt, like an interrupted one.
+                # As with an interruption, a job that releases itself because the worker is stopping uses no attempt.
                 has_run = self.has_started and not self._worker.is_stopping()
                 return Released(error.delay, redact(error.reason), has_run, spends)
             case DiscardJob():

@@ -1,8 +1,8 @@
 """Decides how to settle a job after an attempt, from the reservation, the outcome, the job's options and the time.
 
 The store counts an attempt when the job is popped, so that a crash cannot hide the attempt. A settlement refunds the
-attempt if the body did not start, if a stopping worker interrupted the body, or if this worker's code cannot rebuild
-the job.
+attempt if `handle()` did not start, if a stopping worker interrupted it, or if this worker's code cannot rebuild the
+job.
 """
 
 from __future__ import annotations
@@ -45,19 +45,19 @@ from .outcome import (
 )
 
 FIRST_DELAY = 10.0
-"""Default seconds before the second attempt. The delay doubles with each further attempt."""
+"""The default delay before the second attempt, in seconds. It doubles with each further attempt."""
 
 LONGEST_DELAY = 600.0
 """Longest default delay between two attempts, in seconds."""
 
 UNKNOWN_JOB_DELAYS = (1.0, 5.0, 30.0, 90.0)
-"""Retry delays in seconds for an unknown job, after which it fails. They give a rolling deploy time to finish."""
+"""Retry delays in seconds for an unknown job, to give a rolling deploy time to finish. The job then fails."""
 
 NEWER_VERSION_DELAYS = (5.0, 10.0, 20.0, 40.0, 80.0, 160.0, 320.0, 600.0, 600.0, 600.0)
 """Retry delays for a job that was stored by newer code than this worker's, or signed with a newer key."""
 
 YIELDED = "yielded at a checkpoint"
-"""The reason in the history of a job that has yielded."""
+"""The reason recorded in a job's history when it yields."""
 
 _NOT_REBUILT = {Event.UNKNOWN_JOB, Event.NEWER_VERSION}
 
@@ -76,7 +76,7 @@ def decide(
 ) -> Settlement:
     """Decide how to settle the job after this outcome.
 
-    `now` is the store's time, `jitter` a number from 0 to 1. `seconds` is the attempt's duration, if known.
+    `now` is the store's time. `jitter` is a number from 0 to 1. `seconds` is the attempt's duration, if known.
     """
     match outcome:
         case Done():
@@ -99,7 +99,7 @@ def decide(
         case Interrupted(reason):
             return _after_interruption(case, reason)
         case Died(error):
-            # The job raised nothing, so max_exceptions does not count this. A first death is often not the job's fault.
+            # Nothing was raised, so max_exceptions does not apply. The first crash is often not the job's fault.
             delay = None if _has_died_before(reservation) else 0.0
             return _retry_or_fail(case, error, reservation.counters.plus(), Event.WORKER_DIED, str(error), delay)
         case Unretryable(error):
@@ -116,7 +116,7 @@ def decide(
 
 
 def postpone_failure(fail: Fail, now: float) -> Release:
-    """Release a job instead of failing it, because it may have finished. The attempt stays spent."""
+    """Release a job instead of failing it, because it may have finished. The attempt is not refunded."""
     reservation = fail.reservation
     entry = fail.entry or Entry(Event.ERROR, now, reservation.attempt, fail.error.message)
     return Release(reservation, NOW, replace(fail.counters, attempts=reservation.attempt), entry)
@@ -129,7 +129,7 @@ def _has_run(outcome: Outcome) -> bool:
 
 
 def refuse(reservation: Reservation, options: JobOptions, now: float) -> Refused | None:
-    """Return why the body must not start again, or None if it may. `now` is the store's time."""
+    """Return why the job must not start again, or None if it may. `now` is the store's time."""
     attempt = reservation.attempt
     if attempt <= 1:
         return None
@@ -143,7 +143,7 @@ def refuse(reservation: Reservation, options: JobOptions, now: float) -> Refused
 
 
 def has_started_before(reservation: Reservation) -> bool:
-    """Whether an earlier attempt started the body. Releases by middleware may have spent attempts without doing so."""
+    """Whether an earlier attempt started `handle()`. Middleware can use up attempts by releasing the job earlier."""
     counters, entries = reservation.counters, reservation.history
     next_attempts = [*(entry.attempt for entry in entries[1:]), reservation.attempt]
     spent = [after > entry.attempt for entry, after in zip(entries, next_attempts, strict=False) if _is_blocked(entry)]
@@ -153,7 +153,7 @@ def has_started_before(reservation: Reservation) -> bool:
 
 
 def has_yielded(reservation: Reservation) -> bool | None:
-    """Whether the latest attempt that started has yielded. None if the history no longer goes back that far."""
+    """Whether the last attempt that started ended by yielding. Returns None if the history was truncated past it."""
     entries = reservation.history
     latest = next(
         (each for each in reversed(entries) if not _is_blocked(each) and each.event not in _NOT_REBUILT), None
@@ -164,12 +164,12 @@ def has_yielded(reservation: Reservation) -> bool | None:
 
 
 def _is_blocked(entry: Entry) -> bool:
-    """Whether the job was released before its body started."""
+    """Whether the job was released before `handle()` started."""
     return entry.event is Event.RELEASED and entry.seconds is None
 
 
 def final_error(outcome: Outcome, record: ErrorRecord) -> BaseException:
-    """Return the error that `failed()` and the signal `job_failed` receive."""
+    """Return the error to pass to `failed()` and the `job_failed` signal."""
     match outcome:
         case (
             Raised(error)
@@ -186,7 +186,7 @@ def final_error(outcome: Outcome, record: ErrorRecord) -> BaseException:
 
 
 def _attempt_limit(reservation: Reservation, options: JobOptions) -> int:
-    """The maximum number of attempts; 0 means no limit. A deadline replaces the default, but not an explicit limit."""
+    """Return the attempt limit, or 0 for no limit. A deadline overrides the default limit but not an explicit one."""
     if reservation.retry_until is not None and not options.sets_attempts:
         return 0
     return options.max_attempts
@@ -258,7 +258,7 @@ def _has_died_before(reservation: Reservation) -> bool:
 def _retry_or_fail(
     case: _Case, error: BaseException, counters: Counters, event: Event, reason: str, delay: float | None = None
 ) -> Settlement:
-    """Release the job for its next attempt in `delay` seconds (None: after its backoff), or fail it."""
+    """Release the job for a retry after `delay` seconds, or fail it. `delay` defaults to the job's backoff."""
     if case.is_last_attempt():
         return case.fail(error, counters, event, reason)
     delay = case.retry_delay() if delay is None else delay
@@ -302,7 +302,7 @@ def _after_interruption(case: _Case, reason: str) -> Settlement:
 
 
 def _leave_to_other_worker(case: _Case, error: BaseException, event: Event, delays: tuple[float, ...]) -> Settlement:
-    """Release the job for a worker with other code, or fail it when all `delays` are used up."""
+    """Release the job for a worker running different code, or fail it once `delays` is exhausted."""
     counters = case.reservation.counters.plus(attempts=-1)
     reason = history.summary(error)
     releases = _releases_for(event, case.reservation)

@@ -1,4 +1,4 @@
-"""Reports how attempts ended: calls `failed()`, sends signals and writes log lines, once the store has replied."""
+"""Calls `failed()`, sends signals and logs the outcome of each attempt once the store has replied."""
 
 from __future__ import annotations
 
@@ -21,9 +21,9 @@ CallFailed = Callable[[Attempt, Fail, BaseException], None]
 
 
 class OutcomeReporter:
-    """Reports settled attempts, in the process that has settled them.
+    """Reports attempts from the process that settled them.
 
-    Without `has_queue`, a released job is reported as dropped.
+    If `has_queue` is false, a released job is reported as dropped.
     """
 
     def __init__(self, events: JobEvents, call_failed: CallFailed, *, has_queue: bool = True) -> None:
@@ -48,7 +48,7 @@ class OutcomeReporter:
             self._report_followed(followed)
 
     def report_lost(self, attempt: Attempt, settlement: Settlement, reason: str, *, known: bool) -> None:
-        """Report a settlement that changed nothing (`known`), or that may or may not have reached the store."""
+        """Report a lost settlement. If `known` is true it had no effect. Otherwise it may have reached the store."""
         with redacting(attempt.redactor), _in_scope(attempt):
             self._events.settlement_lost(
                 settlement.reservation,
@@ -97,7 +97,7 @@ class OutcomeReporter:
                 pass
 
     def _report_followed(self, followed: Followed) -> None:
-        """Report the next job of a chain or a callback of a batch, which the store has added or dropped."""
+        """Report that the store has added or dropped a chain's next job or a batch's callback."""
         if followed.holder is None:
             self._events.dispatched(followed.envelope)
         else:

@@ -28,7 +28,7 @@ from .timeouts import stopped
 
 logger = logging.getLogger(__name__)
 
-# Seconds between two progress writes for one job.
+# The minimum interval between a job's progress writes, in seconds.
 _WRITE_INTERVAL = 0.5
 
 
@@ -128,7 +128,7 @@ def _stopped_outcome(request: StopRequest, *, cause: BaseException | None = None
 
 
 def _raising(worker: WorkerRuntime, error: BaseException) -> WorkerRuntime:
-    """Replace the timer with one that raises `error` instead of calling the middleware and the body."""
+    """Replace the timer with one that raises `error` instead of calling the middleware and `handle()`."""
 
     def timer(limit: float, body: Callable[[], None], *, grace: float = 0) -> None:
         raise error
@@ -138,7 +138,7 @@ def _raising(worker: WorkerRuntime, error: BaseException) -> WorkerRuntime:
 
 @dataclass(slots=True)
 class FinishedJob:
-    """A job that has run, with its settlement, which has not been sent to the store yet."""
+    """A job that has run but whose settlement has not been sent to the store yet."""
 
     held_job: HeldJob
     attempt: Attempt
@@ -146,7 +146,7 @@ class FinishedJob:
 
     @property
     def can_wait(self) -> bool:
-        """Whether the settlement may wait for the next fetch. Only an ack may."""
+        """Whether the settlement can be postponed until the next fetch. This is only true for acks."""
         return isinstance(self.settlement, Ack)
 
 
@@ -187,17 +187,18 @@ class HeldJob:
         return ends - clock.monotonic()
 
     def store_time(self) -> float:
-        """Estimate the store's current time: its time at the reservation, plus the seconds elapsed since."""
+        """Estimate the store's current time from the reservation's timestamp and the time elapsed since."""
         return self.reservation.now + (clock.monotonic() - self.received)
 
 
 class ProgressWriter:
-    """Writes the latest progress of one attempt to the store, at most twice a second.
+    """Writes an attempt's latest progress to the store, at most twice a second.
 
-    A timer writes progress that comes too soon after the last write, so the stored progress is at most half a second
-    old. If the store fails, the progress is lost and the job continues.
+    Throttled updates are written by a timer, so the stored progress is at most half a second old. If the store fails,
+    the progress is lost and the job continues.
 
-    While the job `holds_sqlite_lock`, a write would wait for the job itself. The timer then retries until it succeeds.
+    While `holds_sqlite_lock` is true, a write would block on the job's own lock, so the timer retries until it
+    succeeds.
     """
 
     _latest: Progress | None = None

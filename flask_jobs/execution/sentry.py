@@ -30,7 +30,7 @@ def new_scope(reservation: Reservation, find_redactor: FindRedactor = lambda env
 
 
 def start_span(name: str, operation: str) -> AbstractContextManager[object]:
-    """Give the block's queries one parent. sentry-sdk 3 would send each as its own request, ahead of any failure."""
+    """Group the block's queries under one span. Otherwise sentry-sdk 3 sends each separately, ahead of any failure."""
     sdk = _find_sdk()
     if sdk is None or sdk.VERSION.startswith("2."):
         return nullcontext()

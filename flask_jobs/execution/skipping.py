@@ -1,4 +1,4 @@
-"""Decides whether a job may be skipped. A partially completed job may not."""
+"""Decides whether a job may be skipped. Partially completed jobs are never skipped."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ class Resumer(Protocol):
     """Detects and rebuilds partially completed jobs."""
 
     def has_checkpoint(self, driver: Driver, reservation: Reservation, *, surely: bool = False) -> bool:
-        """Whether an earlier attempt passed a checkpoint. Unless `surely`, a possibly committed first step counts."""
+        """Whether an earlier attempt passed a checkpoint. `surely` excludes a first step whose commit is uncertain."""
 
     def decode(self, envelope: Envelope) -> Job:
         """Rebuild the job, with placeholders for rows that have been deleted."""
 
 
 class SkipRules:
-    """Skip decisions based on earlier attempts. The methods raise `JobInterrupted` if the record is unavailable."""
+    """Decides whether to skip a job based on earlier attempts. Raises `JobInterrupted` if the record is unavailable."""
 
     def __init__(self, reservation: Reservation, driver: Driver, resumer: Resumer) -> None:
         self._reservation = reservation
@@ -33,7 +33,7 @@ class SkipRules:
         self._has_checkpoint: dict[bool, bool] = {}
 
     def find_reason(self, expires_at: object, now: float) -> str | None:
-        """Return why the job is skipped before it is rebuilt (it expired, or its batch was cancelled), or None."""
+        """Return the reason to skip the job if it has expired or its batch was cancelled. Called before rebuilding."""
         if isinstance(expires_at, int | float) and now > expires_at and self._is_new() and not self.has_checkpoint():
             return "it expired before it started"
         ties = self._reservation.envelope.ties
@@ -44,7 +44,7 @@ class SkipRules:
         return f"its batch {ties.batch} was cancelled" if is_cancelled else None
 
     def find_skip_error(self, middleware: str) -> CheckpointError | None:
-        """Return the error with which the job fails instead of being skipped by this middleware, or None."""
+        """Return an error if the job must fail rather than be skipped by this middleware, or None."""
         if not self.has_checkpoint():
             return None
         if self.has_checkpoint(surely=True):
@@ -58,7 +58,7 @@ class SkipRules:
         )
 
     def has_checkpoint(self, *, surely: bool = False) -> bool:
-        """Whether an earlier attempt passed a checkpoint. Unless `surely`, a possibly committed first step counts."""
+        """Whether an earlier attempt passed a checkpoint. `surely` excludes a first step whose commit is uncertain."""
         is_first_delivery = not self._reservation.history and self._reservation.envelope.retried_from is None
         if not is_first_delivery and surely not in self._has_checkpoint:
             try:
@@ -69,7 +69,7 @@ class SkipRules:
         return self._has_checkpoint.get(surely, False)
 
     def has_yielded(self) -> bool:
-        """Whether this attempt continues one that yielded."""
+        """Whether this attempt resumes an attempt that yielded."""
         has_yielded = policy.has_yielded(self._reservation)
         return self.has_checkpoint() if has_yielded is None else has_yielded
 

@@ -1,7 +1,7 @@
-"""Requests to stop a job. A request is a note that applies to every attempt, until the job has ended.
+"""Requests to stop a job. A request is stored as a note and applies to every attempt until the job has finished.
 
-Supervisors poll for requests and interrupt running jobs. A worker looks one up only before it releases a job and
-before it starts a job again, so a job that succeeds on its first attempt costs no query.
+Supervisors poll for requests and interrupt running jobs. A worker only checks for a request before releasing or
+restarting a job, so a job that succeeds on its first attempt needs no extra query.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _EVERY_ATTEMPT = 2**31 - 1
 
 @dataclass(frozen=True, slots=True)
 class StopRequest:
-    """A request to stop a job. `pushed_at` is the job's, or None in a request from an earlier release."""
+    """A request to stop a job. `pushed_at` is the job's push time, or None in requests from earlier releases."""
 
     job_id: str
     by: str
@@ -36,7 +36,7 @@ class StopRequest:
 
     @classmethod
     def parse(cls, note: StoredNote) -> StopRequest | None:
-        """Return the request in this note, or None if it is another command or is unreadable."""
+        """Parse a note as a stop request. Return None if the note is unreadable or holds a different command."""
         if not note.key.startswith(KEY_PREFIX):
             return None
         try:
@@ -51,7 +51,7 @@ class StopRequest:
         return Note(NOTE_KIND, KEY_PREFIX + self.job_id, text, _RETENTION)
 
     def applies_to(self, job: StoredJob | Reservation) -> bool:
-        """Whether the request is for this job, and not for an earlier one with the same id."""
+        """Whether the request targets this job rather than an earlier job with the same id."""
         return self.pushed_at in (None, job.pushed_at)
 
 
@@ -67,5 +67,5 @@ def read_stop_request(driver: Driver, reservation: Reservation) -> StopRequest |
 
 
 def was_released(history: Sequence[Entry]) -> bool:
-    """Whether the job with this history has returned from a worker to its queue. A manual retry is a new job."""
+    """Whether the history shows that a worker has released the job. A manual retry counts as a new job."""
     return bool(history) and history[-1].event is not Event.RETRIED

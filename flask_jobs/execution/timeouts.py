@@ -1,4 +1,4 @@
-"""Interrupts a job's body at its time limit or when the worker stops.
+"""Interrupts a job at its time limit or when the worker stops.
 
 `SignalTimer` uses SIGALRM and works in the main thread. `ThreadTimer` works in other threads.
 """
@@ -28,10 +28,10 @@ from .pipeline import Timer
 
 logger = logging.getLogger(__name__)
 
-# Seconds until a timeout is raised again if the body keeps running, because it or a finalizer swallowed the error.
+# Seconds before a timeout is raised again, in case the job or a finalizer swallowed the error.
 REPEAT_AFTER = 5.0
 
-# Seconds until the alarm is retried if it interrupted code outside the body.
+# Seconds before the alarm is retried if it interrupted code outside the job.
 _RETRY_DELAY = 0.001
 
 # The longest timer that the kernel accepts, in seconds. If it fires before the time limit, it is set again.
@@ -48,7 +48,7 @@ def _timeout_message(limit: float) -> str:
 
 
 def can_use_signals() -> bool:
-    """Whether SIGALRM can interrupt this thread: it is the main thread, and the platform has the signal."""
+    """Whether SIGALRM can interrupt this thread. This requires the main thread and platform support."""
     has_alarm = hasattr(signal, "SIGALRM") and hasattr(signal, "setitimer")
     return has_alarm and threading.current_thread() is threading.main_thread()
 
@@ -65,9 +65,8 @@ def _not_stopped() -> str | None:
 class JobTimer(ABC):
     """A `Timer` that interrupts a job at its limit, or when `interrupt` is called. Use it as a context manager.
 
-    `stopped_by` returns who requested to stop the running job, or None. It is checked when a body starts, and then at
-    each SIGALRM (`SignalTimer`) or tick (`ThreadTimer`). `on_interrupt` is called just before an error is raised in the
-    body.
+    `stopped_by` returns who asked to stop the running job, or None. It is checked when a job starts, and then at each
+    SIGALRM (`SignalTimer`) or tick (`ThreadTimer`). `on_interrupt` is called just before an error is raised in the job.
     """
 
     stopped_by: Callable[[], str | None] = staticmethod(_not_stopped)
@@ -80,14 +79,14 @@ class JobTimer(ABC):
     @property
     @abstractmethod
     def is_interrupted(self) -> bool:
-        """Whether `interrupt` was called."""
+        """Whether `interrupt` has been called."""
 
     @abstractmethod
     def interrupt(self) -> None:
-        """Interrupt the running body, and every later one at its start. Signal handlers may call this."""
+        """Interrupt the running job, and any later job as soon as it starts. Safe to call from a signal handler."""
 
     def reinstall(self) -> None:
-        """Set the signal handler again if a job has replaced it. Called between jobs."""
+        """Reinstall the signal handler if a job has replaced it. Called between jobs."""
 
     @abstractmethod
     def __enter__(self) -> Self: ...
@@ -144,22 +143,20 @@ class SignalTimer(JobTimer):
 
     @property
     def is_interrupted(self) -> bool:
-        """Whether `interrupt` was called."""
         return self._is_interrupted
 
     def reinstall(self) -> None:
-        """Set the handler for SIGALRM again if a job has replaced it."""
+        """Reinstall the SIGALRM handler if a job has replaced it."""
         if self._is_installed and not is_installed(signal.SIGALRM, self._handler):
             signal.signal(signal.SIGALRM, self._handler)
 
     def interrupt(self) -> None:
-        """Interrupt the running body, and every later one at its start. Signal handlers may call this."""
+        """Interrupt the running job, and any later job as soon as it starts. Safe to call from a signal handler."""
         self._is_interrupted = True
         if self._is_open:
             self._set_alarm(_RETRY_DELAY)
 
     def __call__(self, limit: float, body: Callable[[], None], *, grace: float = 0) -> None:
-        """Call `body` and interrupt it after `limit` plus `grace` seconds. A `limit` of 0 means no limit."""
         if not self._is_installed:
             self._warn(limit)
             body()
@@ -199,7 +196,7 @@ class SignalTimer(JobTimer):
             self._earlier_alarm = before
 
     def _seconds_left(self) -> float:
-        """Seconds until this timer or an outer one is due; infinite if none is."""
+        """Return the seconds until this timer or an outer timer fires, or infinity if neither is set."""
         own = math.inf
         if self._is_open and self._raised is not None:
             own = REPEAT_AFTER
@@ -267,10 +264,10 @@ _REGION, _INSIDE = SignalTimer.__call__.__code__, _inside.__code__
 
 
 def _is_in_body(frame: FrameType | None) -> bool:
-    """Whether this frame belongs to a body: `SignalTimer.__call__` has called `_inside`, and `_inside` the body.
+    """Whether this frame is inside the timed function, which `SignalTimer.__call__` calls through `_inside`.
 
-    Without `SignalTimer.__call__` on the stack, the body has switched to another greenlet, as the sync API of
-    Playwright does. An error raised there terminates that greenlet, and is re-raised where the body waits for it.
+    If `SignalTimer.__call__` is not on the stack, the job has switched to a different greenlet, as Playwright's sync
+    API does. An error raised there terminates that greenlet, and is re-raised where the job is waiting for it.
     """
     if frame is None or frame.f_code is _REGION:
         return False
@@ -287,7 +284,7 @@ _raise_in_thread = ctypes.PYFUNCTYPE(ctypes.c_int, ctypes.c_ulong, ctypes.py_obj
 
 
 def _raise_pending_error() -> None:
-    """Receive the error that `_raise_in_thread` has requested, if any: the interpreter checks at each function call.
+    """Trigger any error requested by `_raise_in_thread`. The interpreter checks for one at each function call.
 
     Cancelling the request with NULL leaves a flag set in Python 3.11. From then on, any thread that runs under a
     profiler, a debugger or coverage loops forever.
@@ -295,10 +292,10 @@ def _raise_pending_error() -> None:
 
 
 class ThreadTimer(JobTimer):
-    """Interrupts a job in any thread. Another thread must call `tick` regularly.
+    """Interrupts a job in any thread. A separate thread must call `tick` regularly.
 
-    The interpreter raises the error between two Python instructions, a little later than requested. So native code that
-    waits, such as a long query, is not interrupted. If the body has ended by then, the error is dropped.
+    The interpreter raises the error between two Python instructions, so blocking native code, such as a long query, is
+    not interrupted. Delivery is slightly delayed, and the error is dropped if the job has finished by then.
     """
 
     def __init__(self) -> None:
@@ -318,17 +315,16 @@ class ThreadTimer(JobTimer):
 
     @property
     def is_interrupted(self) -> bool:
-        """Whether `interrupt` was called."""
         return self._is_interrupted
 
     def interrupt(self) -> None:
-        """Interrupt the running body at the next tick, and every later one at its start."""
-        # Without the lock: a signal handler may call this while the thread that it interrupts holds the lock.
+        """Interrupt the running job at the next tick, and any later job as soon as it starts."""
+        # Do not take the lock, because a signal handler may call this while the interrupted thread holds it.
         self._is_interrupted = True
         self._due_at = 0.0
 
     def tick(self) -> None:
-        """Interrupt the body if it has timed out. Called regularly by a thread that runs no job."""
+        """Interrupt the job if it has timed out. Called regularly from a thread that does not run jobs."""
         with self._lock:
             if self._thread is None:
                 return
@@ -339,13 +335,12 @@ class ThreadTimer(JobTimer):
             self._raised = (
                 JobInterrupted if self._is_interrupted else JobStopped if self._stop_requester else JobTimeout
             )
-            # Repeated, because the body may catch the error, and a finalizer cannot raise it.
+            # Raise again later, because the job may catch the error or a finalizer may swallow it.
             self._due_at = clock.monotonic() + REPEAT_AFTER
             self.on_interrupt()
             _raise_in_thread(self._thread, self._raised)
 
     def __call__(self, limit: float, body: Callable[[], None], *, grace: float = 0) -> None:
-        """Call `body` and interrupt it after `limit` plus `grace` seconds. A `limit` of 0 means no limit."""
         self._raised, self._limit, self._stop_requester = None, limit, None
         if self._is_interrupted:
             raise JobInterrupted(_STOPPED)
@@ -382,7 +377,7 @@ class ThreadTimer(JobTimer):
                 self._thread = None
 
     def _full_error(self) -> BaseException | None:
-        """Return the error with its message, which the interpreter cannot set; None if the body itself raised it."""
+        """Rebuild the error with its message, which the interpreter cannot set. Return None if the job raised it."""
         return None if self._raised is None else self._error()
 
     def _error(self) -> JobTimeout | JobInterrupted:
@@ -407,7 +402,7 @@ if hasattr(os, "register_at_fork"):
 
 
 def with_fork_exit(timer: Timer) -> Timer:
-    """Wrap the timer: a process that a body forks exits at the end of the body, instead of becoming a second worker."""
+    """Wrap the timer so that a process forked by a job exits when the job ends, instead of becoming a worker."""
 
     def timed(limit: float, body: Callable[[], None], *, grace: float = 0) -> None:
         timer(limit, partial(_call_and_exit_fork, body, _forks), grace=grace)
@@ -427,7 +422,7 @@ def _call_and_exit_fork(body: Callable[[], None], forks: int) -> None:
 
 
 def _exit(error: BaseException | None) -> NoReturn:
-    """Exit immediately, without the interpreter's exit handlers: they belong to the parent process."""
+    """Exit immediately, skipping the exit handlers inherited from the parent process."""
     with contextlib.suppress(BaseException):  # the process must exit, even if its streams are closed
         if error is not None and not isinstance(error, SystemExit):
             traceback.print_exception(error)

@@ -1,4 +1,4 @@
-"""The conditions under which one commit covers a job's writes, the jobs it dispatches and its record."""
+"""Checks that a single commit can cover a job's writes, the jobs it dispatches and its record."""
 
 from __future__ import annotations
 
@@ -61,9 +61,9 @@ class AtomicRequirements:
         return [field for field, model in models.items() if session.get_bind(mapper=model).engine not in engines]
 
     def join(self, session: Session, settings: ConnectionSettings, driver: Driver) -> sa.Connection | None:
-        """Return the connection for the record, or None if that is in memory. The session must be flushed.
+        """Return the connection for writing the record, or None for in-memory records. The session must be flushed.
 
-        Raises `CheckpointError` unless the commit of one connection covers the whole transaction.
+        Raises `CheckpointError` unless a commit on a single connection covers the whole transaction.
         """
         from ..dispatch.statements import autocommits  # an app without sessions never imports SQLAlchemy
 
@@ -119,7 +119,7 @@ class AtomicRequirements:
         return next(filter(driver.shares, self._engines()), None) if isinstance(driver, WritesRecordsWithin) else None
 
     def _would_join(self, settings: ConnectionSettings) -> bool:
-        """Decide from a faked connection's settings, because a test may be unable to open the real driver."""
+        """Decide from the settings of a faked connection, because a test may be unable to open the real driver."""
         return not (settings.driver == "redis" or settings.options.get("url") or "store" in settings.options)
 
     def _faked_engines(self, settings: ConnectionSettings) -> list[sa.Engine]:
@@ -157,7 +157,7 @@ class AtomicRequirements:
 
 @contextmanager
 def guard_commits(session: Session, tracker: WriteTracker, before_commit: Callable[[], None]) -> Iterator[None]:
-    """Call `before_commit`, which may raise, before the session, one of its connections or a nested context commits."""
+    """Call `before_commit` before the session, its connections or a nested context commit. The callback may raise."""
     from sqlalchemy import event  # an app without sessions never imports SQLAlchemy
 
     def listen(target: object, name: str, listener: Callable[..., None]) -> None:
@@ -177,7 +177,7 @@ def guard_commits(session: Session, tracker: WriteTracker, before_commit: Callab
             raise
 
     def on_begin(session: Session, transaction: object, connection: sa.Connection) -> None:
-        # Not removed explicitly: that would keep the connection of every checkpoint alive.
+        # The listener is never removed, because removing it would keep every checkpoint's connection alive.
         event.listen(connection, "commit", on_connection_commit)
 
     with ExitStack() as listeners:
@@ -193,6 +193,6 @@ def guard_commits(session: Session, tracker: WriteTracker, before_commit: Callab
 
 
 def keep_transaction_open(session: Session) -> None:
-    """Begin a transaction in an atomic job before loading rows: the loader commits a transaction that it begins."""
+    """Begin a transaction before an atomic job loads rows. Otherwise the loader would begin and commit its own."""
     if session.info.get(_GUARDED) and not session.in_transaction():
         session.begin()

@@ -53,7 +53,7 @@ class Simulation:
 
 
 class Checkpoints:
-    """The steps, cursors and result of one attempt. `steps_run` names the steps that it started, in order."""
+    """The steps, cursors and result of an attempt. `steps_run` lists the steps that were started, in order."""
 
     def __init__(self, records: AppRecords, connection: str, simulation: Simulation | None, run: JobRun) -> None:
         self._records = records
@@ -88,7 +88,7 @@ class Checkpoints:
         return None if self._record.ending is None else self._record.ending[0]
 
     def step(self, name: str, function: object, *, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-        """Return the stored value of the step, or make the call and store its value."""
+        """Return the step's stored value, or call the function and store its result."""
         if isinstance(function, Task) or (isinstance(function, Job) and not callable(function)):
             self._reject(
                 f"The step {name!r} needs a function, not a task or job. Use step({name!r}, task.call, ...) to run a "
@@ -160,12 +160,12 @@ class Checkpoints:
         return not self._data.finished and (self._options.atomic or bool(self._data.steps or self._data.cursors))
 
     def reject_running_step(self) -> None:
-        """Fail an async job that returns while a step runs in a task, which is then cancelled."""
+        """Fail an async job that returns while a step is still running in a task, since the task will be cancelled."""
         if self._open_step is not None:
             self._reject(f"The job returned while the step {self._open_step!r} was still running. Await the step.")
 
     def body_returned(self, value: object) -> None:
-        """Keep the return value until the middleware has returned too."""
+        """Hold the return value of `handle()` until the middleware has also returned."""
         self._returned = value
 
     def conclude(self, outcome: Outcome) -> Outcome:
@@ -212,7 +212,7 @@ class Checkpoints:
             record.write_after_time_limit(replace(self._data, has_committed=True))
 
     def _has_unrecorded_commit(self) -> bool:
-        """Whether the job has committed work itself that its record does not show, having no checkpoint."""
+        """Whether the job has called `commit()` itself without a checkpoint, and its record does not reflect this."""
         has_committed = self._has_committed or (bool(self._used_names) and self._writes.has_committed)
         return has_committed and not (self.is_half_done or self._data.has_committed)
 
@@ -253,7 +253,7 @@ class Checkpoints:
         return name in self._data.steps
 
     def _declare(self, name: object) -> None:
-        """Check that a step or cursor may begin here, and claim the record if this is the first."""
+        """Check that a step or cursor may begin here, and claim the record on first use."""
         session = self._session_for_checkpoint()
         if not isinstance(name, str) or not name:
             self._reject("The name of a step or cursor must be a non-empty string.")
@@ -346,7 +346,7 @@ class Checkpoints:
         return session
 
     def _flush(self, what: str) -> None:
-        """Flush, so that new rows have primary keys when a value is encoded, and check that nothing is lost."""
+        """Flush the session so that new instances get primary keys before encoding, and check for lost changes."""
         session = self._session_for_checkpoint()
         if session is not None:
             transactions.roll_back_if_aborted(session)

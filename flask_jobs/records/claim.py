@@ -1,7 +1,7 @@
-"""One attempt's exclusive access to its job's record.
+"""Gives an attempt exclusive access to its job's record.
 
-Every claim and write replaces the record's stamp, and a write requires the latest stamp. A worker that has lost its
-lease therefore either commits before the next claim, which then sees its checkpoint, or cannot commit at all.
+Every claim and write replaces the record's fencing token (`stamp`), and a write requires the latest token. A worker
+that has lost its lease either commits before the next claim, which then sees its checkpoint, or cannot commit at all.
 """
 
 from __future__ import annotations
@@ -44,10 +44,10 @@ class RecordUnavailable(StoreError):
 
 
 class Claim:
-    """Reads and writes the record of a reserved job. `data` is what is known to be stored.
+    """Reads and writes the record of a reserved job. `data` is the last content known to be stored.
 
     The methods raise `JobInterrupted` if another worker has taken over, and `RecordUnavailable` if the store has been
-    unavailable for `timeout` seconds. `is_refused`: the store is available but rejects the record.
+    unavailable for `timeout` seconds. `is_refused` means that the store is available but rejects the record.
     """
 
     _record: StoredRecord
@@ -76,7 +76,7 @@ class Claim:
         def write() -> StoredRecord | None:
             if written := self.driver.write_record(self._record, text, seconds):
                 return written
-            self._claim()  # an earlier write whose reply was lost may have replaced the stamp
+            self._claim()  # an earlier write whose reply was lost may have replaced the fencing token
             return self.driver.write_record(self._record, text, seconds)
 
         self._record, self.data = _require_live(self._retry(write, timeout, sleep)), data
@@ -84,9 +84,9 @@ class Claim:
     def commit(
         self, session: Session, connection: sa.Connection, *, data: RecordData, seconds: float, timeout: float
     ) -> bool:
-        """Store `data` in the session's transaction, and commit both or neither.
+        """Store `data` in the session's transaction, and commit atomically.
 
-        Returns False if the commit took effect but raised. The session then treats its new rows as never stored.
+        Returns False if the commit succeeded but raised an error. The session then treats its new instances as unsaved.
         """
         assert isinstance(self.driver, WritesRecordsWithin)
         text = self._records.dump(self._record, data)
@@ -106,7 +106,7 @@ class Claim:
         return True
 
     def confirm_finished(self) -> bool:
-        """Claim again, which waits for a commit in flight, and return whether the job has finished."""
+        """Return whether the job has finished. Reclaims the record first, to wait for any commit in flight."""
         if self.is_refused:
             return False
         record = self._retry(lambda: self.driver.claim_record(self._reservation, create=False), RETRY_FOR)

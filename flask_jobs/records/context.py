@@ -17,7 +17,7 @@ from ..serializer.signing import Signing
 
 
 class RecordContext(Protocol):
-    """Implemented by `AppState`. Do not cache the properties: they change if the app is configured late."""
+    """Implemented by `AppState`. Do not cache the properties, because they change if the app is configured late."""
 
     app: Flask
     registry: Registry

@@ -17,15 +17,17 @@ class Returns(Protocol[R_co]):
     """A job whose `handle()` returns this type."""
 
     def handle(self) -> R_co:
-        """Do the work."""
+        """Run the job."""
 
 
 class JobState(StrEnum):
     """The state of a job.
 
-    `WAITING`: ready, delayed, between attempts, behind its partition, or waiting for the caller's commit. `RUNNING`:
-    reserved by a worker. `FAILED`: failed permanently. `DONE`: succeeded, with a stored result. `ENDED`: gone without a
-    result, because it was cancelled, skipped or forgotten, or does not set `keep_result`.
+    - `WAITING`: ready, delayed, between attempts, queued in its partition, or waiting for the caller's commit.
+    - `RUNNING`: reserved by a worker.
+    - `FAILED`: failed permanently.
+    - `DONE`: succeeded, with a stored result.
+    - `ENDED`: removed without a result, because it was cancelled, skipped or forgotten, or does not set `keep_result`.
     """
 
     WAITING = "waiting"
@@ -39,8 +41,8 @@ class JobState(StrEnum):
 class JobInfo(Generic[R_co]):
     """A snapshot of a job's status.
 
-    `id` is the current id, which a retry changes. `name` is None if the store only remembers that the job has ended.
-    `attempt` counts the attempts since the job last yielded. `error` is the latest failure, in one line.
+    `id` is the current id, which changes on a retry. `name` is None if the store only remembers that the job has ended.
+    `attempt` counts the attempts since the job last yielded. `error` is a one-line summary of the latest failure.
     """
 
     id: str

@@ -1,4 +1,4 @@
-"""Reads the status and results of jobs: `Jobs.find_job` and `Jobs.results`."""
+"""Implements `Jobs.find_job` and `Jobs.results`, which read the status and results of jobs."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class JobLookup:
         self._connection = read_or_default(cls, "connection")
 
     def find(self, job: object, *, wait: object, connection: str | None) -> JobInfo[Any] | None:
-        """Return the status of a job, after waiting up to `wait` seconds for it to end."""
+        """Return the status of a job, waiting up to `wait` seconds for it to finish."""
         seconds = validation.seconds(wait, what="wait")
         is_deferred = isinstance(job, Dispatched) and job.status is Status.DEFERRED
         if isinstance(job, Dispatched):
@@ -64,7 +64,7 @@ class JobLookup:
         return self._poll(driver, job_id, 0 if isinstance(driver, FakeDriver) else seconds)
 
     def results(self, *, within: object, connection: str | None) -> Iterator[Any]:
-        """Check the arguments now, and return a lazy iterator over the results in a chain or batch."""
+        """Validate the arguments eagerly, and return a lazy iterator over the results of a chain or batch."""
         options = self._records.options_of(self._name or "")
         if options is None or options.keep_result is None:
             raise InvalidArgument(f"{self._name} stores no results. Add keep_result=3600 (seconds) to its options.")
@@ -126,7 +126,7 @@ class JobLookup:
         record = find_record(job_id)
         while True:
             current = job_id if record is None else record.job_id
-            # The first id may have been dispatched again since the record moved.
+            # The original id may have been reused since the record moved to a retry.
             job = _find(driver, current) or (None if current == job_id else _find(driver, job_id))
             if job is not None:
                 # A job that yielded since the first read has moved its progress into the record.
@@ -164,6 +164,6 @@ class JobLookup:
 
 
 def _find(driver: Inspectable, job_id: str) -> StoredJob | FailedJob | None:
-    # In this order, a job that fails between the two reads is still found.
+    # Reading in this order ensures that a job that fails between the two reads is still found.
     job = driver.find_in_store(job_id)
     return driver.find_failed(job_id) if job is None and isinstance(driver, StoresFailedJobs) else job

@@ -1,4 +1,4 @@
-"""Lets a job that has passed a checkpoint continue, even if its rows have been deleted since."""
+"""Allows a job to resume from a checkpoint even if its rows have since been deleted."""
 
 from __future__ import annotations
 
@@ -18,9 +18,10 @@ class Resumption:
         self._records = records
 
     def has_checkpoint(self, driver: Driver, reservation: Reservation, *, surely: bool = False) -> bool:
-        """Whether an earlier attempt passed a checkpoint. Unless `surely`, a possibly committed first step counts.
+        """Whether an earlier attempt passed a checkpoint. `surely` excludes a first step whose commit is uncertain.
 
-        That step also counts after a manual retry, because the operator has decided that the job should continue.
+        After a manual retry, that step counts regardless, because the operator has decided that the job should
+        continue.
         """
         envelope, records = reservation.envelope, self._records
         if not isinstance(driver, KeepsRecords):

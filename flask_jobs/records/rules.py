@@ -21,7 +21,7 @@ def find_commit_blocker(session: Session | None, atomic_session: Session | None)
 
 
 def find_open_stream(session: Session | None, name: str) -> str | None:
-    """Reject a commit within a `yield_per` loop, which some servers would end early without an error."""
+    """Detect an open `yield_per` loop. On some servers, a commit would silently end the loop early."""
     if session is None or not transactions.close_streams(session):
         return None
     return (
@@ -31,7 +31,7 @@ def find_open_stream(session: Session | None, name: str) -> str | None:
 
 
 def find_uncommitted_work(session: Session | None, name: str) -> str | None:
-    """Reject uncommitted changes made before a step begins."""
+    """Detect uncommitted changes made before a step begins."""
     if session is None or not transactions.has_uncommitted_work(session):
         return None
     return (
@@ -41,10 +41,10 @@ def find_uncommitted_work(session: Session | None, name: str) -> str | None:
 
 
 def find_loss(tracker: WriteTracker, session: Session | None, *, is_atomic: bool) -> Loss | None:
-    """Return a loss since the last checkpoint that the job cannot have intended.
+    """Return any unintended loss of changes since the last checkpoint.
 
-    A step may undo its work with `rollback()`. After a database error it may have meant to undo only the statement that
-    failed, unless it also commits, and so manages its transactions itself.
+    A step may deliberately undo its work with `rollback()`. After a database error, however, it may have meant to undo
+    only the failed statement. That rollback only counts as deliberate if the step also commits by itself.
     """
     for loss in tracker.find_losses(session):
         is_intended = loss.is_rollback and (loss.error is None or tracker.has_committed)

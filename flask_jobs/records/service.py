@@ -1,4 +1,4 @@
-"""Connects job records to one app: its signing key, sessions and connections."""
+"""Binds job records to an app's signing key, sessions and connections."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ class AppRecords:
         return dump_record(record, data, self._signer())
 
     def options_of(self, name: str) -> RecordOptions | None:
-        """Return `keep_result` and `atomic` of the job with this name; None if it sets neither or is unknown."""
+        """Return a job's `keep_result` and `atomic` options, or None if it sets neither or the name is unknown."""
         try:
             return record_options(self.context.registry.job_class(name))
         except UnknownJob:
@@ -87,7 +87,7 @@ class AppRecords:
         return {**rows, **deleted}
 
     def check(self, cls: type[Job], settings: ConnectionSettings, driver: Driver, *, connect: bool = False) -> None:
-        """Raise if the connection cannot honor the job's options. Only `connect` allows it to use the database."""
+        """Raise if the connection cannot honor the job's options. Only uses the database if `connect` is true."""
         options = record_options(cls)
         if options is None:
             return
@@ -96,7 +96,7 @@ class AppRecords:
             self.atomic.check(self.context.registry.name_of(cls), settings, driver, connect=connect)
 
     def sweep_occasionally(self, driver: KeepsRecords) -> None:
-        """Delete due records twice as fast as claims create them. Called once per claim."""
+        """Delete expired records twice as fast as claims create them. Called once per claim."""
         if next(self._claims) % _CLAIMS_PER_SWEEP == 0:
             with suppress(StoreError):  # the next sweep catches up
                 driver.delete_old_records(_SWEEP_LIMIT)
@@ -115,7 +115,7 @@ class AppRecords:
 
 
 def store_of(driver: Driver) -> Driver:
-    """Return the driver that holds the jobs and records of a connection's driver."""
+    """Return the underlying driver that stores this driver's jobs and records."""
     return driver.inline_store if isinstance(driver, SyncDriver) else driver
 
 

@@ -1,4 +1,4 @@
-"""Stores the checkpoints and the result of one attempt, and ends the attempt when that is impossible."""
+"""Stores an attempt's checkpoints and result, and ends the attempt if they cannot be stored."""
 
 from __future__ import annotations
 
@@ -35,11 +35,11 @@ if TYPE_CHECKING:
 
 
 class RecordWriter:
-    """The record of one attempt.
+    """Writes the record for an attempt.
 
-    `ending` is the outcome with which a method has ended the attempt, and the exception that it raised. The outcome
-    stands even if the job catches the exception. `unsaved` is a checkpoint whose work is committed, but which is not
-    stored yet. `is_committing`: the running commit is the library's.
+    If a method ends the attempt, `ending` holds the outcome and the exception raised. The outcome stands even if the
+    job catches the exception. `unsaved` is a checkpoint whose work is committed but which is not stored yet.
+    `is_committing` is true while the library itself is committing.
     """
 
     ending: tuple[Outcome, BaseException] | None = None
@@ -56,11 +56,11 @@ class RecordWriter:
 
     @property
     def data(self) -> RecordData:
-        """What is known to be stored."""
+        """The last content known to be stored."""
         return RecordData() if self._claim is None else self._claim.data
 
     def acquire(self) -> Claim:
-        """Claim the record, unless it is already claimed. Ends the attempt if an earlier one finished the job."""
+        """Claim the record if necessary. Ends the attempt if an earlier attempt already finished the job."""
         if self._claim is not None:
             return self._claim
         try:
@@ -72,7 +72,7 @@ class RecordWriter:
             self.fail(error)
         except (MalformedEnvelope, UnrebuildableJob) as error:
             self.end(outcome_of_rebuilding(error), FailJob(error))
-        except SchemaMissing as error:  # wait for `init-db` like for a deploy, without using attempts
+        except SchemaMissing as error:  # wait for `init-db` without using attempts, as during a deploy
             self.end(NewerThanWorker(error), FailJob(error))
         except ConfigurationError as error:
             self.end(Raised(error), FailJob(error))
@@ -81,7 +81,7 @@ class RecordWriter:
         return self._claim
 
     def commit(self, data: RecordData, *, advances: bool = False) -> None:
-        """Commit the session and store `data`: in one transaction if the job is atomic, else in that order."""
+        """Commit the session, then store `data`. For an atomic job, both happen in one transaction."""
         session, claim, connection = self._records.context.sessions.existing(), self.acquire(), None
         if session is not None and self.options.atomic:
             try:
@@ -112,8 +112,8 @@ class RecordWriter:
             self.write(data, sleep)
 
     def finish(self, data: RecordData) -> None:
-        """Mark the record of a job that is not atomic as finished."""
-        with suppress(Exception):  # the session's connection may be lost, which must not repeat the job
+        """Mark a non-atomic job's record as finished."""
+        with suppress(Exception):  # a lost session connection must not cause the job to run again
             self._records.context.sessions.remove()  # an uncommitted write may hold SQLite's lock
         if data.has_value:
             self.write_after_time_limit(data)
@@ -126,7 +126,7 @@ class RecordWriter:
         return self._claim is not None and self._claim.confirm_finished()
 
     def yield_job(self) -> None:
-        """End the attempt at its latest checkpoint, except on `sync`, which drops a released job."""
+        """End the attempt at its latest checkpoint. Does nothing on `sync`, which would drop the released job."""
         if not self.acquire().driver.runs_inline:
             self.end(Yielded(), ReleaseJob(0, YIELDED))
 
@@ -135,13 +135,13 @@ class RecordWriter:
         self.end(Unretryable(error), FailJob(error))
 
     def end(self, outcome: Outcome, exception: BaseException) -> NoReturn:
-        """End the attempt with this outcome, unless it has one already."""
+        """End the attempt with this outcome, unless an outcome is already set."""
         self.ending = self.ending or (outcome, exception)
         raise self.ending[1]
 
     @property
     def _timeout(self) -> float:
-        # Once the body has started, giving up repeats work. A worker also waits for one lease to settle a job.
+        # Once the job has started, giving up would repeat work, so wait for one lease, as a worker does when settling.
         return self.settings.retry_after if self._run.has_started else claims.RETRY_FOR
 
     def _commit_atomically(self, session: Session, connection: sa.Connection, data: RecordData) -> None:

@@ -1,7 +1,7 @@
-"""The enums, dataclasses and pydantic models that the annotation of a field allows.
+"""Finds the enums, dataclasses and pydantic models allowed by a field's annotation.
 
-A stored value holds only the name of its class. The annotation decides which class has this name, so that a payload
-cannot choose other classes.
+A stored value holds only the name of its class. The name is resolved against the annotation, so that a payload cannot
+instantiate arbitrary classes.
 """
 
 from __future__ import annotations
@@ -23,24 +23,24 @@ from . import pydantic_models
 _Names = dict[str, Any]
 
 Scope = tuple[type, str]
-"""A class and the name of a field, whose annotation applies to a value and to the values inside it."""
+"""The class and field name whose annotation applies to a value and to everything nested in it."""
 
 
 @dataclass(frozen=True, slots=True)
 class Candidates:
-    """The classes in a field's annotation. `unclear` means that it uses a name that is undefined at run time."""
+    """The classes in a field's annotation. `unclear` means that the annotation uses a name undefined at run time."""
 
     classes: tuple[type, ...] = ()
     unclear: bool = False
 
     @property
     def enums(self) -> list[type[Enum]]:
-        """The enums among the classes."""
+        """The candidates that are enums."""
         return [cls for cls in self.classes if issubclass(cls, Enum)]
 
     @property
     def dataclasses(self) -> list[type]:
-        """The dataclasses and pydantic types among the classes."""
+        """The candidates that are dataclasses or pydantic types."""
         return [cls for cls in self.classes if not issubclass(cls, Enum)]
 
     def __or__(self, other: Candidates) -> Candidates:
@@ -104,7 +104,7 @@ class ReturnAnnotation(Annotations):
 
 
 def annotated_classes(owner: type) -> Iterator[tuple[str, type]]:
-    """Yield each field of a job with each class that its annotation names."""
+    """Yield a pair of field name and class for every class in a job's annotations."""
     for annotated, names in _sources(owner):
         for field, annotation in annotated.items():
             with suppress(Exception):  # an annotation is any expression, and evaluating it may raise anything
@@ -120,7 +120,7 @@ def _read(owner: type) -> dict[str, Candidates]:
 
 
 def _sources(owner: type) -> Iterator[tuple[Mapping[str, Any], _Names]]:
-    """Return all annotations that apply to fields of the class, with the names for resolving them."""
+    """Return all annotations that apply to the class's fields, with the namespaces needed to resolve them."""
     if issubclass(owner, TaskJob):
         yield _of_function(owner.function)
         return

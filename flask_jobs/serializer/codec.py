@@ -1,7 +1,7 @@
-"""The format of values that JSON has no type for.
+"""The storage format for values that have no JSON type.
 
-Such a value is an object with one key, its tag: ``{"$decimal": "1.10"}``. An application dict that looks like a tagged
-value is stored with a tag, too. Stored values must stay readable: tags may be added, but never changed.
+Each is stored as an object whose only key is a tag, such as ``{"$decimal": "1.10"}``. An application dict that looks
+like a tagged value is tagged too. Tags may be added but never changed, because stored values must stay readable.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ MAX_PLAIN_INT = 1 << 63
 
 _MAX_KEY_LENGTH = 40
 
-# Two surrogates that are separate characters of a string. JSON would decode them as one character.
+# Matches between two surrogates that are separate characters. JSON would decode the pair as one character.
 _SPLIT_SURROGATES = re.compile("(?<=[\ud800-\udbff])(?=[\udc00-\udfff])")
 
 
@@ -48,7 +48,7 @@ class Reference(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ColumnValue:
-    """A part of a primary key as its column type passes it to the database, such as the name of an enum member.
+    """A primary key value in the form that its column type sends to the database, such as an enum member's name.
 
     It has its own tag, because earlier releases would report the row as deleted if they read the bare value.
     """
@@ -74,18 +74,18 @@ class References(Protocol):
     def load_remaining(
         self, references: Collection[Reference]
     ) -> tuple[Mapping[Reference, object], Mapping[Reference, object]]:
-        """Return the existing rows, and a detached, key-only object for each deleted one."""
+        """Load the rows that still exist. Each deleted row is returned as a detached instance with only its key."""
 
     def reload(self, references: Collection[Reference]) -> Mapping[Reference, object]:
         """Like `load`, but refresh rows that the session has already loaded."""
 
 
 LoadRows = Callable[[Collection[Reference]], Mapping[Reference, object]]
-"""Returns an object for each of these references to rows."""
+"""Maps each row reference to an object."""
 
 
 class InvalidValue(Exception):
-    """A value that cannot be encoded or decoded. While the error propagates, the path to the value is added to it."""
+    """Raised for a value that cannot be encoded or decoded. The value's path is built up as the error propagates."""
 
     def __init__(self, reason: str, error: type[JobsError] | None = None) -> None:
         super().__init__(reason)
@@ -109,7 +109,7 @@ class InvalidValue(Exception):
 
 
 def path_step(key: object, position: int) -> str:
-    """Format a dict key as a path step. A key that is not an identifier is data, so its 1-based position is shown."""
+    """Format a dict key as a path step. Non-identifier keys may be user data, so their 1-based position is shown."""
     is_name = type(key) is str and key.isidentifier() and len(key) <= _MAX_KEY_LENGTH
     return f"[{key!r}]" if is_name else f"[key {position}]"
 
@@ -129,12 +129,12 @@ READ_ERRORS = (ValueError, TypeError, KeyError, AttributeError, ArithmeticError,
 
 
 def is_plain(text: str) -> bool:
-    """Whether JSON returns the string unchanged."""
+    """Whether the string survives a JSON round trip."""
     return text.isascii() or _SPLIT_SURROGATES.search(text) is None
 
 
 def write_split_text(text: str) -> JSON:
-    """Encode a string with separate surrogates, split into parts so that JSON does not join them."""
+    """Encode a string that contains separate surrogates, splitting it so that JSON does not join them."""
     return {"$str": _SPLIT_SURROGATES.split(text)}
 
 
@@ -204,7 +204,7 @@ def _read_datetime(raw: JSON) -> dt.datetime:
 
 
 def _iso_is_enough(zone: dt.tzinfo | None) -> bool:
-    """Whether the ISO format describes the zone completely: no zone, or an offset without a name."""
+    """Whether ISO 8601 can fully represent the zone. This holds for None and for unnamed fixed offsets."""
     if zone is None:
         return True
     if type(zone) is not dt.timezone or zone.tzname(None) != _nameless(zone).tzname(None):

@@ -1,4 +1,4 @@
-"""Maps the date classes and time zones of other libraries to those of the standard library."""
+"""Converts third-party date classes and time zones to their standard library equivalents."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from zoneinfo import ZoneInfo
 
 
 def unfrozen(cls: type) -> type:
-    """Return the real class behind freezegun's `date` or `datetime`, and any other class unchanged."""
+    """Return the real class behind freezegun's `date` or `datetime`. Other classes are returned unchanged."""
     return cls.__mro__[1] if cls.__module__ == "freezegun.api" else cls
 
 
@@ -25,7 +25,7 @@ def with_standard_zone(value: dt.datetime | dt.time) -> dt.datetime | dt.time:
                 return converted
     elif not _has_fixed_offset(zone):
         return value
-    # This includes a named zone whose rules disagree, as after pytz arithmetic: the absolute time must not change.
+    # Also reached if a named zone's rules give a different offset, as after pytz arithmetic. Keep the absolute time.
     return value.replace(tzinfo=dt.timezone(offset))
 
 
@@ -42,5 +42,5 @@ def _find_named_zone(zone: dt.tzinfo) -> ZoneInfo | None:
 def _has_fixed_offset(zone: dt.tzinfo) -> bool:
     try:
         return zone.utcoffset(None) is not None
-    except (AttributeError, TypeError):  # it needs a date
+    except (AttributeError, TypeError):  # the zone's offset depends on the date
         return False

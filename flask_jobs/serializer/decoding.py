@@ -1,4 +1,4 @@
-"""Decoding of JSON as Python values. Invalid data raises only `InvalidValue`."""
+"""Decodes JSON into Python values. Invalid data always raises `InvalidValue`."""
 
 from __future__ import annotations
 
@@ -14,8 +14,10 @@ from .annotations import Annotations, Scope
 from .codec import DEPTH, JSON, READ_ERRORS, SCALAR_READERS, InvalidValue, Reference, path_step, read_key_part
 
 _DEPTH = 2 * DEPTH
-"""The nesting limit for stored data. Twice the limit for encoding, because older releases may have counted levels
-differently; it only protects the stack from invalid data."""
+"""The nesting limit for stored data, which only protects the stack from invalid input.
+
+It is twice the encoding limit, because older releases may have counted levels differently.
+"""
 
 _PLAIN = frozenset({str, int, float, bool, type(None)})
 _INFINITE = frozenset({math.inf, -math.inf})
@@ -187,7 +189,7 @@ def _reference(raw: JSON) -> Reference:
 
 
 def _named(name: JSON, candidates: Iterable[type]) -> Any:
-    """Return the class with this name. A single candidate may have another name, because classes may be renamed."""
+    """Return the class with this name. A sole candidate matches any name, because classes may be renamed."""
     found = list(candidates)
     matching = [cls for cls in found if cls.__name__ == name] or found
     if len(matching) != 1:

@@ -1,4 +1,4 @@
-"""Encoding of Python values as JSON."""
+"""Encodes Python values as JSON."""
 
 from __future__ import annotations
 
@@ -37,9 +37,9 @@ from .datetimes import unfrozen
 
 
 class Encoder:
-    """Encodes the fields of one job. Raises `InvalidValue` when the values need more than `limit` characters.
+    """Encodes a job's fields. Raises `InvalidValue` if the output exceeds `limit` characters.
 
-    `extra_codec` is used for its class unless the app has registered one.
+    `extra_codec` is a fallback, used unless the app has registered a codec for the same class.
     """
 
     extra_codec: ValueCodec | None = None
@@ -52,7 +52,7 @@ class Encoder:
 
     @property
     def is_over_limit(self) -> bool:
-        """Whether the values needed more characters than the limit."""
+        """Whether the output exceeded the character limit."""
         return self._characters_left < 0
 
     def fields(self, owner: type, fields: Mapping[str, object], depth: int = 0) -> dict[str, JSON]:
@@ -320,7 +320,7 @@ def _unsupported_type(value: object) -> str:
 
 
 def _conversion(value: object) -> str:
-    """Suggest a conversion that keeps the content. Being iterable is not enough: so is a lazy string."""
+    """Suggest a lossless conversion. Checking for an iterable is not enough, because lazy strings are iterable too."""
     cls = type(value)
     if isinstance(value, PurePath) or hasattr(cls, "__html__") or hasattr(cls, "casefold") or "LazyStr" in cls.__name__:
         return "Pass str(...) of it"

@@ -1,4 +1,4 @@
-"""Converts primary keys whose values have no stored format, such as enum members, with the types of their columns."""
+"""Uses column types to convert primary key values that have no storage format, such as enum members."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from .datetimes import unfrozen
 
 
 def to_stored(value: Any, column_type: TypeEngine[Any], find_dialect: Callable[[], sa.Dialect]) -> object:
-    """Return a key value as a scalar or `ColumnValue`. Raises `TypeError`, or any error of the column type."""
+    """Convert a key value to a scalar or `ColumnValue`. Raises `TypeError`, or whatever the column type raises."""
     if value is None or unfrozen(type(value)) in SCALAR_CLASSES:
         return value
     dialect = find_dialect()
@@ -36,7 +36,7 @@ def to_stored(value: Any, column_type: TypeEngine[Any], find_dialect: Callable[[
 
 
 def from_stored(stored: object, column_type: TypeEngine[Any], find_dialect: Callable[[], sa.Dialect]) -> object:
-    """Reverse `to_stored`. Raises any error of the column type, which may have changed since."""
+    """Reverse `to_stored`. The column type may have changed in the meantime, and its errors propagate."""
     if not isinstance(stored, ColumnValue):
         return stored
     dialect = find_dialect()

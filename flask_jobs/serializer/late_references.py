@@ -1,4 +1,4 @@
-"""References to database rows, for apps that may have no models and then need not import SQLAlchemy."""
+"""Lazy support for row references, so that apps without models do not need to import SQLAlchemy."""
 
 from __future__ import annotations
 
@@ -28,13 +28,13 @@ class LateReferences:
         return self._references.identify(value) if "sqlalchemy.orm" in sys.modules else None
 
     def load(self, references: Collection[Reference], *, stand_ins: bool = False) -> Mapping[Reference, object]:
-        """Load all rows. `stand_ins`: return a placeholder for each deleted row."""
+        """Load all rows. If `stand_ins` is true, return a placeholder for each deleted row."""
         return self._references.load(references, stand_ins=stand_ins) if references else {}
 
     def load_remaining(
         self, references: Collection[Reference]
     ) -> tuple[Mapping[Reference, object], Mapping[Reference, object]]:
-        """Return the existing rows, and a detached, key-only object for each deleted one."""
+        """Load the rows that still exist. Each deleted row is returned as a detached instance with only its key."""
         return self._references.load_remaining(references)
 
     def reload(self, references: Collection[Reference]) -> Mapping[Reference, object]:

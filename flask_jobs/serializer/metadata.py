@@ -30,7 +30,7 @@ _loads = json.JSONDecoder().raw_decode
 
 
 class JobTick(NamedTuple):
-    """The tick that a job was created for: the schedule's name, the timestamp, and the schedule's time zone."""
+    """The schedule tick that a job was created for, with the schedule's name and time zone."""
 
     schedule: str
     at: int
@@ -92,7 +92,7 @@ def named(envelope: Envelope) -> str:
 
 def options_of(envelope: Envelope) -> Mapping[str, Any]:
     """Return the dispatch's option overrides. The body's signature must already have been verified."""
-    if '"options":' not in envelope.body:  # as in most bodies
+    if '"options":' not in envelope.body:  # true for most bodies
         return {}
     options = read_metadata(envelope.body).get("options")
     return options if type(options) is dict else {}

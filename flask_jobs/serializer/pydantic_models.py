@@ -1,4 +1,4 @@
-"""Takes pydantic 2 models apart and rebuilds them, without importing pydantic.
+"""Deconstructs and rebuilds pydantic 2 models without importing pydantic.
 
 Models are stored field by field, like dataclasses. Dumping and validating them would lose excluded fields and exact
 types, and would run validators a second time.

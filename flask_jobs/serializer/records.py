@@ -1,4 +1,4 @@
-"""Serializes a job's record and the values in it: steps, cursors and the result."""
+"""Serializes a job's record, including its steps, cursors and result."""
 
 from __future__ import annotations
 
@@ -29,9 +29,9 @@ _dumps = json.JSONEncoder(separators=(",", ":")).encode
 class RecordData:
     """The content of a record, with its values still encoded. `revision` counts the writes.
 
-    `is_sensitive`: the job has `sensitive` fields, so operators must not see the values. `blocking` names the steps
-    whose function wraps a coroutine function, but returned a plain value. `has_committed`: the job called
-    `commit()` itself, and the attempt then ended before its first checkpoint.
+    `is_sensitive` means that the job has `sensitive` fields, so operators must not see the values. `blocking` lists the
+    steps whose function wraps a coroutine function but returned a plain value. `has_committed` means that the job
+    called `commit()` itself in an attempt that ended before its first checkpoint.
     """
 
     name: str | None = None
@@ -49,7 +49,7 @@ class RecordData:
     has_committed: bool = False
 
     def belongs_to(self, job: Reservation | StoredJob) -> bool:
-        """False if an earlier job with the same id left this record."""
+        """Whether the record belongs to this job rather than to an earlier job with the same id."""
         if self.pushed_at is None or job.envelope.retried_from is not None:
             return True
         return abs(self.pushed_at - job.pushed_at) < 1e-4  # a server may round the last digits
@@ -99,9 +99,9 @@ def size_of(encoded: JSON) -> int:
 
 
 class ValueSerializer:
-    """Encodes single values by the rules for job arguments, and batches with `batch_codec`.
+    """Encodes individual values in the same way as job arguments. `Batch` objects use `batch_codec`.
 
-    In both methods, `source` is passed to `ReturnAnnotation`, and `what` names the value in error messages.
+    In both methods, `source` is passed to `ReturnAnnotation`, and `what` describes the value in error messages.
     """
 
     def __init__(

@@ -28,7 +28,7 @@ _SNAPSHOT_LEVELS = ("REPEATABLE READ", "SERIALIZABLE")
 
 
 class ModelReferences:
-    """References to rows of classes that SQLAlchemy maps.
+    """Converts between SQLAlchemy model instances and references.
 
     `session` returns the session that loads the rows. It is not called for jobs without references.
     """
@@ -88,7 +88,7 @@ class ModelReferences:
     def load_remaining(
         self, references: Collection[Reference]
     ) -> tuple[Mapping[Reference, object], Mapping[Reference, object]]:
-        """Return the existing rows, and a detached, key-only object for each deleted one."""
+        """Load the rows that still exist. Each deleted row is returned as a detached instance with only its key."""
         rows, missing = self._load(references)
         return rows, {reference: _stand_in(model, self._key_of(reference)) for reference, model in missing.items()}
 
@@ -100,7 +100,7 @@ class ModelReferences:
         _expire_unchanged(session, known.values())
         held = set(session.identity_map.keys()) if len(known) < len(references) else set()
         rows, missing = self._load(references, is_open=is_open)
-        # Only the query reveals that the session already held a row under another form of its key.
+        # The session may already hold a row under a different form of its key, which only the query reveals.
         stale = {
             reference: row
             for reference, row in rows.items()
@@ -188,9 +188,9 @@ def _reading_from_the_primary(session: Session) -> Iterator[None]:
 
 
 def _end_transaction(session: Session) -> None:
-    """End the transaction that only loaded rows, without expiring their attributes.
+    """End the read-only transaction that loaded the rows, without expiring their attributes.
 
-    An open transaction would last as long as the job: the server may end it for being idle, and migrations wait for it.
+    Otherwise it would stay open for the whole job, blocking migrations and risking the server's idle timeout.
     """
     if session.new or session.dirty or session.deleted:
         return  # an application event listener has changed rows, so the transaction belongs to the application
@@ -215,7 +215,7 @@ def _mapper_of(model: Model) -> Mapper[Any]:
 
 
 def _current_identity(state: InstanceState[Any]) -> _Key | None:
-    """Return the primary key, even one that the current flush is writing: `identity` changes only after its events."""
+    """Return the primary key, including one that is being flushed. `identity` only changes after the flush events."""
     if state.session is None or not state.session._flushing:
         return state.identity
     names = [state.mapper.get_property_by_column(column).key for column in state.mapper.primary_key]
@@ -249,7 +249,7 @@ def _load_model(
             for start in range(0, len(values), size):
                 rows = _query(session, model, _select_many(mapper), {_KEY: values[start : start + size]}, locks=locks)
                 found |= {sa.inspect(row).identity: row for row in rows}
-    # The database may return a key in another form, such as padded or in another time zone. Only it can compare them.
+    # The database may return a key padded or in a different time zone, so only the database can compare keys.
     for key in keys.values():
         if key not in found:
             select = _select_one(mapper, nulls=tuple(part is None for part in key))
@@ -260,7 +260,7 @@ def _load_model(
 
 
 def _has_snapshot(connection: sa.Connection) -> bool:
-    """Whether only a locking read notices later commits. MySQL then returns them, and PostgreSQL raises an error."""
+    """Whether later commits only affect locking reads. MySQL returns the new data, while PostgreSQL raises an error."""
     return connection.dialect.name != "sqlite" and connection.get_isolation_level() in _SNAPSHOT_LEVELS
 
 

@@ -15,8 +15,8 @@ from .describing import names_in
 def hidden_fields(cls: type[Job], version: int, fields: Mapping[str, JSON]) -> set[str]:
     """Return the names of the stored fields that are never shown.
 
-    If it is unclear which ones are meant, all are hidden: `sensitive` is a property, one of its names matches no field,
-    or the job was stored with another version, whose fields may have had different names.
+    All fields are hidden when in doubt. This happens if `sensitive` is a property or lists an unknown field, or if the
+    job was stored by a different class version, whose fields may have had different names.
     """
     names = _declared(cls, fields)
     is_unclear = isinstance(cls.sensitive, property) or (names and version != cls.version) or _unmatched(cls, fields)
@@ -30,7 +30,7 @@ def redactor_for(cls: type[Job], version: int, fields: Mapping[str, JSON]) -> Re
 
 
 def warn_of_unmatched(cls: type[Job], name: str, fields: Mapping[str, JSON]) -> None:
-    """Warn if `sensitive` of the job `name` lists something that is not one of its fields."""
+    """Warn if the job's `sensitive` option lists a name that is not one of its fields."""
     if unmatched := _unmatched(cls, fields):
         warnings.warn(
             f"{name} lists {', '.join(map(repr, sorted(unmatched)))} in `sensitive` but has no such field, so all of "
@@ -50,7 +50,7 @@ def _unmatched(cls: type[Job], fields: Mapping[str, JSON]) -> set[str]:
 
 
 def _scalars(raw: JSON) -> Iterator[str | bytes]:
-    """Yield each part of a stored value as a message would quote it. Keys of a dict count; None and booleans do not."""
+    """Yield each part of a stored value as a message would quote it. Includes dict keys but not None or booleans."""
     match raw:
         case None | bool():
             pass

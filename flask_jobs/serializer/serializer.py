@@ -1,7 +1,7 @@
-"""Conversion of a job to the name and the body of an envelope, and back.
+"""Converts a job to an envelope's name and body, and back.
 
-The body is ``<json>.<signature>``; the JSON holds the format's version ``v``, the job's name, the job's version
-``jv``, its fields and metadata.
+The body is ``<json>.<signature>``. The JSON holds the format version ``v``, the job's name, the job's version ``jv``,
+its fields and its metadata.
 """
 
 from __future__ import annotations
@@ -120,7 +120,7 @@ class Serializer:
     def can_store(self, cls: type[Job], field: str, value: object) -> bool:
         """Whether this field of a job can hold values of this type.
 
-        True even for a row that has no primary key yet: `encode` raises the error for that.
+        Returns True even for an instance without a primary key, which `encode` rejects later.
         """
         encoder = Encoder(self._registry, self.references, self._annotations, self._max_values)
         try:
@@ -132,7 +132,7 @@ class Serializer:
     def decode(self, envelope: Envelope, load: LoadRows | None = None, *, restores: bool = False) -> Job:
         """Rebuild the job in an envelope, and load its rows. `load` substitutes other objects for the rows.
 
-        `restores`: restore the job's carried values before loading its rows, because they may select the database.
+        If `restores` is true, the job's carried values are restored first, because they may select the database.
 
         Raises `MalformedEnvelope`, `UnknownJob`, `NewerVersion`, `UnrebuildableJob`, `ModelNotFound`, or an error from
         the database that holds the rows.
@@ -170,7 +170,7 @@ class Serializer:
             raise
 
     def metadata(self, envelope: Envelope) -> Metadata:
-        """Return the metadata of an envelope; empty if its signature is wrong."""
+        """Return an envelope's metadata. The result is empty if the signature is invalid."""
         try:
             metadata = self._payload(envelope).get("meta")
         except MalformedEnvelope:
@@ -197,7 +197,7 @@ class Serializer:
         return Description(job=name, version=version, tags=tags, fields=fields, problem=problem)
 
     def open_fields(self, envelope: Envelope) -> Mapping[str, JSON]:
-        """Return the stored fields that `describe` does not hide; none if the job cannot be read."""
+        """Return the stored fields that `describe` does not hide. The result is empty if the job cannot be read."""
         try:
             payload = self._payload(envelope)
             stored = payload["fields"]
@@ -220,7 +220,7 @@ class Serializer:
         return {name: stored.get(name, read_or_default(cls, name)) for name in names}
 
     def redactor(self, envelope: Envelope) -> Redactor | None:
-        """Return the redactor for the job's sensitive values; None if it has none or cannot be read."""
+        """Return the redactor for the job's sensitive values, or None if the job has none or cannot be read."""
         try:
             payload = self._payload(envelope)
             return redactor_for(self._registry.job_class(payload["job"]), payload["jv"], payload["fields"])
@@ -282,7 +282,7 @@ def _apply_delete_when_missing(error: ModelNotFound, cls: type[Job], payload: _P
 
 
 def _delete_when_missing(cls: type[Job], fields: Mapping[str, JSON]) -> bool | None:
-    """Whether to discard a job whose row was deleted; None defers to the model. An instance may have set it."""
+    """Whether to discard a job whose row was deleted. A job instance may override this. None defers to the model."""
     stored = None if issubclass(cls, TaskJob) else fields.get("delete_when_missing")
     chosen: bool | None = stored if type(stored) is bool else read_or_default(cls, "delete_when_missing")
     return chosen

@@ -1,4 +1,4 @@
-"""Signatures of payloads. They prevent a user with write access to the store from making workers run forged jobs."""
+"""Signs payloads, so that a user with write access to the store cannot make workers run forged jobs."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ Key = str | bytes
 
 
 class Signer:
-    """Signs with HMAC-SHA256 and the secret key, and accepts signatures of the secret key and of the fallback keys.
+    """Signs with HMAC-SHA256 and the secret key. Signatures made with a fallback key are also accepted.
 
-    For speed, the constructor derives the keys and prepares one HMAC object for each; a signature uses a copy of it.
+    For speed, the constructor derives the keys and prepares an HMAC object for each, which is copied per signature.
     """
 
     def __init__(self, secret_key: Key, fallbacks: Sequence[Key] = (), *, salt: bytes = ENVELOPE_SALT) -> None:
@@ -49,11 +49,11 @@ class Signer:
 
 
 class Unsigned:
-    """Adds and checks no signatures: every user with write access to the store can run any registered job.
+    """A signer that neither signs nor verifies. Anyone with write access to the store can run any registered job.
 
-    Signed payloads are accepted without a check, so that jobs which were queued before signing was turned off still
-    run. A `Signer` rejects unsigned payloads, because it cannot tell them from forged ones: drain the queues
-    before you turn signing on.
+    Signed payloads are accepted without a check, so that jobs queued before signing was turned off still run. A
+    `Signer` rejects unsigned payloads, because it cannot tell them from forged ones. Drain the queues before you turn
+    signing on.
     """
 
     def sign(self, text: str) -> str:
