@@ -187,7 +187,7 @@ if not TYPE_CHECKING:  # type checkers would otherwise accept any attribute
 
     def __getattr__(name: str) -> object:
         if name in __all__:
-            for module in ("testing.fake",) if name == "FakeQueue" else _MODULES:  # only tests need the fake
+            for module in ("testing.fake",) if name == "FakeQueue" else _MODULES:  # only tests need `FakeQueue`
                 members = vars(import_module(f".{module}", __name__))
                 globals().update({public: members[public] for public in __all__ if public in members})
             return globals()[name]

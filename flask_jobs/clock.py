@@ -1,7 +1,7 @@
 """The library's only source of time, and a time-based cache.
 
-Timestamps are epoch seconds from `time.time`, so they follow a test that freezes or shifts `time.time`. Waiting reads
-the system's monotonic clock by its clock id: test clocks replace `time.monotonic`, and waits must still time out.
+Timestamps are epoch seconds from `time.time`, so tests can freeze or shift them. Waits use the system's monotonic clock
+directly, because they must time out even if a test has patched `time.monotonic`.
 """
 
 from __future__ import annotations
@@ -30,7 +30,8 @@ def _find_monotonic_clock() -> Callable[[], float]:
     """Return a monotonic clock that keeps running while a test freezes time."""
     if hasattr(time, "clock_gettime"):
         return partial(time.clock_gettime, time.CLOCK_MONOTONIC)
-    # freezegun does not patch a fresh copy of the module. Before Python 3.13, `monotonic` has 16 ms steps on Windows.
+    # freezegun does not patch a fresh copy of the module. Use `perf_counter`, because `monotonic` has a resolution of
+    # only 16 ms on Windows before Python 3.13.
     assert time.__spec__ is not None
     clock: Callable[[], float] = module_from_spec(time.__spec__).perf_counter
     return clock

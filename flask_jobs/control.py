@@ -31,8 +31,8 @@ T = TypeVar("T")
 class ReleaseJob(BaseException):
     """Releases the job back to its queue, to run again in `delay` seconds.
 
-    A release before `handle()` has started uses an attempt only if `spend_attempt` is true. If `spend_attempt` is None,
-    the JOBS_RELEASES_SPEND_ATTEMPTS setting applies.
+    If `handle()` has not started yet, the release counts as an attempt only if `spend_attempt` is true. `spend_attempt`
+    defaults to the JOBS_RELEASES_SPEND_ATTEMPTS setting.
     """
 
     def __init__(
@@ -93,7 +93,7 @@ class MiddlewareServices(Protocol):
 
     @property
     def releases_spend_attempts(self) -> bool:
-        """Whether a release before `handle()` has started uses an attempt by default."""
+        """Whether, by default, releasing a job before `handle()` has started counts as an attempt."""
 
     @property
     def timezone(self) -> str:
@@ -123,8 +123,8 @@ class Run(Protocol):
     """The interface through which middleware accesses the running attempt.
 
     Functions in `cleanups` are called in reverse order after each attempt, when the job's sessions are removed. The
-    time limit does not apply to them. Functions in `undo` are called if the attempt ends without a release. Errors in
-    these functions are logged and ignored.
+    job's time limit does not apply to them. Functions in `undo` are called when the attempt ends, unless the job is
+    released. Errors in these functions are logged and ignored.
     """
 
     reservation: Reservation
@@ -137,7 +137,7 @@ class Run(Protocol):
         """Whether the job's `handle()` has started."""
 
     def should_stop(self) -> bool:
-        """Whether the worker is stopping or the time limit is near."""
+        """Whether the worker is stopping or the job is about to time out."""
 
     def report(self, progress: Progress) -> None:
         """Report the job's progress."""
@@ -154,11 +154,11 @@ class Run(Protocol):
     def has_checkpoint(self, *, surely: bool = False) -> bool:
         """Whether an earlier attempt passed a checkpoint.
 
-        A first step that may or may not have been committed counts as a checkpoint, unless `surely` is true.
+        If `surely` is true, ignore a first step that may not have been committed.
         """
 
     def has_yielded(self) -> bool:
-        """Whether this attempt resumes an earlier attempt that yielded."""
+        """Whether this attempt resumes a job that previously yielded at a checkpoint."""
 
     def reload_rows(self) -> None:
         """Reload the job's model instances and expire the rest of the session. Call this after acquiring a lock."""
@@ -177,7 +177,7 @@ class Cursor(Generic[T]):
         return self._value
 
     def commit(self, value: T) -> None:
-        """Commit the app's session and store the position. The job may yield here, and resume from the top."""
+        """Commit the app's session and store the position. The job may yield here and later rerun from the start."""
         self._checkpoint(value)
         self._value = value
 
@@ -244,7 +244,7 @@ class JobContext:
 
     @property
     def stopping(self) -> bool:
-        """Whether the worker is stopping or the time limit is near, so a long job should save its state and release."""
+        """Whether the worker is stopping or the job is about to time out. If so, save state and call `release()`."""
         return self.run.should_stop()
 
     def progress(self, done: float, total: float | None = None, message: str = "") -> None:
@@ -256,8 +256,8 @@ class JobContext:
     def step(self, name: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         """Call the function, commit the app's session and store the result. Later attempts reuse the stored result.
 
-        If the function raises, the session is rolled back. For a coroutine function, await the step. The job may yield
-        before a new step, and resume from the top.
+        If the function raises, the session is rolled back. For a coroutine function, await the step. Before a new step,
+        the job may yield to the worker, in which case `handle()` later runs again from the beginning.
         """
         return cast("T", self.run.open_checkpoints().step(name, function, args=args, kwargs=kwargs))
 
@@ -266,15 +266,15 @@ class JobContext:
         return self.run.open_checkpoints().cursor(name, start)
 
     def release(self, delay: Duration = 0) -> NoReturn:
-        """Stop and release the job to run again in `delay` seconds. This uses an attempt."""
+        """Stop the job and requeue it to run again in `delay` seconds. This counts as an attempt."""
         raise ReleaseJob(delay)
 
     def fail(self, error: BaseException | str) -> NoReturn:
-        """Stop and fail the job permanently."""
+        """Stop the job and fail it permanently."""
         raise FailJob(error)
 
     def delete(self) -> NoReturn:
-        """Stop and finish the job without an error."""
+        """Stop the job and mark it as finished, without an error."""
         raise DiscardJob("deleted by the job")
 
 

@@ -13,7 +13,7 @@
     ├── ModelNotFound           a database row that the job refers to no longer exists
     ├── UnknownJob              no job class is registered under the stored name
     ├── MalformedEnvelope       the stored body cannot be decoded, or is not signed with the app's key
-    ├── MaxAttemptsExceeded     the job reached one of its limits before it could run again
+    ├── MaxAttemptsExceeded     the job has reached a limit, such as `max_attempts`
     ├── WorkerDied              the worker process exited while the job was running
     ├── CapabilityMissing       the connection's driver does not support this operation
     ├── CheckpointError         a job misused steps, cursors or `atomic`
@@ -76,7 +76,7 @@ class NewerVersion(UnrebuildableJob):
 class ModelNotFound(JobsError):
     """A database row that the job refers to was deleted, or is hidden by a query filter. A retry would not help.
 
-    `quietly` means that the model is registered with ``delete_when_missing``, so the job ends without failing.
+    `quietly` means that the model is registered with ``delete_when_missing``, so the job is skipped instead of failed.
     """
 
     def __init__(self, message: str, *, quietly: bool = False) -> None:
@@ -101,7 +101,7 @@ class MalformedEnvelope(JobsError):
 
 
 class MaxAttemptsExceeded(JobsError):
-    """The job reached one of its limits before it could run again."""
+    """The job cannot run again because it has reached a limit, such as `max_attempts`."""
 
 
 class WorkerDied(JobsError):
@@ -121,7 +121,7 @@ class NoResult(JobsError):
 
 
 class BatchNotFound(JobsError):
-    """The batch is not stored: its transaction is open or was rolled back, or the batch was pruned."""
+    """The batch does not exist. It was pruned, or its transaction is still open or was rolled back."""
 
 
 class KeyHeld(JobsError):

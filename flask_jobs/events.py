@@ -72,12 +72,12 @@ OWN_SIGNALS = tuple(_signals.values())
 
 
 def has_dispatch_listeners() -> bool:
-    """Whether dispatched jobs are logged or have a signal receiver. If not, `JobEvents.dispatched` may be skipped."""
+    """Whether dispatches are logged or have a signal receiver. If not, callers can skip `JobEvents.dispatched`."""
     return _has_listeners(job_dispatched, logging.DEBUG)
 
 
 def has_success_listeners() -> bool:
-    """Whether processed jobs are logged or have a signal receiver. If not, `JobEvents.processed` may be skipped."""
+    """Whether successes are logged or have a signal receiver. If not, callers can skip `JobEvents.processed`."""
     return _has_listeners(job_processed, logging.INFO)
 
 
@@ -106,7 +106,7 @@ class JobEvents:
 
     @property
     def of_connection(self) -> ConnectionEvents:
-        """The reporter for events of the connection itself and its workers."""
+        """The reporter for connection-level and worker events."""
         return ConnectionEvents(self.app, self.connection)
 
     def dispatched(self, envelope: Envelope, *, delay: float | None = None) -> None:
@@ -136,9 +136,9 @@ class JobEvents:
         self._report(job_discarded, logging.INFO, job.envelope, job.counters.attempts, details, reason)
 
     def discarded_duplicate(self, envelope: Envelope, *, holder: str, is_expected: bool = False) -> None:
-        """Report a job that was not stored because the job `holder` holds its unique key.
+        """Report that a job was dropped because another job (`holder`) holds its unique key.
 
-        `is_expected` means that the dispatching code receives this result, so no warning is logged.
+        If `is_expected` is true, the caller of the dispatch is informed of the duplicate, so no warning is logged.
         """
         reason = f"its unique key is held by the job {holder}"
         level = logging.INFO if is_expected else logging.WARNING
@@ -177,9 +177,9 @@ class JobEvents:
     ) -> None:
         """Report a requeued job. Logs a warning if the attempt failed with an `error`.
 
-        `times` counts how often the job was released without running. The 10th, 100th, 1,000th … release is logged as a
-        warning, because the job may loop forever. A warning is also logged if `is_dropped` is true, which means that
-        the job is lost because the connection has no queue.
+        `times` is how many times the job has been released without running. The 10th, 100th, 1,000th … release is
+        logged as a warning, because the job may be looping forever. `is_dropped` indicates that the job is lost because
+        the connection has no queue, which is also logged as a warning.
         """
         is_looping = times >= 10 and str(times).strip("0") == "1"
         level = logging.WARNING if error is not None or is_dropped or is_looping else logging.INFO
@@ -202,7 +202,7 @@ class JobEvents:
         self._send(job_timed_out, reservation, {"job": job, "seconds": seconds, "error": error})
 
     def interrupted(self, reservation: Reservation, *, job: Job | None, reason: str) -> None:
-        """Report an attempt that a stopping worker interrupted. Logging is deferred until the attempt is settled."""
+        """Report an attempt interrupted by a worker shutdown. Logging is deferred until the attempt is settled."""
         self._send(job_interrupted, reservation, {"job": job, "reason": reason})
 
     def settlement_lost(
@@ -215,9 +215,10 @@ class JobEvents:
         error: BaseException | None = None,
         known: bool = True,
     ) -> None:
-        """Report an unconfirmed settlement. If `known`, the store rejected it; otherwise it may have been applied.
+        """Report that the store did not confirm a settlement. `operation` is ``ack``, ``release`` or ``fail``.
 
-        `operation` is ``ack``, ``release`` or ``fail``. `error` is the error that the attempt raised.
+        If `known` is true, the store rejected the settlement; otherwise the outcome is unknown. `error` is the error
+        that the attempt raised.
         """
         level = logging.WARNING if known else logging.ERROR
         details = {"job": job, "reason": reason, "operation": operation, "error": error}
@@ -266,7 +267,7 @@ class JobEvents:
             return
         fields = self._fields(envelope, attempt)
         if log.is_enabled(lifecycle, level):
-            # A job that has not been reserved yet has no attempt.
+            # A job has no attempt number until it is reserved.
             location = f"queue {envelope.queue}, attempt {attempt}" if attempt else f"queue {envelope.queue}"
             line = f"[job:%s] %s (%s) {message}"
             names = (envelope.id, named(envelope), location)
@@ -375,7 +376,7 @@ class ConnectionEvents:
 
 
 def _changed_file(error: BaseException) -> str | None:
-    """Return a file in the traceback that changed after it was loaded, so its source lines may be wrong."""
+    """Return a file in the traceback that was modified after import, and whose source lines may therefore be wrong."""
     frames = traceback.walk_tb(log.application_frames(error.__traceback__))
     for path in dict.fromkeys(frame.f_code.co_filename for frame, _ in frames):
         with suppress(OSError, ValueError):  # the code may not come from a file
@@ -402,7 +403,7 @@ def _call(receiver: Callable[..., Any], signal: NamedSignal, sender: object, det
             result.close()
             raise TypeError("The receiver is a coroutine function. Write it with def, not async def.")
     except (JobTimeout, JobInterrupted, KeyboardInterrupt):
-        # Receivers may run within the time limit of a job that dispatches another job.
+        # If a running job dispatches another job, its timeout may be raised inside a receiver.
         raise
     except BaseException as error:  # receivers belong to the application, and may even call sys.exit()
         log.write(logger, logging.ERROR, "A receiver of %s raised.", signal.name, error=error)

@@ -179,7 +179,7 @@ class Jobs:
         (tick) dispatches one job. `missed` selects which ticks fire late if no worker was running, and `grace` limits
         how late. `timezone` defaults to JOBS_TIMEZONE, and `name` to the job's name.
 
-        Declare schedules at import time or in the app factory. A new schedule in a view or a job issues a warning.
+        Declare schedules at import time or in the app factory. Declaring one in a view or a job issues a warning.
         """
         add = self.registry.schedules.declare(
             cron, every=every, timezone=timezone, missed=missed, grace=grace, name=name
@@ -248,7 +248,7 @@ class Jobs:
         delay: Duration | datetime | None = None,
         after_commit: bool | None = None,
         front: bool = False,
-        id: str | UUID | None = None,  # noqa: A002  # the name that users expect
+        id: str | UUID | None = None,  # noqa: A002  # users expect this parameter name
         session: Session | scoped_session[Any] | None = None,
         max_attempts: int | None = None,
         timeout: Duration | None = None,
@@ -294,7 +294,7 @@ class Jobs:
 
     def cancel(
         self,
-        id: str | UUID | Dispatched,  # noqa: A002  # as in `dispatch`
+        id: str | UUID | Dispatched,  # noqa: A002  # named as in `dispatch`
         *,
         connection: str | None = None,
         after_commit: bool | None = None,
@@ -305,9 +305,9 @@ class Jobs:
         `id` is the job's id, or the result of its dispatch, which also supplies the connection. Any other value raises
         `InvalidArgument`.
 
-        Cancellation is transactional, like `dispatch`. If a dispatch would wait for the commit, the job is cancelled on
-        commit and kept on rollback. Until the commit, the result only means that the job was still waiting. A job that
-        is waiting for the same commit is never stored. A running job is not affected.
+        Cancellation is transactional. Wherever `dispatch` would wait for a commit, the job is cancelled on commit and
+        kept on rollback, and a truthy result only means that the job was still waiting at the time of the call. A job
+        dispatched in the same transaction is never stored. A running job is not affected.
 
         The job's unique key is released. Cancelling a job stops its chain, and its batch counts it as skipped.
         """
@@ -415,7 +415,7 @@ class Jobs:
 
     def find_job(
         self,
-        id: str | UUID | Dispatched,  # noqa: A002  # as in `dispatch`
+        id: str | UUID | Dispatched,  # noqa: A002  # named as in `dispatch`
         *,
         of: JobOf[Any] | None = None,
         wait: Duration = 0,
@@ -494,9 +494,9 @@ class Jobs:
         return FakeQueue.installed(self.state, only=only, connection=connection)
 
     def fake_queue(self, connection: str | None = None) -> FakeQueue:
-        """Return the jobs recorded by a connection with ``"driver": "fake"``, such as the connection ``fake``.
+        """Return the `FakeQueue` of a connection that uses the ``fake`` driver, such as the built-in ``fake`` one.
 
-        Within `jobs.fake()` this is the block's queue. Raises `ConfigurationError` for other connections.
+        Inside a `jobs.fake()` block, returns that block's queue. Raises `ConfigurationError` for a real connection.
         """
         from .testing.fake import queue_of
 
@@ -528,8 +528,9 @@ class Jobs:
     def work_one(self, *queues: str, connection: str | None = None) -> Result | None:
         """Run one due job from these queues as a worker would. Returns its result, or None if no job is due.
 
-        Queues are in priority order and default to the connection's queue. Intended for tests and scripts, this does
-        not wait for a job or start a process. Raises `ConnectionLost` if the store does not respond.
+        Queues are in priority order and default to the connection's queue. This method is intended for tests and
+        scripts, and neither waits for a job nor starts a process. Raises `ConnectionLost` if the store does not
+        respond.
         """
         from .testing.run import work_one
 

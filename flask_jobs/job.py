@@ -30,8 +30,8 @@ Deadline = Duration | dt.datetime | Callable[[], Duration | dt.datetime | None] 
 TASK_HOOKS = ("middleware", "failed", "tags")
 """Methods of `Job` that a task sets through options."""
 
-# How many calls of a task are checked for a forgotten dispatch. The check costs more than the rest of the call, and the
-# first calls are enough to reveal the mistake.
+# The number of calls per task that are checked for a missing `dispatch()`. The check costs more than the call itself,
+# and the first calls are enough to reveal the mistake.
 _CHECKED_CALLS = 1_000
 
 
@@ -71,7 +71,7 @@ class Job:
     `max_attempts`, the deadline replaces that limit.
     """
 
-    # Any admits a timedelta, while code that reads the value as a number still type-checks.
+    # `Any` allows a timedelta without causing type errors in code that treats the value as a number.
     timeout: float | Any | None = None
     """The time limit per attempt, in seconds or as a timedelta. 0 means no limit, and None uses the worker's limit."""
 
@@ -79,7 +79,7 @@ class Job:
     """Whether a timeout fails the job without a retry."""
 
     prefetch: int | None = None
-    """Set to 1 so that workers never prefetch the job with others; None uses the connection's setting."""
+    """Set to 1 to prevent workers from prefetching this job with other jobs. None uses the connection's setting."""
 
     max_releases: int | None = None
     """How many times the job may be released before `handle()` starts. None means no limit."""
@@ -97,8 +97,8 @@ class Job:
     """Whether a dispatch waits for the open transaction to commit. None uses the connection's setting."""
 
     unique: bool | Literal["until_finished", "until_processing"] = False
-    """Whether a connection stores at most one job with this name and `unique_id()` at a time. The job stays unique
-    until it finishes or, with ``"until_processing"``, until `handle()` starts.
+    """Whether to drop duplicates, which are jobs on the same connection with the same name and `unique_id()`. The job
+    stays unique until it finishes or, with ``"until_processing"``, until `handle()` starts.
     """
 
     unique_for: Duration | None = None
@@ -110,12 +110,12 @@ class Job:
     delete_when_missing: bool | None = None
     """Whether to skip the job if a database row that it refers to no longer exists. None uses the model's setting."""
 
-    # These three are unset here, because a dataclass field of the same name would inherit the value as its default.
+    # The next three options have no value here, because a dataclass field of the same name would use it as a default.
     keep_result: ClassVar[Duration | None]
     """How many seconds to keep the return value for `Jobs.find_job` and `Jobs.results`. By default it is not kept."""
 
     atomic: ClassVar[bool]
-    """Whether the library commits the job's session exactly once, with the jobs it dispatches. Off by default."""
+    """Whether the job's writes and the jobs it dispatches are committed together, exactly once. Off by default."""
 
     expires: ClassVar[Duration | dt.datetime | None]
     """Skip the job unless it starts within this many seconds of its due time, or by this aware datetime."""
@@ -141,7 +141,7 @@ class Job:
         return ()
 
     def unique_id(self) -> str | int | uuid.UUID:
-        """Return the id that distinguishes unique jobs of one name. Called once, at dispatch. Operators see the id."""
+        """Return the id used to detect duplicates of a unique job. Called once, at dispatch. Visible to operators."""
         return ""
 
     def partition_key(self) -> str | int | uuid.UUID | None:
@@ -176,7 +176,7 @@ class ConsumerOptions(TypedDict, total=False):
     max_releases: int | None
     max_interruptions: int | None
     after_commit: bool | None
-    unique: bool | Literal["until_finished", "until_processing"] | str  # str admits a value from a variable
+    unique: bool | Literal["until_finished", "until_processing"] | str  # `str` allows non-literal values
     unique_for: Duration | None
     partition_stops: bool
     delete_when_missing: bool | None
@@ -280,7 +280,7 @@ def require_no_arguments(cls: type[Job]) -> None:
     if inspect.isabstract(cls) or not inspect.isfunction(handle):
         return
     try:
-        # A decorator may supply the arguments of the function that it wraps.
+        # Do not unwrap decorators, because they may supply the wrapped function's arguments.
         signature_of(handle, follow_wrapped=False).bind("self")
     except TypeError as error:
         raise InvalidArgument(
@@ -395,8 +395,7 @@ def attributes_of(value: object) -> dict[str, object]:
 def rebuild(cls: type[T], fields: Mapping[str, object]) -> T:
     """Create an instance with these fields without calling its constructor. Raises `UnrebuildableJob` if that fails.
 
-    `cls` is a job class, or a dataclass in a field of a job. Fields of a dataclass that were not stored get their
-    defaults.
+    `cls` is a job class, or a dataclass used in one of a job's fields. Missing dataclass fields get their defaults.
     """
     if issubclass(cls, TaskJob):
         _check_arguments(cls, fields)
@@ -410,7 +409,7 @@ def rebuild(cls: type[T], fields: Mapping[str, object]) -> T:
 
 
 def advice_on_missing_field(cls: type[Job], name: str, field: str) -> str:
-    """Return advice for a job stored without this field, or an empty string if the class does not take the field."""
+    """Suggest an upcaster for a field missing from a stored job. Returns "" unless the constructor takes the field."""
     if issubclass(cls, TaskJob) or field not in signature_of(cls.__init__).parameters:
         return ""
     return (

@@ -35,9 +35,9 @@ def setup(plugin: Plugin) -> None:
     """Register the comparators. Alembic 1.18 and newer calls this on import."""
     from alembic.util import DispatchPriority
 
-    # A comparator returns a value only to skip later comparators, which this function never does.
+    # The comparator returns None, because a return value is only needed to skip later comparators.
     plugin.add_autogenerate_comparator(_exclude_job_tables, "schema", priority=DispatchPriority.FIRST)  # type: ignore[arg-type]
-    # Runs again after the comparison, in case the filter could not be installed.
+    # Run it again after the comparison, in case the table filter could not be installed.
     plugin.add_autogenerate_comparator(_exclude_job_tables, "schema", priority=DispatchPriority.LAST)  # type: ignore[arg-type]
 
 
@@ -61,8 +61,8 @@ def _exclude_job_tables(context: AutogenContext, operations: UpgradeOps, schemas
     def is_excluded(table: str | None) -> bool:
         return table is not None and table.startswith(PREFIX) and table not in described
 
-    # Alembic 1.18 and newer compares after this call, older releases before it. The attribute is private; without it,
-    # only the operations generated so far are filtered.
+    # Alembic 1.18 and newer compares tables after this call; older releases do so before it. `_object_filters` is
+    # private, so if it is missing, only the operations generated so far are filtered.
     filters = getattr(context, "_object_filters", [])
     filters.append(lambda _, name, kind, *__: kind != "table" or not is_excluded(name))
     operations.ops[:] = [each for each in operations.ops if not is_excluded(getattr(each, "table_name", None))]

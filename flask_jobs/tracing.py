@@ -42,8 +42,8 @@ def is_set_up() -> bool:
 class Tracing:
     """Records the spans of one app.
 
-    An attempt starts a new trace that links to the dispatch, because jobs outlive requests. With `joins` it is part of
-    the dispatch's trace instead.
+    Jobs outlive requests, so each attempt starts a new trace that links to the dispatch. If `joins` is true, the
+    attempt is part of the dispatch's trace instead.
     """
 
     def __init__(self, *, joins: bool) -> None:
@@ -51,7 +51,7 @@ class Tracing:
         self._tracer = trace.get_tracer("flask_jobs")
 
     def dispatch(self, name: str, queue: str, job_id: str) -> Mapping[str, str]:
-        """Record a dispatch, and return the context that the job carries to its attempts."""
+        """Record a dispatch span, and return the trace context to store with the job."""
         attributes = {**_DISPATCH, _QUEUE: queue, _ID: job_id, _JOB: name}
         span = self._tracer.start_span(f"dispatch {name}", kind=SpanKind.PRODUCER, attributes=attributes)
         span.end()

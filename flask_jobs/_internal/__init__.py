@@ -1,1 +1,1 @@
-"""Utilities that know nothing about jobs. Not part of the public API."""
+"""General-purpose utilities that are independent of jobs. Not part of the public API."""

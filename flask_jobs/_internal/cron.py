@@ -63,7 +63,7 @@ class Timing(ABC):
             tick = self.after(tick)
 
     def newest(self, first: int, upto: float, limit: int) -> list[int]:
-        """Return the last `limit` ticks between the tick `first` and `upto`, in order."""
+        """Return the last `limit` ticks from `first` to `upto` inclusive, oldest first. `first` must be a tick."""
         span = _HOUR
         while True:
             start = max(first - 1.0, upto - span)
@@ -111,10 +111,10 @@ _UNITS = ((7 * _DAY, "week"), (_DAY, "day"), (_HOUR, "hour"), (60, "minute"), (1
 
 @dataclass(frozen=True)
 class Cron(Timing):
-    """Ticks at the times of a valid cron expression (see `cron_text`).
+    """Ticks at the times that match a valid cron expression (see `cron_text`).
 
-    Across a DST change, each fixed time still ticks exactly once. A skipped time ticks right after the gap, and a
-    repeated time ticks at its first occurrence. A schedule that runs every hour, or has `*` in its minute field,
+    A fixed time ticks exactly once across a DST change. If the clocks skip it, it ticks right after the gap. If it
+    occurs twice, only the first occurrence ticks. A schedule that runs every hour, or has `*` in its minute field,
     follows the wall clock instead.
     """
 
@@ -142,7 +142,7 @@ class Cron(Timing):
         return next(tick for time in CronSim(self.text, local) if (tick := self._timestamp_of(time)) > timestamp)
 
     def _timestamp_of(self, time: dt.datetime) -> int:
-        """Return the timestamp of this local time's first occurrence, or the end of the DST gap that skips it."""
+        """Return the timestamp of this local time's first occurrence. A time in a DST gap maps to the gap's end."""
         first = time.replace(tzinfo=time_zone(self.zone))
         # For a time in a gap, the two folds are reversed: one lies before the gap and one after it.
         begin, end = int(first.replace(fold=1).timestamp()), int(first.timestamp())
@@ -211,7 +211,7 @@ def cron_text(text: str) -> str:
         raise InvalidArgument(f"{text!r} is not a valid cron expression. Did you mean {macro[0]!r}?")
     if len(parts) != 5:
         raise InvalidArgument(f"{text!r} is not a valid cron expression: {_explain_field_count(parts)}")
-    # A range that ends on Sunday is stored with 7, which cronsim accepts, so earlier releases can read it too.
+    # Store Sunday as 7 at the end of a range, so that cronsim accepts it in older library versions too.
     parts[4] = re.sub(r"\b(mon|tue|wed|thu|fri|sat|[1-6])-(?:sun|0)\b", r"\1-7", parts[4])
     wrong = next((index for index, part in enumerate(parts) if not _is_field(index, part)), None)
     if wrong is not None:
@@ -251,13 +251,13 @@ def _is_field(index: int, part: str) -> bool:
     parts[index] = part
     try:
         CronSim(" ".join(parts), dt.datetime(2000, 1, 1))
-    except (CronSimError, ValueError):  # a number of thousands of digits is a ValueError
+    except (CronSimError, ValueError):  # int() raises ValueError for thousands of digits
         return False
     return True
 
 
 def _nearest(index: int, part: str) -> str:
-    """Return the valid field that was probably intended. A wrapping range such as ``fri-mon`` is split in two."""
+    """Suggest a correction for an invalid field. A wrapping range such as ``fri-mon`` is split in two."""
     if _is_field(index, part):
         return part
     values = re.sub(r"\d+|[a-z]+", lambda found: _nearest_value(index, found[0]), part.replace("*/0", "*"))

@@ -27,7 +27,7 @@ def new_id() -> str:
     random_bits = int.from_bytes(os.urandom(8)) >> 2 | 1 << 63  # starts with the two variant bits, 10
     text = (
         (_next_sequence() << 64 | random_bits).to_bytes(16).hex()
-    )  # starts with a zero: the version is not inserted yet
+    )  # the first digit is zero; the version digit is inserted below
     return f"{text[1:9]}-{text[9:13]}-7{text[13:16]}-{text[16:20]}-{text[20:]}"
 
 
@@ -42,7 +42,7 @@ def derived_id(text: str, *, milliseconds: int) -> str:
 
 
 def _next_sequence() -> int:
-    """Return the milliseconds followed by the counter, as one increasing number.
+    """Return the timestamp in milliseconds and the counter, packed into one increasing integer.
 
     The counter overflows into the next millisecond. The number decreases only if the clock was set back by more than
     `_MAX_CLOCK_SETBACK`.

@@ -58,7 +58,7 @@ def write(
 ) -> None:
     """Log a line, with `fields` on its record and the traceback of `error`. Like `exception`, it never raises.
 
-    The traceback starts in application code, like the stored one, so use this for application errors.
+    Use this for application errors. As in stored tracebacks, the library's leading frames are omitted.
     """
     exc_info = None
     if error is not None:
@@ -67,7 +67,7 @@ def write(
     try:
         if is_enabled(logger, level):
             logger.log(level, message, *args, extra=fields, exc_info=exc_info, stacklevel=2)
-    except Exception:  # as above
+    except Exception:  # handlers and filters may raise anything
         exception(logger, "A log handler raised.")
 
 
@@ -75,7 +75,7 @@ _LIBRARY_FOLDERS = (
     os.path.join(os.path.dirname(os.path.dirname(__file__)), ""),
     os.path.join(os.path.dirname(os.__file__), "asyncio", ""),
 )
-"""Code in these folders calls the application's code."""
+"""The folders whose frames are stripped from the start of an application error's traceback."""
 
 
 def application_frames(frames: TracebackType | None) -> TracebackType | None:
@@ -86,7 +86,7 @@ def application_frames(frames: TracebackType | None) -> TracebackType | None:
 
 
 def needs_traceback(error: BaseException) -> bool:
-    """Whether the traceback is worth logging. It is not if the library rejected a job or a worker died."""
+    """Whether the traceback is worth logging. False if the library itself rejected a job, or if a worker died."""
     frames = error.__traceback__
     if type(error).__module__.startswith("flask_jobs."):
         frames = application_frames(frames)

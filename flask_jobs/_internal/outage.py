@@ -41,7 +41,7 @@ class OutageTracker:
 
     @property
     def seconds_left(self) -> float:
-        """The seconds until the retry that `back_off` scheduled."""
+        """The number of seconds until the retry scheduled by `back_off`."""
         return 0.0 if self._began is None else max(0.0, self._retry_at - clock.monotonic())
 
     @property
@@ -78,5 +78,5 @@ class OutageTracker:
         self.reset()
 
     def reset(self) -> None:
-        """Forget earlier failures, without logging."""
+        """Clear the recorded failures without logging."""
         self._delay, self._began = _MIN_DELAY, None

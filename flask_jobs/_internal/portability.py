@@ -21,7 +21,7 @@ def can_supervise() -> bool:
 
 
 def can_fork_workers() -> bool:
-    """Whether a process can fork, and can first check for threads and connections that would make forking unsafe."""
+    """Whether the system supports forking, and detecting the threads and connections that would make it unsafe."""
     return can_supervise() and hasattr(os, "fork") and os.path.isdir("/proc/self/task")
 
 

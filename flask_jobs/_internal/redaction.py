@@ -20,7 +20,7 @@ HIDDEN = "[hidden]"
 # Shorter values match only as whole words, so that the code 123 does not garble the order number 41234.
 _SHORT = 6
 
-# Libraries truncate long values in their messages. This many characters at either end identify a value.
+# Libraries truncate long values in their messages, so a prefix or suffix of this length also counts as a match.
 _FRAGMENT = 16
 
 # How many levels of causes and exception groups a redacted copy keeps.
@@ -102,7 +102,7 @@ def redact(text: str) -> str:
 
 
 def redact_error(error: BaseException) -> BaseException:
-    """Return the error, or a copy for display if it or one of its causes quotes a sensitive value of the current job.
+    """Return the error, or a redacted copy if it or one of its causes contains a sensitive value of the current job.
 
     The copy has the same class name and traceback. The original is unchanged, because the application receives it.
     """
@@ -112,7 +112,7 @@ def redact_error(error: BaseException) -> BaseException:
 
 
 def sensitive_names(declared: object) -> tuple[str, ...]:
-    """Return the field names in a value of `Job.sensitive`, which may also be a single name."""
+    """Return the field names listed in `Job.sensitive`, which may also be a single string."""
     return (declared,) if isinstance(declared, str) else tuple(declared) if isinstance(declared, Iterable) else ()
 
 
@@ -131,7 +131,7 @@ def _find_group(values: Sequence[str], text: str) -> Iterator[tuple[int, int]]:
         value = values[index]
         spans = list(_find_beginnings(value, text))
         yield from spans
-        # Values that share the longest match have the same spans, unless they continue as the text does after it.
+        # Skip values that share the longest match and thus yield the same spans, unless they match more of the text.
         length = max(end - start for start, end in spans)
         continued = [text[start : end + 1] for start, end in spans if end - start == length]
         skip_to = min((each for each in continued if each > value), default=value[:length] + chr(sys.maxunicode))

@@ -45,7 +45,7 @@ class Parameters:
 
 _POP = opmap["POP_TOP"]
 
-# The size of one instruction. The preceding instruction's inline cache entries are zeros.
+# The size of one bytecode instruction. Inline cache entries, which may follow an instruction, read as zeros.
 _INSTRUCTION_BYTES = 2
 
 _watched: set[weakref.ref[object]] = set()
@@ -54,8 +54,8 @@ _watched: set[weakref.ref[object]] = set()
 def warn_if_discarded(job: object, name: str) -> None:
     """Warn if the code that called the task does not use the job.
 
-    This is the case if its next instruction discards the call's result, and that instruction frees the job. If the job
-    is not freed, other code holds a reference, as in ``found.extend(map(remind, names))``.
+    The job is unused if the caller's next instruction discards the result and the job is freed as a consequence. If the
+    job is not freed, other code holds a reference to it, as in ``found.extend(map(remind, names))``.
     """
     frame = sys._getframe(2)
     code, offset = frame.f_code, frame.f_lasti + _INSTRUCTION_BYTES

@@ -1,4 +1,4 @@
-"""Background threads that leave signals to the main thread, and signal handlers that a fork must not inherit."""
+"""Background threads that block signals, and signal handlers that forked processes do not inherit."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ logger = logging.getLogger(__name__)
 def start_with_signals_blocked(thread: threading.Thread) -> None:
     """Start the thread with all signals blocked, so that the main thread receives them.
 
-    The kernel may deliver the second of two signals to any thread that has not blocked it. That does not interrupt a
-    system call in the main thread, so the handler would run only after, say, the job's `sleep`.
+    If two signals arrive together, the kernel may deliver the second to any thread that has not blocked it. A system
+    call in the main thread, such as a job's `sleep`, would then not be interrupted, which would delay the handler.
 
-    Not for threads that run application code: a subprocess started there inherits the blocked signals.
+    Do not use this for threads that run application code, because their subprocesses would inherit the signal mask.
     """
     before = block_signals(signal.valid_signals())
     try:
@@ -42,9 +42,9 @@ class PeriodicThread:
     """Background thread that calls a function at intervals of `every` seconds until stopped, even after errors.
 
     If the function returns a float, that is the delay until the next call. After an error the delay is
-    `pause_after_error`, if given. Errors are logged as `problem`, such as "Leases could not be renewed", and only once
-    per store outage. With `at_once`, the first call is made immediately. `at_end` is called once when the thread is
-    stopped. Signals are blocked unless `blocks_signals` is false.
+    `pause_after_error`, if given. `problem` is the log message for errors, such as "Leases could not be renewed". A
+    store outage is logged only once. With `at_once`, the first call is made immediately. `at_end` is called once when
+    the thread is stopped. Signals are blocked unless `blocks_signals` is false.
     """
 
     def __init__(
@@ -199,7 +199,7 @@ _mask = _Mask()
 
 
 def _block_signals() -> None:
-    # Python drops signals that a new process receives before it runs its first line. Blocked signals stay pending.
+    # Python drops signals that arrive just after a fork. Blocking them keeps them pending instead.
     _mask.before = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals()) if _installed else None
 
 

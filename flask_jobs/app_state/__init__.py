@@ -25,7 +25,7 @@ logger = logging.getLogger(__name__)
 
 
 def attach(app: Flask, *, registry: Registry, session: Any, factories: Mapping[str, DriverFactory]) -> None:
-    """Create the app's state, and watch the app's sessions as soon as they can be found."""
+    """Create the app's state, and register listeners on its sessions as soon as they are available."""
     if EXTENSION in app.extensions:
         raise ConfigurationError(
             f"The app {app.name!r} is already initialised: call init_app once, on one Jobs object."
@@ -62,7 +62,7 @@ def _begin_before_savepoints(state: AppState) -> None:
         engine: object = settings.options.get("engine")
         if engine is None and settings.options.get("bind") is not None:
             engine = state.sessions.binds().get(settings.options["bind"])
-        elif engine is None and state.sessions.engines():  # known before a session is used
+        elif engine is None and state.sessions.engines():  # engines are available before any session is used
             engine = state.sessions.engine()
         session_events.begin_before_savepoint(engine)
 
@@ -85,14 +85,14 @@ def state_of(registry: Registry) -> AppState:
 
 
 def state_if_any(app: Flask | None, registry: Registry) -> AppState | None:
-    """Return the app's state if it belongs to the `Jobs` object with this registry. None means the current app."""
+    """Return the app's state if it uses this registry, or None. `app` defaults to the current app."""
     state: AppState | None = (app or _current_app()).extensions.get(EXTENSION)
     return state if state is not None and state.registry is registry else None
 
 
 def _current_app() -> Flask:
     try:
-        # Each use of the proxy would look the app up again.
+        # Unwrap the proxy, which would otherwise look up the app on every access.
         return current_app._get_current_object()  # type: ignore[attr-defined,no-any-return]  # it is a `LocalProxy`
     except RuntimeError:
         raise ConfigurationError(

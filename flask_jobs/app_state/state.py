@@ -93,7 +93,7 @@ class AppState:
         self._events: dict[str, JobEvents] = {}
         self._executors: dict[str, Executor] = {}
         self._local_services = LocalServices()
-        # Never entered, so it never interrupts a job. One instance per app, so that its warning is logged once.
+        # This timer is never started, so it never interrupts a job. Each app has one, so its warning is logged once.
         self._no_timer = SignalTimer()
         self.config = config.read(app.config, lambda driver: drivers.factory(driver, factories).keys)
         self.connections = Connections(self.config, self._create_driver, self._has_limit)
@@ -139,9 +139,9 @@ class AppState:
         return self.serializer
 
     def stored_connections(self) -> list[str]:
-        """Return the connections that store jobs and are used by the settings or a job class, default first.
+        """Return the names of the connections in use that store jobs, starting with the default connection.
 
-        The remaining connections are built-in defaults that may never be used.
+        A connection is in use if the settings or a job class refer to it. Built-in connections may never be used.
         """
         by_jobs = {read_or_default(cls, "connection") for cls in self.registry.jobs().values()}
         used = [name for name in self.config.named | by_jobs if name in self.config.connections]
@@ -185,7 +185,7 @@ class AppState:
         )
 
     def build_scheduled(self, connection: str, schedule: Schedule, timing: Timing, tick: int, job_id: str) -> Push:
-        """Create a schedule's job for a tick, in a separate app context, and return its push."""
+        """Create the scheduled job for a tick in a separate app context, and return a `Push` for it."""
         builder = self.dispatcher.builder
         with self.isolated_context():
             named = builder.connection_for(None, Options(connection=connection))
@@ -198,7 +198,7 @@ class AppState:
         return self._events[connection]
 
     def executor(self, connection: str) -> Executor:
-        """Return the executor for a connection's stored jobs. Raises like `serializer_for` if they cannot be signed.
+        """Return the executor for a connection's stored jobs. Raises if they must be signed and there is no key.
 
         The app is fully configured by the time stored jobs run, so this also stops session discovery.
         """
@@ -282,7 +282,7 @@ class AppState:
 
     @contextmanager
     def isolated_context(self) -> Iterator[None]:
-        """Enter an app context with its own session, as a job would. The caller's session is set aside."""
+        """Enter an app context with its own session, as a job would. The caller's session is restored afterwards."""
         with self.sessions.set_aside(), self.job_context():
             try:
                 yield
@@ -300,7 +300,7 @@ class AppState:
             return RollbackFixture(session, self.sessions.bound_connections())
 
     def set_session_aside(self) -> AbstractContextManager[None]:
-        """Set the caller's session aside for a job that runs inline."""
+        """Hide the caller's session while a job runs inline, and restore it afterwards."""
         if (fixture := self.find_rollback_fixture()) is not None:
             fixture.release_savepoint()
         return self.sessions.set_aside()
@@ -314,14 +314,14 @@ class AppState:
             self.records.check(cls, connection.settings, connection.driver)
 
     def check_limiters(self, job: Job) -> None:
-        """Raise if the job's middleware names an unknown limiter or is constructed with an invalid argument."""
+        """Raise if the job's middleware refers to an unknown limiter or has an invalid argument."""
         if type(job).middleware is Job.middleware and not self.config.middleware:
             return
         try:
             layers = [*self.config.middleware, *job.middleware()]
         except InvalidArgument:
             raise
-        except Exception:  # middleware() may only work in a worker, which calls it again
+        except Exception:  # middleware() may work only in a worker, where it is called again
             return
         for layer in layers:
             if isinstance(layer, RateLimited):

@@ -37,7 +37,8 @@ KEYS = (
     "JOBS_TRACE_URL",
 )
 
-# Suffixes of "JOBS_" or "JOBS_DEFAULT_" that users of other libraries try. Generic words may be the app's own keys.
+# Likely guesses by users of other libraries, without the "JOBS_" or "JOBS_DEFAULT_" prefix. Generic words are omitted,
+# because the app may use them for its own keys.
 _GUESSES = {
     "REDIS REDIS_URL REDIS_URI": "Set JOBS_CONNECTIONS['redis']['url'], and JOBS_DEFAULT = 'redis'.",
     "DATABASE_URL DATABASE_URI DB_URL DB_URI": "Set JOBS_CONNECTIONS['database']['url'].",
@@ -84,7 +85,7 @@ COMMON: Mapping[str, object] = {
 
 
 BEHIND_BROKER: Mapping[str, object] = {"remember_ids": 86_400.0}
-"""Defaults for broker connections and their stores, which allow for a broker redelivering a message much later."""
+"""Defaults for broker connections and their stores. Ids are kept longer, since a broker may redeliver much later."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,11 +93,11 @@ class ConnectionSettings:
     """The settings of one connection. All times are in seconds.
 
     - `retry_after`: the length of a lease.
-    - `renew`: workers renew the leases of running jobs.
+    - `renew`: whether workers renew the leases of running jobs.
     - `prefetch`: how many short jobs a worker may reserve at a time; None for automatic.
-    - `remember_ids`: how long the id of a job counts as used.
+    - `remember_ids`: how long job ids are kept for deduplication.
     - `keep_failed`, `keep_finished`: retention of failed and other finished jobs. None means forever, 0 disables it.
-    - `keep_fields`: keep the fields of finished jobs, too.
+    - `keep_fields`: whether to also keep the fields of finished jobs.
     - `clock`: whether to use the store's or the local clock. Defaults to the store's, unless the app is TESTING.
     - `push_failed`: whether to raise or only log when jobs cannot be stored after a commit.
     - `options`: the driver's own settings.
@@ -133,7 +134,7 @@ class Config:
     - `max_payload`: the maximum size of a job's body, in bytes.
     - `store`: the connection whose store holds locks and limits; None for the job's own connection.
     - `named`: the connections that the app configures explicitly, as opposed to the built-in defaults.
-    - `maintenance`: returns whether workers must stop fetching jobs. Application code, which may raise.
+    - `maintenance`: an application callback that returns whether workers must stop fetching jobs. It may raise.
     - `timezone`: the default time zone for schedules.
     - `late_after`: the latency in seconds above which a queue is late, for all queues or by queue.
     - `version`: the app's label for the deployed code.
@@ -226,7 +227,7 @@ def _middleware(value: object) -> tuple[Middleware, ...]:
 
 
 def _find_guessed(source: Mapping[str, Any], default: str) -> Iterator[str]:
-    """Yield a warning for each key that looks like a setting, unless the app passes its value on to a connection."""
+    """Yield a warning for each key that resembles a setting, unless a connection already uses its value."""
     advice = {key.upper(): f"Set JOBS_CONNECTIONS[{default!r}][{key!r}]." for key in COMMON}
     advice |= {name: text for names, text in _GUESSES.items() for name in names.split()}
     connections = source.get("JOBS_CONNECTIONS", {}).values()
@@ -248,7 +249,7 @@ def _store(value: object, connections: Mapping[str, ConnectionSettings]) -> str 
 
 
 def _reject_misspelled(source: Mapping[str, Any]) -> None:
-    """Raise for misspelled settings. Other `JOBS_…` keys belong to the app, or are CLI options from the environment."""
+    """Raise for misspelled settings. Other `JOBS_…` keys are allowed, since they may be app settings or CLI options."""
     for key in source:
         if key not in KEYS and (meant := next((known for known in KEYS if _is_misspelling(key, known)), None)):
             raise ConfigurationError(
@@ -258,7 +259,7 @@ def _reject_misspelled(source: Mapping[str, Any]) -> None:
 
 def _is_misspelling(key: str, known: str) -> bool:
     key, known = key.upper().removeprefix("JOBS_"), known.removeprefix("JOBS_")
-    # Swapped letters give a short word a low ratio.
+    # Detect transposed letters separately, because they give short words a low similarity ratio.
     return sorted(key) == sorted(known) or SequenceMatcher(None, key, known).ratio() >= 0.85
 
 
@@ -288,7 +289,7 @@ def _connection(
         raise ConfigurationError(f"{where} must be a dict of settings, not {type(configured).__name__}.")
     default = DEFAULT_CONNECTIONS.get(name, {})
     if configured.get("driver", default.get("driver")) != default.get("driver"):
-        default = {}  # a built-in name with a different driver: the built-in defaults do not apply
+        default = {}  # the driver was overridden, so the built-in connection's defaults do not apply
     of_broker = BEHIND_BROKER if is_behind_broker or "store" in configured else {}
     merged = {**COMMON, **of_broker, **default, **configured}
     if not isinstance(merged.get("driver"), str):

@@ -50,9 +50,9 @@ def normalize(
 
 
 def _merge_connections(raw: Mapping[Any, Any], defaults: Collection[str]) -> dict[Any, Any]:
-    """Merge entries such as ``DATABASE`` into the connection that they refer to.
+    """Merge entries whose names differ in case, such as ``DATABASE``, into the matching connection.
 
-    An entry with the key ``driver``, in lower case, keeps its exact name: Redis stores jobs under that name.
+    An entry with a lowercase ``driver`` key keeps its exact name, because Redis stores jobs under that name.
     """
     declared = [name for name, options in raw.items() if isinstance(options, Mapping) and "driver" in options]
     merged: dict[Any, Any] = {}
@@ -175,7 +175,7 @@ def _timezone(value: object) -> object:
 def _version(value: object) -> object:
     if not isinstance(value, float):
         return _text(value)
-    # `from_prefixed_env` parses "1.10" as 1.1 and the commit "12e3456" as infinity. The variable has the original.
+    # `from_prefixed_env` parses "1.10" as 1.1 and the commit hash "12e3456" as infinity, so read the raw variable.
     for variable, text in os.environ.items():
         with suppress(ValueError):
             if variable.endswith("_JOBS_VERSION") and float(text) == value:

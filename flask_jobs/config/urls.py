@@ -17,7 +17,7 @@ def mask_password(url: object) -> str:
 
 
 def masked_repr(value: object) -> str:
-    """Return the `repr` of a rejected setting, which may be a misplaced URL."""
+    """Return the `repr` of a rejected setting, masking passwords in case the value is a URL."""
     return repr(mask_password(value)) if isinstance(value, str) else mask_password(repr(value))
 
 

@@ -12,13 +12,13 @@ from .pushes import Push, Pushed
 from .stored import Sizes
 
 PORTION = 1_000
-"""The maximum number of jobs per atomic step (chunk) of `push` or a bulk operation, regardless of `limit`."""
+"""The chunk size: the most jobs that `push` or a bulk operation processes atomically, regardless of `limit`."""
 
 UNFINISHED_RECORD = 7 * 86_400.0
-"""How many seconds after its first claim or latest checkpoint a record is due for deletion."""
+"""How long a job's record is retained after its first claim or latest checkpoint, in seconds."""
 
 POSTPONE_RECORD = 3_600.0
-"""Seconds by which the deletion of a record is postponed while it is still needed."""
+"""How long to postpone deleting a job's record that is still needed, in seconds."""
 
 ContextFactory = Callable[[], AbstractContextManager[object]]
 
@@ -36,9 +36,9 @@ class Driver(ABC):
     def push(self, pushes: Sequence[Push]) -> list[Pushed]:
         """Store the jobs, deduplicated by id, and block until they are stored.
 
-        Jobs are stored in atomic chunks of `PORTION` (SQL stores use one transaction for all chunks). An id that was
-        used within the connection's `remember_ids` period is not stored again, even if that job has ended. Such a
-        duplicate may still be reported as stored, unless the push sets `is_named`.
+        Jobs are stored in atomic chunks of `PORTION` (SQL stores use one transaction for all chunks). Ids are
+        deduplicated for the connection's `remember_ids` period, even after the job has finished. A duplicate may still
+        be reported as stored, unless the push sets `is_named`.
         """
 
     @abstractmethod
@@ -47,8 +47,8 @@ class Driver(ABC):
 
         The caller passes a new `token` to each pop, and can use it to `recover` the jobs if the reply is lost. A pop
         first reclaims jobs with expired leases, in bounded chunks. If a reclaimed job was popped alone, its attempt
-        still counts. If it was popped with other jobs, its attempt is refunded, an interruption is counted, and the job
-        is popped alone from then on.
+        still counts. If it was popped with other jobs, the attempt counts as an interruption instead, and the job is
+        popped alone from then on.
         """
 
     @abstractmethod
@@ -66,7 +66,7 @@ class Driver(ABC):
 
     @abstractmethod
     def recover(self, token: str, keep: Collection[str] = ()) -> int:
-        """Requeue the jobs still reserved under this token at the front, and refund their attempts.
+        """Move the jobs still reserved under this token to the front of their queues, without counting the attempt.
 
         Jobs whose ids are in `keep` stay reserved. Returns how many jobs were requeued.
         """

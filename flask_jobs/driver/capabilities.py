@@ -41,7 +41,7 @@ class RunsInline(Driver):
 
     @abstractmethod
     def run(self, ids: Sequence[str]) -> Collection[str] | None:
-        """Run the listed jobs that this driver holds, and their follow-up jobs. Then raise the first error, if any.
+        """Run the jobs with these ids, if stored, and their follow-up jobs. Then raise the first error, if any.
 
         Returns the ids of released jobs, which are dropped because there is no queue to return them to.
         """
@@ -75,7 +75,7 @@ class RunsChains(Driver):
 
     @abstractmethod
     def push_chain(self, chain: ChainPush) -> Pushed:
-        """Atomically store the chain and push its first job. If that job is not stored, the chain is not either."""
+        """Atomically store the chain and push its first job. Either both are stored or neither is."""
 
     @abstractmethod
     def chain(self, chain_id: str) -> StoredChain | None:
@@ -83,7 +83,7 @@ class RunsChains(Driver):
 
 
 class RunsBatches(Driver):
-    """Runs batches by counting each member once when it finishes, and pushing the batch's callbacks."""
+    """Runs batches. Counts each member exactly once when it finishes, and pushes the batch's callbacks."""
 
     @abstractmethod
     def push_batch(self, batch: BatchPush) -> list[Pushed]:
@@ -116,7 +116,7 @@ class RunsBatches(Driver):
 
     @abstractmethod
     def prune_batches(self, *, older_than: float, limit: int = PORTION) -> int:
-        """Delete up to `limit` batches that finished at least `older_than` seconds ago and that no job refers to.
+        """Delete up to `limit` unreferenced batches that finished at least `older_than` seconds ago.
 
         A batch is kept while any of its callbacks is stored, and until each failed member has been either retried
         successfully or forgotten.
@@ -128,9 +128,10 @@ class RunsPartitions(Driver):
 
     Only the first job of a partition is in its queue. The rest are in a separate waiting state, invisible to pops. When
     the first job finishes, the next is atomically enqueued behind the jobs that are already due, so a queue's
-    partitions are served round-robin. A job that is released, or whose lease expires, stays first. After a failure the
-    next job runs, unless the partition sets `stops`. In that case the partition is blocked until the failed job is
-    forgotten or retried, and a retry puts the job first again. Other retried jobs go to the end of their partition.
+    partitions are served round-robin. A job that is released, or whose lease expires, stays first.
+
+    After a failure the next job runs, unless the partition sets `stops`. In that case the partition is blocked until
+    the failed job is forgotten, or retried at the front. Any other retried job goes to the end of its partition.
     """
 
 
@@ -197,7 +198,7 @@ class Pausable(Driver):
 
     @abstractmethod
     def paused(self) -> Mapping[str, float | None]:
-        """Return the paused queues, each mapped to its automatic resume time, or to None if it has none."""
+        """Map each paused queue to the time when it resumes, or to None if it is paused indefinitely."""
 
 
 class StoresFailedJobs(Driver):
@@ -237,7 +238,7 @@ class StoresFailedJobs(Driver):
     def retry(self, job_id: str, new_id: str) -> bool:
         """Atomically requeue the failed job under `new_id` and reset its counters. Returns False if it is not found.
 
-        The body is unchanged, and the job has as much time until its deadline as it had at dispatch. The new job has
+        The body is unchanged. Any retry deadline is reset to its original duration, counted from now. The new job has
         the old id in `retried_from`, stays in its chain and batch, and reacquires its unique key. Raises `KeyHeld` if
         another job now holds the key.
         """
@@ -252,9 +253,10 @@ class StoresFailedJobs(Driver):
         name: str | None = None,
         limit: int = PORTION,
     ) -> list[tuple[str, str]]:
-        """Atomically retry up to `limit` failed jobs, oldest first, whose `position` is at most `upto`.
+        """Atomically retry up to `limit` failed jobs whose `position` is at most `upto`, oldest first.
 
-        Returns (old id, new id) pairs. An empty list means that any remaining jobs are blocked by a held unique key.
+        Returns (old id, new id) pairs. The list is empty if no jobs remain, or if other jobs hold all their unique
+        keys.
         """
 
     @abstractmethod
@@ -270,11 +272,11 @@ class StoresFailedJobs(Driver):
         """Delete up to `limit` jobs that failed at least `older_than` seconds ago, and return how many were deleted.
 
         If `older_than` is set, even to 0, jobs that block a partition are kept and do not count towards `limit`. Unlike
-        `forget`, deleting a batch member also discards the batch's `then` callback, in the same step.
+        `forget`, flushing a batch member also atomically discards the batch's `then` callback.
         """
 
     def flush_job(self, job_id: str) -> bool:
-        """Delete one failed job as `flush` does, and return whether it existed. Batch drivers must override this."""
+        """Delete one failed job like `flush`, and return whether it existed. Override this to support batches."""
         return self.forget(job_id)
 
     @abstractmethod
@@ -328,7 +330,7 @@ class KeepsLocks(Driver):
     def store(self) -> Store:
         """The lock store. A lock held by one of this driver's reservations lasts as long as the reservation's lease.
 
-        The step that cancels, clears or fails a job also releases the rate limit slots that the job has reserved.
+        Cancelling, clearing or failing a job also atomically releases any rate limit slots that the job has reserved.
         """
 
 
@@ -339,8 +341,8 @@ class KeepsNotes(Driver):
     def write_notes(self, notes: Sequence[Note], *, keep: int = 10_000) -> float:
         """Write up to `PORTION` notes, and return the store's time. Notes with the same kind and key are replaced.
 
-        Writes are idempotent, so a call whose outcome is unknown can be repeated. Each call also deletes, in chunks,
-        expired notes and all but the newest `keep` notes of each kind written.
+        Writes are idempotent, so a call whose outcome is unknown can be repeated. Each call also deletes expired notes
+        in chunks, and trims each kind that it writes to the newest `keep` notes.
         """
 
     @abstractmethod
@@ -373,10 +375,10 @@ class KeepsSchedules(KeepsNotes):
 
     @abstractmethod
     def advance(self, steps: Sequence[ScheduleStep]) -> list[Pushed | bool]:
-        """Apply up to `PORTION` steps in order, each atomically.
+        """Apply up to `PORTION` schedule steps in order, each atomically, and return one result per step.
 
-        If the note does not have the expected text, the step writes nothing and its result is False. Otherwise the
-        result is a `Pushed`, or True for a step without a push.
+        If the schedule's note does not have the expected text, the step writes nothing and its result is False.
+        Otherwise the result is a `Pushed`, or True if the step pushes no job.
         """
 
 
@@ -391,8 +393,8 @@ class KeepsRecords(Driver):
         """Return the job's record with a new fencing token (`stamp`), so that earlier holders can no longer write.
 
         Lock the record first, then check the reservation. If the reservation is stale, change nothing and return None.
-        A job without a record inherits the record of `retried_from`. If that is missing too, store `StoredRecord.new`,
-        due for deletion in `UNFINISHED_RECORD` seconds, or return None if `create` is false.
+        A job without a record inherits the record of `retried_from`. If neither exists and `create` is false, return
+        None. Otherwise store `StoredRecord.new`, due for deletion in `UNFINISHED_RECORD` seconds.
         """
 
     @abstractmethod
@@ -417,7 +419,7 @@ class KeepsRecords(Driver):
 
     @abstractmethod
     def delete_old_records(self, limit: int = PORTION) -> int:
-        """Delete or postpone up to `limit` records due for deletion, and return how many. 0 means that none remain.
+        """Delete or postpone up to `limit` expired records. Returns the number processed, which is 0 if none remain.
 
         Deletion is postponed by `POSTPONE_RECORD` while the record's job is stored or has failed, its chain exists, or
         its batch has pending or failed members or callbacks. Postponing does not change the fencing token.
@@ -438,7 +440,7 @@ class WritesRecordsWithin(KeepsRecords):
     def write_record_within(
         self, connection: sa.Connection, record: StoredRecord, text: str, seconds: float
     ) -> StoredRecord | None:
-        """Like `write_record`, but through the application's connection. Claims wait until its transaction ends."""
+        """Like `write_record`, but in the application's transaction. `claim_record` blocks until it ends."""
 
 
 class KeepsTables(Driver):

@@ -56,7 +56,7 @@ def instant(when: When, now: float) -> float:
 class Key:
     """A unique key, held by one job at a time.
 
-    Stores compare `digest`, and `said` is the display text. The job holds the key until it finishes or, with
+    `digest` identifies the key, and `said` is its display text. The job holds the key until it finishes or, with
     `until_processing`, until its `handle()` starts. The key expires after `seconds` at the latest.
     """
 
@@ -70,8 +70,8 @@ class Key:
 class Partition:
     """A job's partition: a group of jobs that run one at a time, in dispatch order.
 
-    Stores compare `number`, which is derived from the queue and the key (see `partition_of`). `said` is the display
-    text. With `stops`, a permanent failure of this job blocks the partition for as long as the failed job is stored.
+    `number` identifies the partition and is derived from the queue and the key (see `partition_of`). `said` is the
+    display text. If `stops` is true and this job fails permanently, it blocks the partition while it remains stored.
     """
 
     queue: str
@@ -147,7 +147,7 @@ class Counters:
 
 
 class Event(Enum):
-    """The kind of an entry in a job's history, which gives the reason why an attempt did not succeed."""
+    """The type of a job history entry, which indicates why an attempt did not succeed."""
 
     RELEASED = "released"
     ERROR = "error"
@@ -165,7 +165,7 @@ class Entry:
     """One entry of a job's history, with its event, time, attempt number, reason and next due time.
 
     A history keeps the `traceback` of the latest error only. `seconds` is how long the attempt ran. It is None if the
-    attempt had not started, or if an earlier release wrote the entry.
+    attempt had not started, or if an older version of the library wrote the entry.
     """
 
     event: Event
@@ -249,7 +249,7 @@ Settlement = Ack | Release | Fail
 
 @fast_dataclass
 class Room:
-    """The prefetch limit of one pop: at most `limit` jobs, until their expected run times add up to `box` seconds.
+    """The prefetch limits of one pop: a maximum number of jobs (`limit`) and a time budget in seconds (`box`).
 
     If the estimates hold, no prefetched job waits longer than `box` for the jobs ahead of it. `means` maps job names to
     mean run times, in seconds. A job with an unknown run time is always popped alone. The run time is unknown if the
@@ -267,7 +267,7 @@ class Room:
         return self.means.get(name, float("inf"))
 
     def fits(self, expected: float, *, taken: int, used: float) -> bool:
-        """Whether a job fits after `taken` jobs with a total run time of `used` seconds. The first job always fits."""
+        """Whether a job can join `taken` jobs whose run times total `used` seconds. The first job always fits."""
         return taken == 0 or (taken < self.limit and used < self.box and expected <= self.box)
 
 
@@ -283,7 +283,7 @@ class Popped:
 
 @fast_dataclass
 class Reclaimed:
-    """A job with an expired lease that this pop reclaimed. `charged` means that its attempt was not refunded."""
+    """A job that a pop reclaimed after its lease expired. `charged` indicates whether the attempt was counted."""
 
     envelope: Envelope
     attempt: int
@@ -292,10 +292,9 @@ class Reclaimed:
 
 @fast_dataclass
 class Followed:
-    """A follow-up job, stored in the step that ended another job: the next job of a chain, or a callback.
+    """A job pushed atomically when another job finished: the next job of a chain, or a callback.
 
-    If another job holds its unique key, `holder` is that job's id, and the follow-up job was dropped along with its
-    chain.
+    If its unique key was already held, the job and its chain were dropped, and `holder` is the id of the key's holder.
     """
 
     envelope: Envelope
@@ -304,7 +303,7 @@ class Followed:
 
 @fast_dataclass
 class Settled:
-    """The result of `settle`: the stale settlements, and the follow-up jobs of the applied ones."""
+    """The result of `settle`: the settlements rejected as stale, and any follow-up jobs that were pushed."""
 
     stale: tuple[Settlement, ...] = ()
     followed: tuple[Followed, ...] = ()

@@ -19,7 +19,7 @@ CHARACTERS = 64_000
 """The maximum length of a message or traceback. Longer text is truncated, with a count of the omitted characters."""
 
 LATEST_TRACEBACK = 8_000
-"""The maximum length of the traceback that a job keeps between attempts. It is short because every pop reads it."""
+"""The maximum length of the traceback kept between attempts. The limit is low because every pop reads the traceback."""
 
 CAUSES = 20
 """The maximum number of chained causes stored with an error."""
@@ -28,11 +28,11 @@ _EVENTS = {event.value for event in Event}
 
 _FAILURES = {Event.ERROR, Event.TIMED_OUT, Event.WORKER_DIED}
 
-# Separates an entry's reason from its traceback. Earlier releases reject entries with extra elements, but they treat
-# the traceback as part of the reason, preserve it, and display this character as a blank.
+# Separates an entry's reason from its traceback. A separate element would be rejected by older versions of the library.
+# This way they keep the traceback as part of the reason, and display the separator as a blank.
 _SEPARATOR = "\x1e"
 
-# The run time is appended to the reason as readable text, because earlier releases display it as part of the reason.
+# The run time is appended as readable text, because older versions of the library display it as part of the reason.
 _RUN_TIME = re.compile(r"\x1fafter ([0-9]+[.][0-9]{3}) s\Z")
 
 
@@ -63,7 +63,7 @@ def _reason_text(entry: Entry) -> str:
 def load(text: str | None) -> tuple[Entry, ...]:
     """Parse a stored history. Invalid text yields an empty history, because the job must still run.
 
-    Events and trailing elements added by a later release are skipped.
+    Unknown events and extra elements, which a newer version of the library may write, are skipped.
     """
     if not text:
         return ()
@@ -98,7 +98,7 @@ def summary(error: BaseException) -> str:
 
 
 def latest_failure(history: Sequence[Entry]) -> str | None:
-    """Return the reason why the latest failed attempt failed, or None."""
+    """Return the reason for the most recent failed attempt, or None."""
     return next((entry.reason for entry in reversed(history) if entry.event in _FAILURES), None)
 
 

@@ -36,10 +36,10 @@ def stored_key(key: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Holder:
-    """The owner of a lock, which is one reservation of a job.
+    """The owner of a lock. Each reservation of a job is a separate owner.
 
-    If `delivery` is set to that reservation, the lock lasts exactly as long as its lease. The reservation must belong
-    to the connection that provides the store. Otherwise the lock has its own expiry, which `extend` postpones.
+    If `delivery` is set to the reservation, the lock lasts exactly as long as its lease. In that case the job and the
+    lock store must use the same connection. Without `delivery`, the lock has its own expiry, which `extend` postpones.
     """
 
     job_id: str
@@ -67,7 +67,7 @@ class Taken:
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """One job start counted against a rate limit, in the time slice `number`."""
+    """A job start that was counted against a rate limit. `number` identifies the time slice."""
 
     quota: Quota
     number: int
@@ -94,7 +94,7 @@ class Turn:
 
 @dataclass(frozen=True, slots=True)
 class Tally:
-    """A counter that expires at `ends`, in `left` seconds. A missing counter is 0 and expires now."""
+    """A counter, with its expiry time (`ends`) and remaining seconds (`left`). A missing counter is 0 and expired."""
 
     count: int
     ends: float
@@ -106,7 +106,7 @@ class Store(ABC):
 
     @abstractmethod
     def acquire(self, key: str, holder: Holder, *, places: int = 1, seconds: float) -> Held | Taken:
-        """Acquire one of the lock's `places` slots. If all are taken, return the holder whose slot expires first.
+        """Acquire one of the lock's slots, of which there are `places`. If all are taken, report the first to expire.
 
         A holder without a reservation gets the lock for `seconds`. A holder that already has the lock keeps it.
         """
@@ -121,17 +121,17 @@ class Store(ABC):
 
     @abstractmethod
     def book(self, quotas: Sequence[Quota], *, owner: str, name: str, ahead: bool = True) -> Granted | Turn:
-        """Ask whether a job may start, and count it against the rate limits only if all of them allow it.
+        """Check whether a job may start, and count it against the rate limits only if all of them allow it.
 
-        The quotas must have distinct keys. If the job cannot start now, the earliest time slot that all limits allow is
-        reserved for `owner` (a job id) under `name`. Repeating the call returns the same slot until it begins, admits
-        the job during the slot, and counts as a new request afterwards. If `ahead` is false, no slot is reserved.
+        The quotas must have distinct keys. If the job cannot start now and `ahead` is true, the earliest time slot that
+        all limits allow is reserved for `owner` (a job id) under `name`. A repeated call returns the same slot if it
+        has not begun, admits the job if the slot is current, and counts as a new request if the slot has passed.
         Admitted jobs and reserved slots together never exceed a quota.
         """
 
     @abstractmethod
     def give_back(self, owner: str | None, places: Sequence[Place] = ()) -> bool:
-        """Cancel the slots reserved by `owner`, if given, and refund the unused job starts in `places`.
+        """Cancel the slots reserved by `owner`, if given, and subtract the unused job starts in `places`.
 
         Returns whether the owner had reserved any slot.
         """

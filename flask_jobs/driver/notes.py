@@ -46,10 +46,10 @@ class Note:
 
 @fast_dataclass
 class ScheduleStep:
-    """A note with a schedule's next state, and the job for the run that is due. They are stored atomically.
+    """A schedule's new state (a note) and the job that is due, to be stored atomically.
 
-    `before` is the note's expected current text, or None if the note must not exist. If another job holds the job's
-    unique key, the note gets the text `if_held` instead.
+    `before` is the note's expected current text, or None if the note must not exist. If the job's unique key is already
+    held, the note's text is set to `if_held` instead.
     """
 
     note: Note

@@ -20,7 +20,7 @@ JobState = Literal["waiting", "running", "failed"]
 
 
 class MeasuresQueues(Inspectable):
-    """Reports a queue's size and latency, at a cost independent of its size."""
+    """Reports a queue's size and latency, at a cost that does not grow with the number of jobs."""
 
     counts_all: ClassVar[bool] = False
     """Whether `levels` ignores the bound `upto`, because the store knows the exact counts."""
@@ -35,7 +35,7 @@ class MeasuresQueues(Inspectable):
 
 
 class ListsAllJobs(Inspectable):
-    """Lists the jobs of all queues together, at a cost independent of their sizes."""
+    """Lists jobs across all queues, at a cost that does not grow with the number of jobs."""
 
     @abstractmethod
     def all_jobs(self, *, after: str | None = None, limit: int = 50) -> list[StoredJob]:
@@ -76,11 +76,11 @@ class ListsInOrder(Inspectable):
 
 
 class RemembersEnds(Inspectable):
-    """Remembers when jobs ended, for as long as their ids are kept for deduplication."""
+    """Stores when each job finished, for as long as its id is kept for deduplication."""
 
     @abstractmethod
     def ended_at(self, job_id: str) -> float | None:
-        """Return when the job finished, regardless of outcome, or None if the id is unknown or no longer remembered."""
+        """Return when the job finished, regardless of outcome, or None if the id is unknown or has expired."""
 
 
 class ReportsJobStates(Driver):
@@ -88,7 +88,7 @@ class ReportsJobStates(Driver):
 
     @abstractmethod
     def job_states(self, job_ids: Collection[str]) -> Mapping[str, JobState]:
-        """Return the state of each stored or failed job. A stored job is "waiting" unless it has a live lease."""
+        """Return the state of each stored or failed job. A stored job is "waiting" unless it has an unexpired lease."""
 
 
 class FindsStoppedPartitions(Driver):
@@ -104,7 +104,7 @@ class FindsStoppedPartitions(Driver):
 
     @abstractmethod
     def waiting_behind(self, envelope: Envelope) -> int:
-        """Count the jobs waiting behind this stored or failed job. Returns 0 unless it is first in a partition."""
+        """Count the jobs waiting behind this stored or failed job, or return 0 if it is not first in a partition."""
 
 
 class Promotable(Driver):
@@ -144,7 +144,7 @@ class SpreadsRetries(StoresFailedJobs):
 class GroupsFailedJobs(StoresFailedJobs):
     """Groups failed jobs by their cause, as computed by `causes.cause_of`.
 
-    A failed job is assigned its cause later, by `group_failed`, to keep recording a failure cheap.
+    Causes are assigned afterwards by `group_failed`, so that recording a failure stays cheap.
     """
 
     @abstractmethod

@@ -15,7 +15,7 @@ class Push:
 
     `front` puts the job at the head of its queue. `retry_until` is the job's deadline. `deferred` means that the job
     waited for a commit. `has_new_id` means that the id was generated for this push, so the store can skip the duplicate
-    check. `is_named` means that the caller chose the id, and relies on the result to tell whether it was new.
+    check. `is_named` means that the caller chose the id, so the result must report duplicates accurately.
     """
 
     envelope: Envelope

@@ -1,11 +1,11 @@
-"""Computes when a rate-limited job may start, for every store's `Store.book`. All I/O goes through `Read`.
+"""Computes when a rate-limited job may start. Shared by all `Store.book` implementations; all I/O goes through `Read`.
 
 Time is divided into slices, numbered from the epoch. A quota limits how many jobs may start within a number of
 consecutive slices. A fixed window is one long slice, and a rolling window is eleven short ones. A turn is a time slot
 made up of one slice of each quota. Reserving a turn increments those slices' counts, so only counts are stored.
 
-The counts alone guarantee that no quota is exceeded. The `frontier` and the `last` slice, which a store saves with the
-counts, are only hints for where to begin. They keep the search short, however many turns are reserved.
+The counts alone guarantee that no quota is exceeded. A store also saves the `frontier` and `last` slices, but only as
+hints for where to start searching. They keep the search short, however many turns are reserved.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ SEEN_AT_ONCE = 100
 """How many slices of a quota one search reads. If all are full, the search continues after the last reserved slice."""
 
 HOPS = 50
-"""The maximum number of iterations when searching several quotas, before skipping past the last reserved slice."""
+"""How many iterations a search across several quotas makes before it skips past the last reserved slice."""
 
 Read = Callable[[int, int], Mapping[int, int]]
 """Returns the number of job starts per slice in an inclusive range. Empty slices may be omitted."""
@@ -111,7 +111,7 @@ class Found:
 
 
 def reopens(quota: Quota, number: int) -> int:
-    """Return the first slice that may regain capacity when a job start in slice `number` is refunded."""
+    """Return the first slice that may regain capacity when a job start is removed from slice `number`."""
     return number - quota.span + 1
 
 

@@ -9,9 +9,9 @@ from .envelope import Counters, Entry, Envelope, ErrorRecord, Hook, Progress
 
 
 class State(Enum):
-    """A stored job's state: ready to run, delayed, reserved by a worker, or waiting behind a job of its partition.
+    """A stored job's state: ready, delayed, reserved by a worker, or waiting for an earlier job in its partition.
 
-    A job whose lease has expired is ready again, because the next pop takes it.
+    A job whose lease has expired counts as ready, because the next pop reclaims it.
     """
 
     READY = "ready"
@@ -61,7 +61,7 @@ class StoppedPartition:
 class Levels:
     """A queue's size and latency.
 
-    `oldest` is how many seconds the oldest due job has been waiting, judging by the queue's order; 0 if no job is due.
+    `oldest` is how many seconds the first due job in the queue has been waiting, or 0 if no job is due.
     """
 
     sizes: Sizes
@@ -70,7 +70,7 @@ class Levels:
 
 @dataclass(frozen=True, slots=True)
 class StoredJob:
-    """A job in its queue, or reserved by a worker. A ready job with `leased_until` has an expired lease.
+    """A job that is queued or reserved by a worker. If a ready job has `leased_until` set, its lease has expired.
 
     `line` is a waiting job's position in its partition. It is only set when a single job is looked up.
     """
@@ -183,10 +183,10 @@ class StoredNote:
 
 @dataclass(frozen=True, slots=True)
 class StoredRecord:
-    """The record of a job: its steps, cursors and result, in a `text` that drivers never parse.
+    """A job's record, which stores its steps, cursors and result as a `text` that is opaque to drivers.
 
-    `first_id` is the job's original id, and `owner` is the id of the job's chain or batch. Every claim, write and
-    move replaces `stamp`. An empty `text` means that the job starts from the beginning.
+    `first_id` is the job's original id, and `owner` is the id of its chain or batch. `stamp` is a fencing token that
+    changes with every claim, write and move. An empty `text` means that the job starts from the beginning.
     """
 
     job_id: str

@@ -78,7 +78,7 @@ def job_name(name: object) -> str:
 
 
 def stable_text(value: object, *, what: str) -> str:
-    """Return the value as a string. Rejects objects with the default repr, whose address differs between processes."""
+    """Return the value as a string. Rejects objects with the default repr, because it contains a memory address."""
     if type(value).__str__ is object.__str__ and type(value).__repr__ is object.__repr__:
         raise InvalidArgument(
             f"{what} needs a key with the same text in every process, such as order.id, not an object of type "
@@ -140,7 +140,7 @@ def parse_duration(text: str) -> float | None:
 
 
 def when(value: object, *, what: str) -> When:
-    """Return a delay (on the store's clock) or an absolute time. A naive datetime raises `InvalidArgument`."""
+    """Convert the value to an `After` (delay) or `At` (absolute time). A naive datetime raises `InvalidArgument`."""
     if not isinstance(value, dt.datetime):
         return After(seconds(value, what=what))
     if value.utcoffset() is None:
@@ -159,7 +159,7 @@ def count(value: object, *, what: str) -> int:
 
 
 def known_fields(cls: type, values: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the values that match fields of the dataclass, dropping any fields added by a later release."""
+    """Return the values that match fields of the dataclass, dropping fields added by a newer library version."""
     names = {field.name for field in dataclasses.fields(cls)}
     return {name: value for name, value in values.items() if name in names}
 
@@ -185,7 +185,7 @@ def split_short_id(text: str) -> tuple[str, str] | None:
 
 
 def cause(text: str) -> str:
-    """Return a cause key or key prefix in its stored form, or raise `InvalidArgument`."""
+    """Normalize the key (or key prefix) of a failure cause, or raise `InvalidArgument`."""
     if not _CAUSE.fullmatch(key := text.strip().lower()):
         raise InvalidArgument(
             f"{text!r} is not a cause. Expected 4 to 16 hexadecimal digits, as --by-cause lists them."

@@ -34,7 +34,7 @@ class ReleasingMiddleware:
         self._store = _store_name(store)
 
     def release_after(self, seconds: Duration) -> Self:
-        """Release the job for this many seconds, instead of the delay that the limit or lock would choose."""
+        """Release the job for this many seconds, overriding the middleware's default delay."""
         changed = copy.copy(self)
         changed._release_after, changed._drops = as_seconds(seconds, what="release_after"), False
         return changed
@@ -46,7 +46,7 @@ class ReleasingMiddleware:
         return changed
 
     def spend_attempt(self, spends: bool = True) -> Self:
-        """Set whether a release uses an attempt, overriding JOBS_RELEASES_SPEND_ATTEMPTS."""
+        """Set whether releasing the job counts as an attempt, overriding JOBS_RELEASES_SPEND_ATTEMPTS."""
         changed = copy.copy(self)
         changed._spend_attempt = spends
         return changed

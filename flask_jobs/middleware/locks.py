@@ -16,7 +16,7 @@ from ..job import Duration
 from ..registry.limits import MAX_AMOUNT
 from .base import ReleasingMiddleware, current_run, key_text, utc_text
 
-# The release delay in seconds for a job that must not be dropped even though `release_after` is None.
+# The fallback delay, in seconds, for when `release_after` is None but the job must not be dropped.
 _RELEASE_AFTER = 5
 
 
@@ -24,9 +24,9 @@ class ConcurrencyLimit(ReleasingMiddleware):
     """Allows at most `limit` jobs with this key to run concurrently.
 
     Additional jobs are released for `release_after` seconds. With `release_after=None` or `drop` they finish without an
-    error instead. Keys are scoped to the job name unless `shared` is set. A lock is released with the job's
-    reservation. In a store other than the job's own connection, the worker extends the lock while the job runs. If the
-    worker is killed, that lock expires after at most `expire_after` seconds.
+    error instead. Keys are scoped to the job name unless `shared` is set. The lock is freed when the job's reservation
+    ends. If the lock is stored on a different connection, the worker extends it while the job runs, and it expires
+    within `expire_after` seconds if the worker is killed.
     """
 
     kind = "concurrency"
@@ -87,7 +87,7 @@ class ConcurrencyLimit(ReleasingMiddleware):
         run.cleanups.append(lambda: backend.store.release(key, holder))
         if not backend.shares_connection:
             run.cleanups.append(_keep_extending(run, backend, key, holder, lock_seconds))
-        run.reload_rows()  # the previous holder may have changed them since they were loaded
+        run.reload_rows()  # the previous lock holder may have changed the job's model instances
         call_next()
 
     def _reason(self, taken: Taken) -> str:

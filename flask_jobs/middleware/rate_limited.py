@@ -39,7 +39,7 @@ class RateLimited(ReleasingMiddleware):
         self.limiter = limiter
 
     def handle(self, job: Any, call_next: Callable[[], None]) -> None:
-        """Run the job if all its limits allow it now. If not, release or drop the job."""
+        """Run the job if all its rate limits allow it. Otherwise, release or drop the job."""
         run = current_run()
         limits = () if run.has_yielded() else run.services.limits(self.limiter, job)
         if not limits:

@@ -48,7 +48,7 @@ class AppServices:
 
     @property
     def releases_spend_attempts(self) -> bool:
-        """Whether a release before `handle()` has started uses an attempt by default."""
+        """Whether, by default, releasing a job before `handle()` has started counts as an attempt."""
         return self._connections.config.releases_spend
 
     @property
@@ -105,7 +105,7 @@ class LocalServices:
         self._has_warned = False
 
     def named_store(self) -> MemoryStore:
-        """Return the memory store for a setting that selects it. The first call warns that the store is per process."""
+        """Return the in-memory store, for use when a setting specifies it. Warns once that it is per process."""
         if not self._has_warned:
             self._has_warned = True
             message = (
@@ -144,7 +144,7 @@ class LockExtender:
     def keep_extending(self, what: str, extend: Callable[[], bool], *, seconds: float) -> Callable[[], None]:
         """Call `extend` at intervals shorter than `seconds`. Returns a function that stops the calls.
 
-        If `extend` returns false, the lock has been lost. The loss is logged under the name `what`, and the calls stop.
+        If `extend` returns false, the lock was lost, so this is logged and the calls stop. `what` names the lock.
         """
         every = seconds / _RENEWALS_PER_LIFETIME
         lock = _ExtendedLock(what, extend, every, clock.monotonic() + every)

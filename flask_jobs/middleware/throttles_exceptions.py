@@ -87,7 +87,7 @@ class ThrottlesExceptions(ReleasingMiddleware):
             self._release_or_drop(before.left, self._reason(name, before))
         try:
             call_next()
-        except JobStopped:  # an operator's stop is not a failure of the job's service
+        except JobStopped:  # being stopped by an operator does not count as an error
             raise
         except (Exception, JobTimeout) as error:
             cause = error

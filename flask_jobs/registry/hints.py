@@ -40,7 +40,7 @@ _EQUIVALENTS = {
 FOREIGN_OPTIONS = {name: f" {advice}" for names, advice in _EQUIVALENTS.items() for name in names}
 """Advice to append to an error message, keyed by Celery or RQ option name."""
 
-# The other names are too likely to be the application's own class attributes.
+# The remaining `FOREIGN_OPTIONS` are not checked, because applications often use them as class attributes.
 _FOREIGN_ATTRIBUTES = {"max_retries", "autoretry_for", "retry_backoff", "soft_time_limit", "job_timeout", "result_ttl"}
 
 _JOB_MEMBERS = [name for name in dir(Job) if not name.startswith("_")]
@@ -78,7 +78,7 @@ def find_misspellings(cls: type[Job]) -> Iterator[str]:
 
 
 def _may_be_option(name: str, owner: type) -> bool:
-    """Whether the attribute may be a misspelled option: not an option, not private, and not an instance field."""
+    """Whether the attribute could be a misspelled option. Excludes real options, private names and instance fields."""
     is_data = isinstance(vars(owner)[name], types.MemberDescriptorType)
     if dataclasses.is_dataclass(owner):
         is_data |= any(field.name == name for field in dataclasses.fields(owner))

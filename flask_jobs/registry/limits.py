@@ -20,7 +20,7 @@ MIN_SECONDS = 0.01
 """Shortest window of a limit, in seconds."""
 
 MAX_AMOUNT = 2**31 - 1
-"""Largest amount that every store can count."""
+"""Largest `amount` of a limit that all stores support."""
 
 _UNITS = {1.0: "second", 60.0: "minute", 3_600.0: "hour", 86_400.0: "day"}
 
@@ -134,7 +134,7 @@ class Limiters:
         )
 
     def limits_of(self, name: str, job: object) -> list[Limit]:
-        """Return the limiter's limits for the job. Among limits with the same window, only the lowest is kept."""
+        """Return the rate limits that the named limiter applies to the job, keeping only the lowest for each window."""
         self.require_limiter(name)
         result = self._limiters[name](job)
         if result is None:

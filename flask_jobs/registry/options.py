@@ -63,9 +63,9 @@ class JobOptions:
     prefetch: int | None = None
 
     def with_backoff_for(self, attempt: int) -> JobOptions:
-        """Return the options with a backoff method replaced by its result for this attempt.
+        """Return a copy of the options in which a `backoff` method is replaced by its result for this attempt.
 
-        If the method raises, or does not return seconds, this is logged and the default backoff is used.
+        If the method raises or returns an invalid delay, the error is logged and the default backoff is used.
         """
         if not callable(self.backoff):
             return self
@@ -78,7 +78,7 @@ class JobOptions:
 
     @classmethod
     def from_json(cls, text: str) -> JobOptions:
-        """Rebuild the options from `json_text`, ignoring options added by a later release."""
+        """Rebuild the options from `json_text`, ignoring options added by a newer version of the library."""
         values = known_fields(cls, json.loads(text))
         backoff = values.pop("backoff")
         return cls(**values, backoff=None if backoff is None else tuple(backoff))
@@ -116,7 +116,7 @@ def read_or_default(job: Job | type[Job], name: str) -> Any:
 
 
 def find_invalid(cls: type[Job], *, only_ignored: bool = False) -> Iterator[str]:
-    """Yield a message for each class attribute that is not valid for its option. Evaluates no property or proxy."""
+    """Yield a message for each invalid option set on the class. Does not evaluate properties or proxies."""
     for name in _METHODS:
         value = inspect.getattr_static(cls, name)
         is_method = callable(value) or (_is_descriptor(value) and not isinstance(value, property | cached_property))
@@ -219,8 +219,8 @@ def resolve(job: Job | None, defaults: WorkerDefaults) -> JobOptions:
 def resolve_retries(declared: Mapping[str, object], defaults: WorkerDefaults) -> JobOptions:
     """Return the defaults, updated with the `max_attempts` and `backoff` of a job that could not be rebuilt.
 
-    Methods and properties are ignored, because they need the instance. A limit below the default is also ignored,
-    because the next attempt enforces it and can then call `failed()`.
+    Methods and properties are ignored, because they need an instance. A `max_attempts` below the default is also
+    ignored, so that a later attempt that does rebuild the job can enforce it and call `failed()`.
     """
     options, limit, backoff = resolve(None, defaults), declared.get("max_attempts"), declared.get("backoff")
     if isinstance(limit, int) and (limit == 0 or 0 < options.max_attempts < limit):
@@ -236,7 +236,7 @@ def check(job: Job | type[Job]) -> None:
     for name in _INSTANCE_OPTIONS:
         read_option(job, name)
     record_options(job if isinstance(job, type) else type(job))
-    if isinstance(job, type):  # a dispatch may override `expires`
+    if isinstance(job, type):  # not checked for instances, because the dispatch may override `expires`
         class_expiry(job)
 
 
@@ -268,7 +268,7 @@ def override(options: JobOptions, stored: Mapping[str, Any]) -> JobOptions:
 
 def deadline(job: Job) -> When | None:
     """Return the retry deadline to store at dispatch, or None if the job has no deadline."""
-    if job.retry_until is None:  # the common case, without a call
+    if job.retry_until is None:  # fast path for the common case
         return None
     value: When | Callable[[], object] | None = read_option(job, "retry_until")
     if not callable(value):
@@ -277,7 +277,7 @@ def deadline(job: Job) -> When | None:
 
 
 class Checker:
-    """Validates jobs like `check`, but skips values that have already passed for the same class."""
+    """Validates jobs like `check`, but skips values that were already validated for the same class."""
 
     def __init__(self) -> None:
         self._passed: dict[type[Job], tuple[object, ...]] = {}
@@ -414,15 +414,15 @@ _CLASS_OPTIONS = ("expires", "keep_result", "atomic")
 
 _METHODS = ("middleware", "failed", "tags", "unique_id", "partition_key")
 
-# A dispatch may override the other three, so they cannot make a job invalid.
+# `queue`, `connection` and `after_commit` are not checked, because a dispatch may override them.
 _INSTANCE_OPTIONS = [name for name in _CHECKS if name not in (*_CLASS_OPTIONS, "queue", "connection", "after_commit")]
 
 _ATTEMPT_OPTIONS = frozenset(field.name for field in fields(JobOptions) if field.name in _CHECKS)
 
-# Cache keys only: comparing the raw values is faster than validating them again.
+# These getters build cache keys, because comparing raw values is faster than validating them again.
 _values, _all_values = operator.attrgetter(*_ATTEMPT_OPTIONS), operator.attrgetter(*_INSTANCE_OPTIONS)
 
-# `check` has made sure that tuples hold only numbers and timedeltas.
+# Tuples count as immutable, because `check` ensures that they hold only numbers and timedeltas.
 _IMMUTABLE = frozenset({type(None), bool, int, float, str, tuple, dt.timedelta})
 
 
@@ -467,7 +467,7 @@ def unique_key_of(job: Job, name: str, redact: Callable[[str], str] = str) -> Ke
 
 def partition_of(job: Job, queue: str, redact: Callable[[str], str] = str) -> Partition | None:
     """Return the job's partition in its queue, or None if it has none."""
-    # A job written for an older release may have a field with this name.
+    # A job written for an older version of the library may have a field called `partition_key`.
     if type(job).partition_key is Job.partition_key or not callable(job.partition_key):
         return None
     key = job.partition_key()
@@ -480,8 +480,8 @@ def partition_of(job: Job, queue: str, redact: Callable[[str], str] = str) -> Pa
     digest = hashlib.sha256(f"{queue}\0{key}".encode("utf-8", "surrogatepass")).hexdigest()
     return Partition(
         queue=queue,
-        # 52 bits: above every timestamp, and exact as a double. If two keys ever collided, their jobs would share a
-        # partition.
+        # A 52-bit hash, offset so that it exceeds every timestamp but is still exact as a double. If two keys ever
+        # collided, their jobs would share a partition.
         number=(1 << 52) + int(digest[:13], 16),
         said=_shown(redact(str(key))),
         stops=read_option(job, "partition_stops"),

@@ -1,7 +1,7 @@
 """Registers the names under which jobs, models and value types are stored.
 
-Stored jobs may be older than the code, so a registered name must stay known. A class that moves or is renamed keeps its
-stored name, and a replaced name stays as an alias.
+Stored jobs may be older than the code, so a name must remain registered. A class keeps its registered name when it is
+moved or renamed. If the registered name changes, the old name must be kept as an alias.
 """
 
 from __future__ import annotations

@@ -64,7 +64,7 @@ class Schedules:
         missed: str,
         grace: object,
     ) -> Callable[[object], bool]:
-        """Validate the timing, and return a function that adds the schedule for a job and reports whether it is new."""
+        """Validate the timing. Returns a function that schedules a job and returns whether the schedule is new."""
         if cron is not None and not isinstance(cron, str):
             raise InvalidArgument(
                 "A schedule needs a time: a cron expression, as in jobs.schedule('0 7 * * mon-fri'), or an interval, "
@@ -95,7 +95,7 @@ class Schedules:
         return add
 
     def _add(self, schedule: Schedule) -> bool:
-        """Add the schedule. It may be declared again, when its module is reloaded or another app is created."""
+        """Add the schedule. It may be redeclared when its module is reloaded or another app is created."""
         known = self.by_name.get(schedule.name)
         if known is not None and not _is_same(known, schedule):
             free = next(f"{schedule.name}-{n}" for n in range(2, 10_000) if f"{schedule.name}-{n}" not in self.by_name)

@@ -272,7 +272,7 @@ class FakeQueue:
         """
         results: list[Result] = []
         connections, replacement = self._state.connections, self._replacement
-        # Jobs dispatched by these jobs must not reach a real store, even after the `jobs.fake()` block has exited.
+        # Follow-up dispatches must not reach a real store, even after the `jobs.fake()` block has exited.
         with nullcontext() if replacement is None else connections.diverted(replacement):
             while (reserved := self._reserve_next(token := new_id(), travel)) is not None:
                 connection, job = reserved
@@ -294,7 +294,7 @@ class FakeQueue:
         target, now = when(to, what="to"), self._recording.now()
         replacement = self._replacement
         with nullcontext() if replacement is None else self._state.connections.diverted(replacement):
-            # Fire before the jump too, so that the schedules start from the old time.
+            # Fire once before moving the clock, so that the schedules start from the current time.
             _fire(self._schedule_keepers())
             self._recording.seconds_ahead += instant(target, now) - now
             if instant(target, now) < now:
@@ -338,7 +338,7 @@ class FakeQueue:
         return self._replacement is None or self._replacement(settings, [kind]) is not None
 
     def _build_replacement(self, only: Iterable[JobKind] | None, connection: str | Iterable[str] | None) -> Replacement:
-        """Return a function that substitutes fakes for the given connections and jobs. None means all of them."""
+        """Return a function that substitutes fakes for the given connections and jobs. A filter of None matches all."""
         if isinstance(only, str | type | Task):
             raise InvalidArgument(f"only= takes a list of jobs: only=[{_title(only)}].")
         names = None if only is None else set(map(self._name, only))
@@ -415,7 +415,7 @@ class FakeQueue:
 
 def _fire(keepers: Iterable[ScheduleKeeper]) -> None:
     for keeper in keepers:
-        while not keeper.fire():  # a dropped job changes the state that the next tick expects
+        while not keeper.fire():  # retry, because dropping a job changes the schedule's state
             pass
 
 

@@ -91,7 +91,7 @@ class PushedJob:
             try:
                 job, is_deleted = serializer.decode(self.push.envelope), False
             except ModelNotFound:
-                # The condition may need only primary keys or other fields.
+                # Use stand-ins for deleted rows, since the condition may need only primary keys or other fields.
                 load = partial(serializer.references.load, stand_ins=True)
                 job, is_deleted = serializer.decode(self.push.envelope, load), True
             try:
@@ -178,9 +178,9 @@ def batches_text(batches: Sequence[PushedBatch]) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Expectation:
-    """The jobs that an assertion expects, given as names and a condition on their fields.
+    """The jobs that an assertion expects, specified by job names and a condition on their fields.
 
-    For a job that matches both, `differs` describes the remaining difference, and `distance` measures it.
+    If a job matches both but still fails the assertion, `differs` describes the mismatch and `distance` measures it.
     """
 
     names: Collection[str]

@@ -168,7 +168,7 @@ def _worker_defaults(settings: ConnectionSettings, driver: Driver) -> WorkerDefa
         return WorkerDefaults()
     lease = settings.retry_after - safety_margin(settings.retry_after)
     defaults = WorkerDefaults(lease=lease)
-    # A fake does not know the workers' --timeout, so it rejects only jobs whose own timeout outlasts the lease.
+    # The workers' --timeout is unknown here, so a fake only rejects jobs whose own timeout exceeds the lease.
     return defaults if driver.durable else replace(defaults, timeout=min(defaults.timeout or lease, 0.99 * lease))
 
 
@@ -261,7 +261,7 @@ def run_once(
 
 
 def _tick(scheduled_for: dt.datetime, default_zone: str) -> JobTick:
-    """Build a tick without a schedule. Use the datetime's time zone if it is a named zone."""
+    """Build a tick for a job that has no schedule. Use the datetime's time zone if it is a named zone."""
     at = when(scheduled_for, what="scheduled_for")
     if not isinstance(at, At):
         raise InvalidArgument("scheduled_for must be an aware datetime.")
