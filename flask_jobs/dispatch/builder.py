@@ -58,7 +58,7 @@ class NamedConnection:
 class EnvelopeBuilder:
     """Builds the envelopes for an app's jobs without sending them.
 
-    `serializer` returns the serializer to use with a driver. `check` raises if the app would be unable to run a job.
+    `serializer` returns the serializer to use with a driver. `check` raises if the app cannot run a given job.
     """
 
     def __init__(
@@ -76,7 +76,7 @@ class EnvelopeBuilder:
     def connection_for(self, job: Job | None, options: Options, subject: Subject = ()) -> NamedConnection:
         """Return the connection passed by the caller, falling back to the job's connection and then to the default.
 
-        `subject` describes what the driver is needed for. It defaults to the job's class.
+        `subject` describes what will use the connection's driver, and defaults to the job's class.
         """
         name = read_option(job, "connection") if job is not None and options.connection is None else options.connection
         settings = self._config.connection(name)
@@ -85,7 +85,7 @@ class EnvelopeBuilder:
         return NamedConnection(settings, self._driver_of(settings, subject))
 
     def build_push(self, job: Job, connection: NamedConnection, options: Options) -> Push:
-        """Build the push of a single job."""
+        """Build the `Push` for a single job."""
         queue = read_option(job, "queue") if options.queue is None else queue_name(options.queue)
         is_named = options.id is not None
         id_ = job_id(options.id) if is_named else new_id()
@@ -96,7 +96,7 @@ class EnvelopeBuilder:
         # Pass the arguments positionally, because keyword arguments would allocate a dictionary for every job.
         push = Push(envelope, due, options.front, deadline(job), False, not is_named, is_named)
         if (recorded := record_options(type(job))) is not None and recorded.keep_result:
-            push = replace(push, is_named=True)  # bypass the broker, where `find_job` cannot see the job
+            push = replace(push, is_named=True)  # bypass the broker, because `find_job` cannot see jobs in it
         return push if envelope.ties is None else _require_order(push)
 
     def build_scheduled(self, job: Job, connection: NamedConnection, tick: JobTick | None, id_: str) -> Push:
@@ -149,12 +149,12 @@ class EnvelopeBuilder:
     def build_members(
         self, jobs: Iterable[Job], batch_id: str, connection: NamedConnection, options: Options
     ) -> tuple[Push, ...]:
-        """Build the pushes that add these jobs to a batch."""
+        """Build the pushes that add the given jobs to a batch."""
         due = _due(options)
         return tuple(self._part(job, connection, options, Ties(batch=batch_id), due) for job in jobs)
 
     def _part(self, job: Job, connection: NamedConnection, options: Options, ties: Ties, due: When = NOW) -> Push:
-        """Build the push of a job that belongs to a chain or batch."""
+        """Build the `Push` for a job that belongs to a chain or batch."""
         require_job(job)
         if (own := read_option(job, "connection")) is not None and own != connection.settings.name:
             raise InvalidArgument(
@@ -190,7 +190,7 @@ class EnvelopeBuilder:
         require_body(job)
         # Only the displayed text of a key is redacted. Stores compare a hash of the real key.
         redactor = serializer.redactor(Envelope(id_, name, queue, body)) if job.sensitive else None
-        if job.unique:  # validated above; saves two calls for plain jobs
+        if job.unique:  # already validated; this check saves two calls for non-unique jobs
             connection.require_keys()
             ties = replace(ties or Ties(), key=unique_key_of(job, name, redactor or str))
         if (partition := partition_of(job, queue, redactor or str)) is not None:
@@ -200,7 +200,7 @@ class EnvelopeBuilder:
 
 
 def _require_order(push: Push) -> Push:
-    """Return the push, or raise `InvalidArgument` if it contradicts the order of the job's partition."""
+    """Return the push. Raises `InvalidArgument` if a delay or `front` would break its partition's FIFO order."""
     partition = push.envelope.partition
     if partition is None or (not push.front and isinstance(push.due, After) and push.due.seconds <= 0):
         return push
@@ -211,13 +211,13 @@ def _require_order(push: Push) -> Push:
 
 
 def _own_expiry(job: Job) -> When | None:
-    """Return the job's `expires`. An instance attribute of that name is an ordinary field."""
+    """Return the job class's `expires` option, or None if an instance field with the same name shadows it."""
     expires = class_expiry(type(job))
     return None if expires is None or "expires" in getattr(job, "__dict__", ()) else expires
 
 
 def _expiry_option(expires: When | None, due: When, connection: NamedConnection) -> Metadata:
-    """Resolve the expiry to a timestamp at dispatch, because `pushed_at` excludes time spent in a broker."""
+    """Convert the expiry to a timestamp now. `pushed_at` cannot be used later, as it excludes time in a broker."""
     if expires is None:
         return {}
     now = connection.driver.recording.now() if isinstance(connection.driver, FakeDriver) else clock.now()

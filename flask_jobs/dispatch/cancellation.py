@@ -24,9 +24,9 @@ if TYPE_CHECKING:
 class PendingCancel:
     """A pending cancellation, with the result object that `cancel` returned to its caller.
 
-    `found` is the stored job. If the job was deferred to the same commit, `removed_from` is the push that contained it,
-    and `removed` are the jobs taken out of that push. `is_done` means that the store has removed the job, in a
-    transaction that may still be rolled back.
+    `found` is the stored job. If the job was instead deferred in the same transaction, `removed_from` is the push that
+    contained it, and `removed` lists the jobs taken out of that push. `is_done` indicates that the store has removed
+    the job, although the transaction may still be rolled back.
     """
 
     connection: NamedConnection
@@ -38,7 +38,7 @@ class PendingCancel:
 
     @property
     def job_id(self) -> str:
-        """The id under which the job is stored. After a manual retry, this is no longer the id passed to `cancel`."""
+        """The job's current id in the store. After a manual retry, it differs from the id passed to `cancel`."""
         return self.result.id if self.found is None else self.found.envelope.id
 
 
@@ -59,7 +59,7 @@ def separate(pending: Iterable[Pending]) -> tuple[list[PendingPush], list[Pendin
 
 
 def latest_id(driver: Driver, job_id: str) -> str:
-    """Return the id of the job's latest manual retry according to its record, defaulting to `job_id`."""
+    """Return the id of the job's latest manual retry, or `job_id` if the job's record shows no retry."""
     record = driver.find_record(job_id) if isinstance(driver, KeepsRecords) else None
     return job_id if record is None else record.job_id
 
@@ -96,7 +96,7 @@ def cancel_within(connection: sa.Connection, cancels: Sequence[PendingCancel]) -
 
 
 def confirm_cancelled(cancels: Iterable[PendingCancel]) -> None:
-    """Update the results of `cancel_within` after its transaction has committed. Does not raise."""
+    """Finalize the cancellations made by `cancel_within` once the transaction has committed. Does not raise."""
     for cancel in cancels:
         if cancel.is_done:
             cancel.result.status = CancelStatus.CANCELLED
@@ -105,12 +105,12 @@ def confirm_cancelled(cancels: Iterable[PendingCancel]) -> None:
         elif cancel.removed_from is None:
             cancel.result.status = CancelStatus.UNKNOWN
             with suppress(JobsError):
-                # The transaction's snapshot may have been too old to include a job that is still waiting.
+                # The job may still be waiting, if it was stored after the transaction took its snapshot.
                 cancel.result.status = cancel_now(cancel)
 
 
 def find_status(cancel: PendingCancel) -> CancelStatus:
-    """Check whether the job is waiting in its store, so that the commit can cancel it. Read-only."""
+    """Check, without modifying the store, whether the job is still waiting and can be cancelled on commit."""
     driver = _inspectable(cancel)
     cancel.found = None if driver is None else find_latest(driver, cancel.result.id)
     if cancel.found is None:
@@ -143,7 +143,7 @@ def without_cancelled(queued: Sequence[Pending]) -> list[Pending]:
 
 
 def report_removed(cancels: Iterable[PendingCancel], events: JobEvents) -> None:
-    """Report the jobs that were cancelled before being stored. Called per connection after the commit."""
+    """Report deferred jobs that were cancelled before being stored. Called once per connection after the commit."""
     envelopes = []
     for cancel in cancels:
         if cancel.removed_from is not None:

@@ -85,17 +85,17 @@ class CommitQueue:
 
     @property
     def has_written(self) -> bool:
-        """Whether the transaction has writes that can still be committed. True if this cannot be determined."""
+        """Whether the transaction has writes that can still be committed. Assumed to be true when unknown."""
         return self.is_open and (self.began_unwatched or any(frame.written for frame in self.frames))
 
     @property
     def written(self) -> set[sa.Engine]:
-        """The engines through which the transaction is known to have run more than plain reads."""
+        """The engines on which the transaction is known to have run statements other than plain reads."""
         return {engine for frame in self.frames for engine in frame.written} if self.is_open else set()
 
     @property
     def changed(self) -> set[sa.Engine]:
-        """The engines through which the transaction is known to have changed data."""
+        """The engines on which the transaction is known to have changed data."""
         self.check_last_write()
         return {engine for frame in self.frames for engine in frame.changed} if self.is_open else set()
 
@@ -121,7 +121,7 @@ class CommitQueue:
         return self.began_unwatched or self.writes > 0 or any(job.needs_commit for job in self.queued())
 
     def check_last_write(self) -> None:
-        """Stop counting the latest write if it matched no rows. This is much cheaper than an after-execute listener."""
+        """Remove the latest write from the count if it matched no rows. This is much cheaper than a listener."""
         last, self.last_write = self.last_write, None
         if last is not None and last[1].rowcount == 0:
             self.frames[-1].changed -= Counter([last[0]])
@@ -140,7 +140,7 @@ class CommitQueue:
     def begin(self, transaction: SessionTransaction) -> None:
         """Open a frame for a new transaction or savepoint."""
         if transaction.parent is None and self.frames:
-            self.end()  # another listener raised, so the end of the last transaction was not reported
+            self.end()  # the previous transaction's end was missed because another listener raised
         self.check_last_write()
         self.frames.append(TransactionFrame(transaction))
 
@@ -154,7 +154,7 @@ class CommitQueue:
             innermost = innermost.parent
 
     def roll_back(self) -> None:
-        """Discard the jobs of the innermost frame. The frame stays until its transaction or savepoint has ended."""
+        """Discard the innermost frame's jobs. The frame itself is kept until its transaction or savepoint ends."""
         frame = self.frames[-1]
         frame.is_rolled_back = True
         frame.written.clear()
@@ -168,7 +168,7 @@ class CommitQueue:
         self.check_last_write()
         frame, outer = self.frames.pop(), self.frames[-1]
         (outer.queued if frame.is_committed else self.discarded).extend(frame.queued)
-        # A savepoint that was neither released nor rolled back ends with its transaction, which loses its writes.
+        # If the savepoint was neither released nor rolled back, it ends with its transaction and loses its writes.
         outer.written |= frame.written
         outer.changed.update(frame.changed)
         outer.expunged += frame.expunged
@@ -209,7 +209,7 @@ class CommitQueue:
         store_after_commit(root.queued)
 
     def reason_to_discard(self) -> Reason | None:
-        """Return why the jobs of the transaction that just ended must be discarded, or None."""
+        """Return the reason for discarding the jobs of the transaction that just ended, or None to keep them."""
         root = self.frames[0]
         if root.is_committed:
             return None
@@ -251,7 +251,7 @@ class CommitHandler(Protocol[Item]):
     """Stores the jobs of a commit queue, in dispatch order. Implemented by `Dispatcher`."""
 
     def shares(self, item: Item, engine: sa.Engine) -> bool:
-        """Whether the job can be stored through a connection of this engine."""
+        """Whether the job can be stored through a connection from the given engine."""
 
     def store_within(self, connection: sa.Connection, items: Sequence[Item], *, is_joined: bool) -> Sequence[Item]:
         """Store the jobs through a connection that is about to commit. An error rolls the transaction back.
@@ -264,16 +264,16 @@ class CommitHandler(Protocol[Item]):
         """Report the jobs stored by `store_within` once their transaction has committed. Does not raise."""
 
     def store_after_commit(self, items: Sequence[Item]) -> None:
-        """Store or run the jobs after the transaction has committed. Every job is tried before an error is raised."""
+        """Store or run the jobs after the transaction has committed. Attempts every job before raising any error."""
 
     def report_discarded(self, items: Sequence[Item], reason: Reason) -> None:
         """Report that the jobs will never be stored. Does not raise."""
 
 
 class Reason(Enum):
-    """Why jobs that waited for a commit were discarded.
+    """The reason for discarding deferred jobs.
 
-    `text` completes "discarded because …". `is_mistake` means that the app probably forgot to commit.
+    `text` completes the sentence "discarded because …". `is_mistake` indicates that the app probably forgot to commit.
     """
 
     ROLLED_BACK = "the transaction was rolled back", False
@@ -303,11 +303,11 @@ class QueuedItem:
 
 @dataclass(slots=True, eq=False)
 class TransactionFrame:
-    """The queued jobs of one transaction or savepoint, and the engines through which it has written.
+    """The queued jobs of one transaction or savepoint, and the engines that it has written to.
 
-    After a rollback the frame stays, with `is_rolled_back`, until the session has left the transaction.
-    `written` includes engines that only ran statements such as ``SET search_path``. `changed` counts the uncommitted
-    writes by engine, and `expunged` the changed objects that left the session unflushed.
+    After a rollback, the frame is marked `is_rolled_back` and kept until the session leaves the transaction. `written`
+    also includes engines that only ran statements such as ``SET search_path``. `changed` counts uncommitted writes per
+    engine. `expunged` counts modified objects that were removed from the session without being flushed.
     """
 
     transaction: SessionTransaction
@@ -320,12 +320,12 @@ class TransactionFrame:
 
 
 def is_in_transaction(connection: sa.Connection) -> bool:
-    """Whether the connection is in a transaction. After the session's transaction ends, this means an outer one."""
+    """Whether the connection is in a transaction. Used to detect an outer transaction after the session's has ended."""
     return not connection.closed and connection.in_transaction()
 
 
 def count_changes(session: Session) -> int:
-    """Count the objects that the next flush would write. If only collections have changed, the count is 1."""
+    """Count the objects that the next flush would write. Returns 1 if the only changes are to collections."""
     dirty = session.dirty
     changed = sum(session.is_modified(row, include_collections=False) for row in dirty)
     return len(session.new) + len(session.deleted) + changed or any(map(session.is_modified, dirty))

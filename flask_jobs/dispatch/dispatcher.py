@@ -61,7 +61,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 REPUSH_RETENTION = 90 * 86_400.0
-"""Seconds for which the id of a re-pushed job is remembered, to avoid storing the job twice."""
+"""How long a re-pushed job's id is kept for deduplication, in seconds."""
 
 P = TypeVar("P", PendingPush, PendingCancel, Pending)
 
@@ -95,10 +95,10 @@ class Dispatcher:
         return pending.result
 
     def dispatch_many(self, jobs: Iterable[Job], options: Options) -> list[Dispatched]:
-        """Push the jobs in order, with one push for each connection.
+        """Push the jobs in order, using one bulk push per connection.
 
-        All jobs are encoded before the first is stored. Only their envelopes are kept in memory, because a generator
-        may return many jobs.
+        All jobs are encoded before any is stored. Only their envelopes are kept in memory, because a generator may
+        yield a large number of jobs.
         """
         pending = list(self._build_many(jobs, options))
         self.push_or_defer(pending, options)
@@ -106,14 +106,14 @@ class Dispatcher:
 
     def push_or_defer(self, pending: Sequence[PendingPush], options: Options) -> None:
         """Push the jobs, deferring any that must wait for the current transaction to commit."""
-        # Resolve the session this late because building the jobs may have created it.
+        # Look up the session only now, because building the jobs may have created it.
         session = self.session_for(options)
         if not transactions.is_commit_ahead(session, self):
             self._push_now(pending)
             return
         pushed_now: list[PendingPush] = []
         deferred: list[PendingPush] = []
-        waits: dict[tuple[bool | None, str], bool] = {}  # within a call, the decision depends only on this key
+        waits: dict[tuple[bool | None, str], bool] = {}  # caches `_must_wait` by `after_commit` and connection
         for push in pending:
             case = push.after_commit, push.connection.settings.name
             if case not in waits:
@@ -183,7 +183,7 @@ class Dispatcher:
     def push_packages(
         self, packages: Iterable[Package], options: Options, connections: Mapping[str, str] = MappingProxyType({})
     ) -> list[PendingPush]:
-        """Push jobs taken from an error or the recovery log. Each returned push lists its new jobs in `stored`.
+        """Push jobs recovered from an error or the log. Each result lists the newly stored jobs in `stored`.
 
         `connections` maps ids to connection names. It is ignored if `options` specifies a connection.
         """
@@ -198,7 +198,7 @@ class Dispatcher:
                 connection.require_partitions()
             self.require_free_lock(connection, session)
             pending.append(PendingPush(connection, package, new_result(connection, package)))
-        # The driver remembers an id for only `remember_ids` seconds, and logs are kept longer.
+        # The driver only deduplicates ids for `remember_ids` seconds, but a log may be replayed later than that.
         self._push_now([push for push in pending if not _count_repush(push, 0)], after=_count_repush)
         return pending
 
@@ -219,7 +219,7 @@ class Dispatcher:
         return self._sessions().existing() if options.session is None else named_session(options.session)
 
     def shares(self, item: Pending, engine: sa.Engine) -> bool:
-        """Whether the driver can store or cancel the job through a connection of this engine."""
+        """Whether the driver can store or cancel the job through a connection from the given engine."""
         driver = item.connection.driver
         capability = CancelsWithin if isinstance(item, PendingCancel) else Transactional
         return isinstance(driver, capability) and driver.shares(engine)
@@ -251,7 +251,7 @@ class Dispatcher:
         self.pusher.report_stored(pushes, Status.PUSHED)
 
     def store_after_commit(self, items: Sequence[Pending]) -> None:
-        """Store and cancel jobs whose transaction has committed. Tries every connection before it raises."""
+        """Store and cancel jobs after their transaction commits. Attempts every connection before raising."""
         failures: list[Failure] = []
         raised: list[Exception] = []
         remaining = cancellation.without_cancelled(items)
@@ -266,7 +266,7 @@ class Dispatcher:
                     if group[0].connection.driver.runs_inline:
                         raised.append(error)
                         continue
-                    # The rest of the group would wait for the same failing store.
+                    # Skip the rest of the group, which would only block on the same failing store.
                     failures.append((_mark_failed(group), error))
                     break
         for failure in failures:
@@ -278,7 +278,7 @@ class Dispatcher:
             raise raised[0]
 
     def report_discarded(self, items: Sequence[Pending], reason: Reason) -> None:
-        """Report jobs whose transaction did not commit. Its pending cancellations are not applied."""
+        """Report the jobs of a transaction that did not commit, and drop its pending cancellations."""
         pushes, cancels = separate(items)
         for cancel in cancels:
             cancel.result.status = CancelStatus.DISCARDED
@@ -293,7 +293,7 @@ class Dispatcher:
             events.discarded(envelopes, reason=reason.text, lacks_commit=reason.is_mistake)
 
     def _must_wait(self, push: PendingPush, session: Session | None, options: Options) -> bool:
-        """Whether the job must wait for the session's commit. Raises if it can be neither deferred nor stored now."""
+        """Whether the job must wait for the commit. Raises if the job can neither be deferred nor stored now."""
         default = push.connection.settings.after_commit if push.after_commit is None else push.after_commit
         if transactions.must_wait(session, self, call=options.after_commit, default=default):
             return True
@@ -303,9 +303,9 @@ class Dispatcher:
     def _push_now(
         self, pending: Sequence[PendingPush], *, after: Callable[[PendingPush], object] | None = None
     ) -> None:
-        """Push to each connection in turn, and call `after`, if given, for each completed push.
+        """Push to each connection in turn, and call the optional `after` callback for each completed push.
 
-        If a store fails, its error carries all remaining jobs, so that `push_again` can retry them.
+        If a store fails, all remaining jobs are attached to the error so that `push_again` can retry them.
         """
         groups = _by_connection(pending)
         for index, group in enumerate(groups):
@@ -315,7 +315,7 @@ class Dispatcher:
                     for push in group:
                         after(push)
             except StoreError as error:
-                if not group[0].connection.driver.runs_inline:  # otherwise an inline job raised it
+                if not group[0].connection.driver.runs_inline:  # an error from an inline driver comes from the job
                     for push in chain.from_iterable(groups[index + 1 :]):
                         push.result.status = Status.FAILED
                     remaining = chain.from_iterable(groups[index:])
@@ -342,7 +342,7 @@ class Dispatcher:
             name, cls = job.connection, type(job)
             if (
                 connection is None or name is not last_name or cls is not last_class
-            ):  # usually the same as for the previous job
+            ):  # consecutive jobs usually share a connection
                 connection, last_name, last_class = self.builder.connection_for(job, options), name, cls
             yield self._build(job, connection, options)
 
@@ -412,5 +412,5 @@ def _mark_failed(pending: list[Pending]) -> list[Pending]:
 
 
 def _is_only_logged(failure: Failure) -> bool:
-    """Whether to log the failure instead of raising. The connection must opt in, and the log must be complete."""
+    """Whether to log the failure instead of raising it. Requires `push_failed="log"` and a complete recovery log."""
     return failure[0][0].connection.settings.push_failed == "log" and is_in_log(failure)

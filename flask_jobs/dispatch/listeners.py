@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 P = ParamSpec("P")
 R = TypeVar("R")
 
-# Arguments of the library's signals that cannot be serialized. Only in-process receivers get them.
+# Unserializable arguments of this library's signals. They are only passed to in-process receivers.
 _LOCAL = frozenset({"job", "error"})
 
 _POSITIONAL = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
@@ -47,9 +47,9 @@ class ListenerContext(Protocol):
 
 
 class Listeners:
-    """The listeners registered on a `Jobs` object. They live as long as that object.
+    """The listeners registered on a `Jobs` object, which keeps them alive.
 
-    `state_of` returns an app's state, or None if the app does not use this `Jobs`. It defaults to the current app.
+    `state_of` returns the state of an app (by default the current app), or None if the app does not use this `Jobs`.
     """
 
     def __init__(self, registry: Registry, state_of: Callable[[Flask | None], ListenerContext | None]) -> None:
@@ -89,7 +89,7 @@ class Listeners:
         return self._state_of(sender if isinstance(sender, Flask) else None)
 
     def would_recurse(self, signal: Signal, payload: Mapping[str, object]) -> bool:
-        """Whether this library signal was caused by a listener to library signals. Handling it would loop forever."""
+        """Whether this library signal is about a job that itself listens to library signals, causing a loop."""
         name = payload.get("job_name")
         if not _is_library_signal(signal) or not isinstance(name, str):
             return False
@@ -144,7 +144,7 @@ class _Listener:
             )
 
     def _would_outlive_test_run(self, state: ListenerContext, payload: Mapping[str, object]) -> bool:
-        """Whether a stored listener job would refer to a job from `Jobs.run`, which cannot be looked up later."""
+        """Whether the listener's job would be stored with the id of a `Jobs.run` job, which is never stored."""
         is_test_run = _is_library_signal(self.signal) and payload.get("job_id") in state.test_run_ids
         return is_test_run and state.connections.stores(read_or_default(self._task.job, "connection"), [self._task.job])
 
@@ -194,7 +194,7 @@ def _unwrap_proxy(sender: Any) -> Any:
 
 
 def _context_of(state: ListenerContext) -> AbstractContextManager[None]:
-    """Reuse the app's current context so that the dispatch follows its transaction, or create a new context."""
+    """Reuse the current app context so that the dispatch joins its transaction. Create a context if there is none."""
     has_context = has_app_context() and _unwrap_proxy(current_app) is state.app
     return nullcontext() if has_context else state.isolated_context()
 

@@ -57,8 +57,9 @@ class Pusher:
     ) -> list[PendingPush]:
         """Push jobs through the app's own connection, so that they are only stored if its transaction commits.
 
-        Returns the duplicates to push again after the commit, because the job holding their `until_processing` key may
-        start first and miss the transaction's changes. `is_joined` means that an outer transaction owns the commit.
+        Returns the duplicates that must be pushed again after the commit, because the job holding their
+        `until_processing` key may start first and miss the transaction's changes. `is_joined` indicates that an outer
+        transaction is responsible for committing.
         """
         named = pending[0].connection
         if not isinstance(named.driver, Transactional):
@@ -70,7 +71,7 @@ class Pusher:
         except Exception as error:
             self._trace_failure(pending, error)
             raise
-        # With a single writer, the holder cannot release its key before this transaction ends.
+        # If the database allows only one writer, no job can release its unique key until this transaction ends.
         is_final = is_joined or named.driver.has_one_writer
         postponed = []
         for push in pending:
@@ -107,7 +108,7 @@ class Pusher:
                 events.dispatched(stored.envelope, delay=delay)
 
     def report_duplicate(self, pending: PendingPush, package: Package, holder: str) -> None:
-        """Report that a job was not stored because the job with the id `holder` holds its unique key."""
+        """Report that a job was dropped as a duplicate. `holder` is the id of the job that holds the unique key."""
         dropped = leading_pushes(package)[0]
         if not isinstance(pending.package, BatchPush):
             pending.result.status, pending.result.holder = Status.DUPLICATE, holder
@@ -166,8 +167,8 @@ class Pusher:
 class PendingPush:
     """A job, chain or batch that is not stored yet, with the result object that `dispatch` returned to its caller.
 
-    The connection keeps the driver it had at dispatch, even if a fake replaces that driver before the commit.
-    `after_commit` is the job class's setting. `stored` are the jobs that the driver has added.
+    `connection` keeps the driver it had at dispatch time, even if a fake replaces that driver before the commit.
+    `after_commit` is the job class's setting. `stored` lists the jobs that the driver has added.
     """
 
     connection: NamedConnection
@@ -179,7 +180,7 @@ class PendingPush:
 
 
 def run_if_inline(pending: Sequence[PendingPush]) -> None:
-    """Run the stored jobs if their driver is inline, and update the results of any jobs that it drops."""
+    """Run the stored jobs if their driver is inline, and set the status of any dropped jobs to `DROPPED`."""
     driver = pending[0].connection.driver
     if not isinstance(driver, RunsInline):
         return
@@ -187,7 +188,7 @@ def run_if_inline(pending: Sequence[PendingPush]) -> None:
     groups = [pushes_in(push.package) if isinstance(push.package, BatchPush) else push.stored for push in pending]
     dropped = driver.run([push.envelope.id for group in groups for push in group]) or ()
     for one in pending if dropped else ():
-        # A batch counts its dropped members itself.
+        # Batches keep their own count of dropped members.
         if not isinstance(one.package, BatchPush) and any(p.envelope.id in dropped for p in pushes_in(one.package)):
             one.result.status = Status.DROPPED
 
@@ -206,7 +207,7 @@ def as_deferred(pending: PendingPush) -> PendingPush:
 
 
 def leading_pushes(package: Package) -> Sequence[Push]:
-    """Return the jobs for which a driver returns a result: a chain's first job, or each member of a batch."""
+    """Return the jobs that get a push result: a single job, a chain's first job, or every member of a batch."""
     match package:
         case Push():
             return [package]
@@ -223,7 +224,7 @@ def new_result(connection: NamedConnection, package: Package) -> Dispatched:
 
 
 def id_of(package: Package) -> str:
-    """Return the id that the dispatch reports: the job's, the chain's first job's, or the batch's."""
+    """Return the id of a job or batch. For a chain, return the id of its first job."""
     return package.id if isinstance(package, BatchPush) else leading_pushes(package)[0].envelope.id
 
 

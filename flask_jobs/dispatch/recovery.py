@@ -33,7 +33,7 @@ NOT_STORED, NOT_CANCELLED = "not stored after the commit: ", "not cancelled afte
 _MAX_LISTED = 20
 
 Failure = tuple[Sequence[Pending], Exception]
-"""A connection's failed pushes and cancellations, paired with the error."""
+"""A connection's failed pushes and cancellations, paired with the error that it raised."""
 
 
 def add_lost(error: StoreError, lost: Sequence[PendingPush]) -> None:
@@ -46,7 +46,7 @@ def add_lost(error: StoreError, lost: Sequence[PendingPush]) -> None:
 
 
 def combine_failures(failures: Sequence[Failure], raised: Sequence[Exception]) -> PushFailed:
-    """Combine all failures into one error. It carries the jobs, so that they can be pushed again."""
+    """Combine all failures into one error, and attach their jobs so that they can be pushed again."""
     lost = [item for items, _ in failures for item in _lost_of(items)]
     uncancelled = [cancel.result.id for items, _ in failures for cancel in not_cancelled(items)]
     causes = [error for _, error in failures]
@@ -184,10 +184,10 @@ class Part:
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """A logged job that could not be stored. If `push` is None, the job could not be cancelled instead.
+    """A recovery log entry for a job that could not be stored or, if `push` is None, could not be cancelled.
 
-    `at` is the time of logging, or None in records from early releases. `may_be_stored` means that the store did not
-    reply to the push.
+    `at` is the time of logging, or None in records from early releases. `may_be_stored` indicates that the store did
+    not reply, so the push may have succeeded.
     """
 
     connection: str
@@ -273,13 +273,13 @@ def _record(row: Mapping[str, Any]) -> Record:
     ties = None if row.get("ties") is None else _ties(row["ties"])
     envelope = Envelope(id_, _text(row["name"]), queue_name(row["queue"]), _text(row["body"]), ties=ties)
     push = Push(envelope, front=bool(row.get("front")))
-    # Relative to the commit, so that a day-long outage does not delay the job by another day.
+    # Count the delay from the original commit, so that a long outage does not postpone the job even further.
     if at is not None and row.get("delay"):
         push = replace(push, due=At(at + float(row["delay"])))
     if at is not None and row.get("retry_for") is not None:
         push = replace(push, retry_until=At(at + float(row["retry_for"])))
     part = None if row.get("part") is None else _part(row["part"])
-    # Records from early releases do not indicate whether the job may be stored.
+    # Records from early releases have no `may_be_stored` field.
     return Record(connection, id_, push, at, bool(row.get("may_be_stored", at is None)), part)
 
 

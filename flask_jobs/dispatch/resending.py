@@ -1,4 +1,4 @@
-"""Retries a request once after a lost connection, which can happen when it is idle or after a failover."""
+"""Retries a request once if the connection was lost, for example while idle or during a failover."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from .builder import NamedConnection
 
 T = TypeVar("T")
 
-# A connection attempt that fails after this many seconds has timed out, and a retry would time out too.
+# If connecting takes longer than this many seconds to fail, it has timed out, and a retry would time out too.
 _CONNECT_FAILS_WITHIN = 1.0
 
-# A silently dropped connection fails within this many seconds. After that, the server or its pooler is not responding.
+# A silently dropped connection fails within this many seconds. A slower failure means an unresponsive server or pooler.
 _REPLY_FAILS_WITHIN = 11.0
 
-# A resend may wait for a connection and for the reply. The store must remember the id for at least this long.
+# The longest a resend can take, including reconnecting. The store's deduplication window must be at least this long.
 _MAX_RESEND_SECONDS = 30.0
 
 
@@ -32,7 +32,7 @@ def send(
     results, was_repeated = retry_once(partial(push, pushes))
     if not was_repeated:
         return results
-    # If the store already has a newly generated id, the first attempt stored the job.
+    # A newly generated id can only be a duplicate because the first attempt succeeded, so report the job as stored.
     return [
         Pushed(result.id) if each.has_new_id and result.holder is None else result
         for each, result in zip(pushes, results, strict=False)

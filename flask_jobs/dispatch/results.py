@@ -54,7 +54,7 @@ class Dispatched:
     connection: str | None = None
 
     def __bool__(self) -> bool:
-        """False if the unique key is held, the id belongs to a cancelled job, or `sync` has dropped the job."""
+        """False if the job is a duplicate, reuses a cancelled job's id, or was dropped by the `sync` driver."""
         return self.status not in (Status.DUPLICATE, Status.CANCELLED, Status.DROPPED)
 
 
@@ -91,7 +91,7 @@ class Cancellation:
 
 @fast_dataclass
 class Options:
-    """The options of a dispatch. An option set to None defaults to the job class's value, then to the connection's.
+    """The options of a dispatch. Options left as None fall back to the job class and then to the connection.
 
     `overrides` is the result of `options_of_dispatch`.
     """
@@ -144,9 +144,9 @@ class Batch:
         return self._result.status
 
     def state(self) -> StoredBatch:
-        """Return a snapshot of the batch's counts.
+        """Return a snapshot of the batch's job counts.
 
-        Raises `BatchNotFound` if the batch waits for a commit, was discarded, or has been pruned.
+        Raises `BatchNotFound` if the batch is still waiting for a commit, was discarded, or has been pruned.
         """
         stored = self._driver.batch(self.id)
         if stored is None:
@@ -185,9 +185,9 @@ class Batch:
         return is_cancelled
 
     def add(self, jobs: Iterable[Job]) -> int:
-        """Store more members immediately, and return how many were stored.
+        """Add jobs to the batch immediately, and return how many were stored.
 
-        Raises `InvalidArgument` if the batch has finished, and the same errors as `cancel`.
+        Raises `InvalidArgument` if the batch has finished. It can also raise the same errors as `cancel`.
         """
         self._require_writable()
         return self._add_jobs(self.id, jobs)

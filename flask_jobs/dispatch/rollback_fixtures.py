@@ -20,14 +20,14 @@ from .statement_events import queues_on
 
 
 class RollbackFixture:
-    """The connections in `bound` that hold a test's transaction. Empty unless a rollback fixture is in use."""
+    """Works with the connections that hold a test's outer transaction. Does nothing without a rollback fixture."""
 
     def __init__(self, session: Session | None, bound: Sequence[sa.Connection]) -> None:
         self._session = session
         self._connections = [each for each in bound if is_in_transaction(each) and not _has_begun(session, each)]
 
     def find_connection(self, driver: Driver) -> sa.Connection | None:
-        """Return the connection to the database in which the driver stores jobs."""
+        """Return the test's connection to the driver's database, or None."""
         if not isinstance(driver, Transactional):
             return None
         return next((each for each in self._connections if driver.shares(each.engine)), None)
@@ -36,17 +36,17 @@ class RollbackFixture:
         """End a read-only session transaction, so that closing the session does not undo later writes."""
         if self._connections and self._session is not None and transactions.has_only_read(self._session):
             transactions.end_snapshot(self._session)
-            self._session._autobegin_t()  # so that the app's next commit() or rollback() still expires its rows
+            self._session._autobegin_t()  # ensures that the next commit() or rollback() still expires instances
 
     def store(self, driver: Driver, packages: Sequence[Package], within: Callable[[sa.Connection], object]) -> bool:
-        """Ensure that the jobs do not outlive the test. Return True if they were stored by calling `within`.
+        """Ensure that the jobs are removed when the test ends. Return True if `within` was called to store them.
 
         Where possible, the driver commits the jobs itself, so that the app can read, cancel and run them.
         """
         if not isinstance(driver, DatabaseDriver) or (connection := self.find_connection(driver)) is None:
             return False
         pushes, queues = [push for package in packages for push in pushes_in(package)], queues_on(connection)
-        connection.execution_options(**{QUEUE: ()})  # these statements belong to no session
+        connection.execution_options(**{QUEUE: ()})  # do not attribute these statements to any session
         try:
             if _would_block(connection, driver, pushes):
                 self.release_savepoint()
@@ -60,7 +60,7 @@ class RollbackFixture:
 
 
 def _would_block(connection: sa.Connection, driver: DatabaseDriver, pushes: Sequence[Push]) -> bool:
-    """Whether the driver might block on SQLite's write lock, an id or a unique key held by the test's transaction."""
+    """Whether the driver might block because the test's transaction has locked a SQLite file, job id or unique key."""
     if connection.dialect.name == "sqlite":
         return bool(getattr(connection.connection.driver_connection, "in_transaction", False))
     ids = [push.envelope.id for push in pushes if not push.has_new_id]

@@ -20,7 +20,7 @@ def sessions_of(app: Flask, session_option: SessionOption | None = None) -> Sess
     extension = app.extensions.get("sqlalchemy")
     if session_option is None and extension is None:
         return NoSessions()
-    # Imported here, because SQLAlchemy is slow to import, and an app with jobs in Redis may not need it.
+    # Import lazily, because SQLAlchemy is slow to import and apps that use Redis may not need it.
     from . import session_kinds
 
     return session_kinds.of_extension(extension) if session_option is None else session_kinds.of_option(session_option)
@@ -38,10 +38,11 @@ def watch_from_first_context(
 ) -> Callable[[], None]:
     """Start watching the sessions returned by `find` when an app context is pushed, before any session is used.
 
-    If `find` finds nothing, it is retried in the next context, because extensions can be initialised in any order.
-    `also` is called once, when the sessions are found.
+    If `find` returns nothing, it is retried in the next context, because extensions can be initialised in any order.
+    The `also` callback runs once, when the sessions are found.
 
-    Returns a function that stops the search. The caller must keep it, because the signal holds only a weak reference.
+    Returns a function that stops the search. The caller must keep a reference to this function, because the signal
+    holds only a weak reference.
     """
 
     def watch(sender: Flask, **_: object) -> None:

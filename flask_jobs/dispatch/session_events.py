@@ -37,10 +37,10 @@ _extensions: list[weakref.ref[Any]] = []
 
 
 def watch(target: SessionSource) -> None:
-    """Watch the transactions of all sessions that the target creates, or of this one session. Idempotent.
+    """Watch the transactions of a session, or of every session created by a factory. Idempotent.
 
-    A transaction that is already open counts as having written, because its earlier statements are unknown. Sessions
-    from a plain function or SQLAlchemy's base `Session` class are watched individually, from their first job onwards.
+    An already open transaction is assumed to have written, because its earlier statements are unknown. Sessions from a
+    plain function or SQLAlchemy's base `Session` class are watched individually, starting with their first job.
     """
     _listen_to_sessions()
     if isinstance(target, scoped_session):
@@ -62,7 +62,7 @@ def watch_extension(extension: object) -> None:
 
 
 def watch_engine(engine: sa.Engine) -> None:
-    """Watch the statements that watched sessions run on this engine. Idempotent, and called on first use anyway."""
+    """Watch the statements that watched sessions run on this engine. Idempotent, and automatic on first use."""
     # Listen on the dialect: listeners on the engine or its connections would slow down every operation.
     with _installing:
         if _WATCHED in vars(engine.dialect):
@@ -81,7 +81,7 @@ def on_dispose(engine: sa.Engine, method: Callable[[], None]) -> None:
         if (alive := reference()) is not None:
             alive()
 
-    # This flag slows down every operation with a listener check, and `engine_disposed` fires without it.
+    # Listening sets `_has_events`, which slows down every operation. `engine_disposed` fires without it, so unset it.
     had_events = "_has_events" in vars(engine)
     event.listen(engine, "engine_disposed", call)
     if not had_events:
@@ -90,7 +90,7 @@ def on_dispose(engine: sa.Engine, method: Callable[[], None]) -> None:
 
 def watch_expunge(session: Session) -> None:
     """Count the unflushed changes that are discarded when the session is closed. Idempotent."""
-    _intercept(session, "expunge_all", _before_expunge_all)  # close() calls it first
+    _intercept(session, "expunge_all", _before_expunge_all)  # called at the start of close()
 
 
 def track(session: Session) -> None:
@@ -102,7 +102,7 @@ def track(session: Session) -> None:
 
 
 def _intercept(session: Session, method: str, before: Callable[..., tuple[Any, ...]]) -> None:
-    """Hook into a method that has no event. `before` receives the positional arguments and may replace them."""
+    """Wrap a session method that has no event. `before` receives its positional arguments and may replace them."""
     if method in vars(session):
         return
     reference = weakref.ref(session)
@@ -115,10 +115,10 @@ def _intercept(session: Session, method: str, before: Callable[..., tuple[Any, .
 
 
 def begin_before_savepoint(engine: object) -> None:
-    """If `engine` is a SQLite engine, send BEGIN before its first savepoint. Idempotent.
+    """On SQLite, make the engine send BEGIN before the first savepoint of a transaction. Idempotent.
 
-    Python's sqlite3 sends BEGIN only before the first write. An earlier savepoint becomes the transaction itself, and
-    releasing it commits.
+    Python's sqlite3 delays BEGIN until the first write. A savepoint created before then acts as the outermost
+    transaction, so releasing it would commit.
     """
     if not isinstance(engine, sa.Engine):
         return
@@ -163,7 +163,7 @@ def _is_app_session(session: Session) -> bool:
         return tracker.sessions.owns(session)
     for extension in tuple(_extensions):
         scoped = getattr(extension(), "session", None)
-        with suppress(RuntimeError):  # its scope needs an app context
+        with suppress(RuntimeError):  # the session's scope may require an app context
             if isinstance(scoped, scoped_session) and scoped.registry.has() and scoped() is session:
                 return True
     return False
@@ -255,7 +255,7 @@ def _on_rollback(session: Session) -> None:
     if queue is None or not queue.frames:
         return
     if queue.tracker is not None and len(queue.frames) == 1:
-        # Exclude the one object that a flush failed to write: the job sees that error.
+        # If a flush is failing, leave out the object that caused the failure, because the job already sees that error.
         unwritten = max(0, count_changes(session) - session._flushing)
         if unwritten or queue.writes or queue.queued():
             error = queue.error or (sys.exception() if session._flushing else None)
@@ -283,7 +283,7 @@ def _on_transaction_end(session: Session, transaction: SessionTransaction) -> No
 
 def listen_to_commit(connection: sa.Connection, jobs: Sequence[QueuedItem]) -> None:
     """Add a listener that stores queued jobs just before the connection commits, if any of the jobs can use it."""
-    # Adding a listener costs as much as the rest of a dispatch, so only the one that will be called is added.
+    # Adding a listener costs as much as the rest of a dispatch, so add one only if it will be used.
     if not any(job.handler.shares(job.item, connection.engine) for job in jobs):
         return
     if isinstance(connection.get_transaction(), sa.TwoPhaseTransaction):
@@ -301,8 +301,8 @@ def _listen_once(connection: sa.Connection, name: str, listener: Callable[..., N
 
 def _on_connection_commit(connection: sa.Connection) -> None:
     for queue in queues_on(connection):
-        # During the session's own commit its transaction is no longer active. If it is active, other code is committing
-        # a connection that the session has joined, and the session's jobs keep waiting.
+        # A session's transaction is inactive during its own commit. If it is still active, other code is committing a
+        # connection that the session has joined, so the session's jobs must keep waiting.
         if queue.frames and not queue.frames[0].transaction.is_active:
             _store_or_roll_back(queue, connection)
 

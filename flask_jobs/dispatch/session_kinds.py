@@ -16,7 +16,7 @@ from .sessions import SESSION_SETUP_ADVICE, Sessions
 
 
 class ScopedSessions(Sessions):
-    """Sessions of a `scoped_session`, with any scope."""
+    """Adapter for a `scoped_session`, regardless of its scope function."""
 
     def __init__(self, scoped: scoped_session[Session]) -> None:
         self._initial = scoped
@@ -56,7 +56,7 @@ class ScopedSessions(Sessions):
         return bind.engine if bind is not None else None
 
     def engines(self) -> Sequence[sa.Engine]:
-        """Return the engine of a `sessionmaker`. The engines of other factories are unknown until they are called."""
+        """Return the engine of a `sessionmaker`. Other kinds of factory do not expose their engines in advance."""
         factory = self._scoped.session_factory
         engine = self.engine() if isinstance(factory, sessionmaker) else None
         return () if engine is None else (engine,)
@@ -83,7 +83,7 @@ class ScopedSessions(Sessions):
 
 
 class FactorySessions(ScopedSessions):
-    """Sessions of a `sessionmaker`. The library loads rows in a private scope, which the app does not see."""
+    """Adapter for a `sessionmaker`. The library loads rows in its own session, which is hidden from the app."""
 
     def __init__(self, factory: sessionmaker[Session]) -> None:
         super().__init__(scoped_session(factory))
@@ -141,7 +141,7 @@ class FlaskSQLAlchemySessions(ScopedSessions):
         if not has_app_context():
             try:
                 self._scoped.registry.has()
-            except RuntimeError:  # sessions are scoped to the app context rather than the thread
+            except RuntimeError:  # the sessions are scoped to the app context, and none is active
                 return False
         return True
 
@@ -222,7 +222,7 @@ class LiteSessions(Sessions):
     def bound_connections(self) -> list[sa.Connection]:
         """Return the connections that the sessions are bound to or that `db.test_isolation()` uses."""
         options = self._extension.sessionmaker.kw
-        # `test_isolation()` sets this option, and patches each engine to return one connection.
+        # `test_isolation()` sets this option, and patches each engine to always return the same connection.
         patched = [each for each in self.engines() if "join_transaction_mode" in options and "connect" in vars(each)]
         return [engine.connect() for engine in patched] or _connections_in(options.get("bind"), options)
 
@@ -241,7 +241,7 @@ SessionOption = scoped_session[Session] | sessionmaker[Session]
 
 
 def of_extension(extension: Any) -> Sessions:
-    """Return the sessions of an extension that is initialised on the current app."""
+    """Return the session adapter for an extension that is initialised on the current app."""
     if isinstance(vars(extension).get("session"), scoped_session):
         return FlaskSQLAlchemySessions(extension)
     if hasattr(type(extension), "get_session") and hasattr(type(extension), "sessionmaker"):
@@ -253,7 +253,7 @@ def of_extension(extension: Any) -> Sessions:
 
 
 def of_option(session: SessionOption) -> Sessions:
-    """Return the sessions that were passed to `Jobs`."""
+    """Return the session adapter for the `session` argument of `Jobs`."""
     if isinstance(session, scoped_session):
         return ScopedSessions(session)
     if isinstance(session, sessionmaker):

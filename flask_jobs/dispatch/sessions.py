@@ -51,7 +51,7 @@ class Sessions(ABC):
 
     @abstractmethod
     def engine(self) -> sa.Engine | None:
-        """Return the engine of models without a bind key, or None if it is not known."""
+        """Return the default engine, used by models without a bind key, or None if it is unknown."""
 
     def binds(self) -> Mapping[Any, sa.Engine]:
         """Return the engines by bind key, or an empty mapping if there are no bind keys. Needs an app context."""
@@ -59,7 +59,7 @@ class Sessions(ABC):
 
     @abstractmethod
     def engines(self) -> Sequence[sa.Engine]:
-        """Return the engines that are known before a session is used."""
+        """Return the engines that can be determined without using a session."""
 
     def bound_connections(self) -> list[sa.Connection]:
         """Return the connections that all sessions share, as they do in a rollback fixture. Needs an app context."""
@@ -75,7 +75,7 @@ class Sessions(ABC):
         return session is not None and holds_write_lock(session, lambda engine: engine.dialect.name == "sqlite")
 
     def expire_rows(self) -> None:
-        """Expire the current session's instances, so that they are reloaded on next use. Keeps unflushed changes."""
+        """Expire the current session's instances so that they reload on next use. Unflushed changes are kept."""
         if (session := self.existing()) is None:
             return
         for state in session.identity_map.all_states():
@@ -97,7 +97,7 @@ class Sessions(ABC):
             session_events.watch_engine(engine)
 
     def on_dispose(self, method: Callable[[], None]) -> None:
-        """Call a bound method whenever an engine is disposed, as long as its object exists. Needs an app context."""
+        """Call a weakly referenced bound method whenever an engine is disposed. Needs an app context."""
         from . import session_events
 
         for engine in self.engines():
@@ -112,23 +112,23 @@ class NoSessions(Sessions):
         raise ConfigurationError(f"No SQLAlchemy session was found for this app. {SESSION_SETUP_ADVICE}")
 
     def existing(self) -> None:
-        """Return None."""
+        """Return None, because the app has no sessions."""
 
     def remove(self) -> None:
-        """Do nothing."""
+        """Do nothing, because there is no session to close."""
 
     @contextmanager
     def set_aside(self) -> Iterator[None]:
-        """Do nothing."""
+        """Do nothing, because there is no session to hide."""
         yield
 
     def engine(self) -> None:
-        """Return None."""
+        """Return None, because no engine is known."""
 
     def engines(self) -> Sequence[sa.Engine]:
-        """Return an empty sequence."""
+        """Return an empty sequence, because no engines are known."""
         return ()
 
     def factories(self) -> Sequence[SessionSource]:
-        """Return an empty sequence."""
+        """Return an empty sequence, because no session factories are known."""
         return ()

@@ -45,7 +45,7 @@ def on_execute(
     for queue in queues:
         if effect.defers:
             queue.frames[-1].written.add(connection.engine)
-        # While the session connects, the statement comes from a listener that will run again for the next transaction.
+        # Ignore statements run while the session connects. They come from listeners that run for every transaction.
         if queue.frames[0].transaction.is_active:
             queue.statements.add(effect)
         if effect.writes:
@@ -73,7 +73,7 @@ def _count_write(queue: CommitQueue, context: ExecutionContext, statement: str) 
 
 
 def on_error(failure: ExceptionContext) -> None:
-    """Stop counting a failed write, and detect whether the database has rolled back earlier writes too."""
+    """Remove a failed write from the write count, and detect whether the database rolled back earlier writes too."""
     connection, context = failure.connection, failure.execution_context
     if connection is None:
         return
@@ -86,7 +86,7 @@ def on_error(failure: ExceptionContext) -> None:
             continue
         if queue.last_write is not None and queue.last_write[1] is context:
             queue.last_write = None
-        # The job sees the error of the failed statement, but not the loss of the other rows in a bulk write.
+        # Keep counting a failed bulk write: the job sees the error, but may not realise that the other rows were lost.
         statement = failure.statement or ""
         is_single = statements.effect_of(statement, context).writes and not statements.is_bulk(statement, context)
         if is_single and frame.changed[connection.engine]:

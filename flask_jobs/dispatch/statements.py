@@ -14,9 +14,10 @@ from sqlalchemy.sql.visitors import iterate
 
 
 class Effect(NamedTuple):
-    """What a statement does.
+    """The effect of a statement on its transaction.
 
-    `defers`: later jobs wait for the commit. `pins`: a commit would release a lock or setting. `locks`: it locks rows.
+    If `defers` is true, jobs dispatched afterwards wait for the commit. If `pins` is true, a commit would release a
+    lock or reset a setting. If `locks` is true, the statement locks rows.
     """
 
     defers: bool = False
@@ -106,7 +107,7 @@ def first_word(statement: str) -> str:
 
 
 def reports_row_count(statement: str) -> bool:
-    """Whether a row count of 0 proves that the write changed nothing. SQLite updates the count late for RETURNING."""
+    """Whether a row count of 0 proves that nothing changed. With RETURNING, SQLite only sets the count later."""
     return first_word(statement) in ("INSERT", "UPDATE", "DELETE") and _RETURNING.search(statement) is None
 
 
@@ -138,7 +139,7 @@ def autocommits(connection: sa.Connection) -> bool:
 
 
 def has_rolled_back(connection: sa.Connection, error: BaseException) -> bool:
-    """Whether the database rolled back on this error, so that the next statement begins a new transaction."""
+    """Whether this error made the database roll back, so that the next statement begins a new transaction."""
     raw: Any = connection.connection.dbapi_connection
     if connection.dialect.name == "sqlite":
         return not getattr(raw, "in_transaction", True)
@@ -159,7 +160,7 @@ def has_hidden_write(connection: sa.Connection) -> bool:
 
 
 def is_aborted(connection: sa.Connection) -> bool:
-    """Whether PostgreSQL would turn a COMMIT into a rollback. Its drivers raise no error when this happens."""
+    """Whether PostgreSQL has aborted the transaction. A COMMIT would then roll back without raising an error."""
     if connection.closed or connection.invalidated:
         return False
     info = getattr(connection.connection.dbapi_connection, "info", None)

@@ -7,11 +7,11 @@ ends, its jobs
 - are otherwise stored after the COMMIT, when the session is free again;
 - or are discarded, if the transaction was rolled back, or ended without the commit that its changes needed.
 
-The session's own outermost transaction counts. A session may join a transaction that began on its connection, as in the
-usual fixture of a test suite. The session's commit then stores its jobs, in the outer transaction if the driver can use
-that connection, else outside it. A two-phase transaction stores the jobs before it is prepared.
+Jobs wait for the session's own outermost transaction. If the session has joined an external transaction, as in a
+typical test fixture, the session's commit still stores its jobs. They are stored in the external transaction if the
+driver can use its connection, and separately otherwise. A two-phase transaction stores the jobs before it is prepared.
 
-This module does not import SQLAlchemy, which is slow to import, and which an app with jobs in Redis may not need.
+This module does not import SQLAlchemy, because it is slow to import and apps that use Redis may not need it.
 """
 
 from __future__ import annotations
@@ -39,12 +39,12 @@ _deferring: ContextVar[tuple[object, ...]] = ContextVar("flask_jobs.deferring", 
 
 
 def is_commit_ahead(session: Session | None, handler: CommitHandler[Item]) -> bool:
-    """Whether there is a current or future transaction whose commit the handler's jobs could wait for."""
+    """Whether the handler's jobs can be deferred, either to the open transaction or to a future one."""
     return (session is not None and session.in_transaction()) or handler in _deferring.get()
 
 
 def must_wait(session: Session | None, handler: CommitHandler[Item], *, call: bool | None, default: bool) -> bool:
-    """Whether a job must wait for the commit. `call` and `default` are the caller's and the job's `after_commit`.
+    """Whether a job must wait for the commit, given the `after_commit` of the `call` and the job's `default`.
 
     `call=True` waits for any open transaction, while `default=True` only waits if the transaction has written. Jobs
     never wait for a transaction that was rolled back, even if the session has not left it yet.
@@ -61,14 +61,14 @@ def must_wait(session: Session | None, handler: CommitHandler[Item], *, call: bo
 def defer(session: Session, handler: CommitHandler[Item], items: Sequence[Item], *, call: bool | None = None) -> None:
     """Queue the jobs for the session's outermost commit. `call` is the `after_commit` passed by the caller.
 
-    Begins a transaction if none is open, so that an event fires however it ends. SQLAlchemy emits no SQL for this.
+    Begins a transaction if none is open, so that a commit, rollback or close always fires an event. This emits no SQL.
     """
     from . import session_events
 
     if not session.in_transaction():
         session_events.watch(session)
         session.begin()
-    untyped_handler = cast("CommitHandler[object]", handler)  # the handler only ever gets its own items back
+    untyped_handler = cast("CommitHandler[object]", handler)  # a handler only receives items that it queued
     queue = _queue_of(session)
     if not queue.has_jobs:
         session_events.watch_expunge(session)
@@ -86,7 +86,7 @@ def _check_response(queue: CommitQueue, response: Response) -> Response:
 
 
 def watch_request_errors(app: Flask, find_session: Callable[[], Session | None]) -> None:
-    """Discard a request's deferred jobs if it raises an exception and does not commit."""
+    """Discard a request's deferred jobs if the request raises an exception without committing."""
     handle_user_exception = app.handle_user_exception
 
     def mark_failed(*_: object, **__: object) -> None:
@@ -104,7 +104,7 @@ def watch_request_errors(app: Flask, find_session: Callable[[], Session | None])
 
 
 def queued_for(session: Session | None, handler: CommitHandler[Item]) -> list[Item]:
-    """Return this handler's jobs that wait for the session's commit."""
+    """Return this handler's jobs that are waiting for the session to commit."""
     queue: CommitQueue | None = None if session is None else session.info.get(QUEUE)
     if queue is None:
         return []
@@ -113,7 +113,7 @@ def queued_for(session: Session | None, handler: CommitHandler[Item]) -> list[It
 
 @contextmanager
 def deferring(handler: CommitHandler[Item]) -> Iterator[None]:
-    """Defer the handler's jobs until the next commit within this block. Individual dispatches can override this."""
+    """Within this block, defer the handler's jobs until the next commit, unless a dispatch opts out."""
     token = _deferring.set((*_deferring.get(), handler))
     try:
         yield
@@ -148,7 +148,7 @@ def close_streams(session: Session) -> bool:
     for cursor in [context.cursor for context in (stream() for stream in streams) if context is not None]:
         cursor.close()
     if streams:
-        gc.collect()  # a loop that was left early may leave its result in a reference cycle
+        gc.collect()  # breaking out of a loop may leave its result in a reference cycle
     return any(stream() for stream in streams)
 
 
@@ -166,7 +166,7 @@ def is_pinned(session: Session) -> bool:
 
 
 def _holds_state(session: Session, queue: CommitQueue) -> bool:
-    """Whether the transaction holds a lock or setting, or the app has obtained its connection to configure it."""
+    """Whether the transaction holds a lock or setting. Assumed if the app has accessed the session's connection."""
     for engine, connection in queue.connections.items():
         defaults = {QUEUE, *engine.get_execution_options(), *getattr(session, "execution_options", ())}
         if not queue.statements or not defaults.issuperset(connection.get_execution_options()):
@@ -175,13 +175,13 @@ def _holds_state(session: Session, queue: CommitQueue) -> bool:
 
 
 def holds_server_state(session: Session) -> bool:
-    """Whether a commit would release the app's row locks or transaction settings. SQLite has neither."""
+    """Whether a commit would release the app's row locks or reset its settings. Always false on SQLite."""
     queue = _queue_of(session)
     return _holds_state(session, queue) and any(engine.dialect.name != "sqlite" for engine in queue.connections)
 
 
 def roll_back_if_aborted(session: Session) -> None:
-    """Roll back a transaction that PostgreSQL has aborted after an error that the app has caught."""
+    """Roll back the transaction if PostgreSQL aborted it because of an error that the app caught."""
     from . import session_events
 
     if session.in_transaction() and session_events.is_aborted(queue := _queue_of(session)):
@@ -246,14 +246,14 @@ def open_connection(session: Session | None, is_shared: Callable[[sa.Engine], bo
 
 
 def _has_begun(connection: sa.Connection | None) -> bool:
-    # On SQLite a SELECT … FOR UPDATE counts as written, but begins no transaction and locks nothing.
+    # A SELECT … FOR UPDATE is tracked as a write, but on SQLite it neither begins a transaction nor takes a lock.
     if connection is None or connection.closed:
         return False
     return bool(getattr(connection.connection.driver_connection, "in_transaction", True))
 
 
 def _queue_of(session: Session) -> CommitQueue:
-    """Return the session's commit queue, updated with its open transaction. Starts watching the session if needed."""
+    """Return the session's up-to-date commit queue, and start watching the session if necessary."""
     queue: CommitQueue | None = session.info.get(QUEUE)
     if queue is not None and queue.frames:
         return queue

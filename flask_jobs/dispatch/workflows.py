@@ -81,12 +81,12 @@ class WorkflowDispatcher:
         return self._batch(connection, driver, Dispatched(batch_id, Status.PUSHED, connection=connection.settings.name))
 
     def restore_batch(self, batch_id: str, connection: str | None) -> results.Batch:
-        """Rebuild a `Batch` that a step or job returned. The batch may have been pruned since."""
+        """Rebuild a `Batch` from the stored result of a step or job. The batch may since have been pruned."""
         named = self._builder.connection_for(None, Options(connection=connection), batch_id)
         return self._batch(named, _require_batches(named), Dispatched(batch_id, Status.PUSHED, connection=connection))
 
     def add_to_batch(self, batch_id: str, jobs: Iterable[Job], options: Options) -> int:
-        """Push more members into a batch immediately, and return how many were stored."""
+        """Add jobs to a batch immediately, and return how many were stored."""
         connection = self._builder.connection_for(None, options, batch_id)
         members = self._builder.build_members(jobs, batch_id, connection, options)
         package = BatchPush(batch_id, members)

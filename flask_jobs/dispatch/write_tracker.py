@@ -27,9 +27,9 @@ _MIN_DETACHED = 1_000
 
 @dataclass(frozen=True, slots=True)
 class Loss:
-    """Changes or jobs that cannot be committed.
+    """Describes database changes or deferred jobs that can no longer be committed.
 
-    `error` is the error that caused a rollback. `is_rollback` means that the app itself rolled back.
+    `error` is the error that caused a rollback. `is_rollback` indicates that the app itself rolled back.
     """
 
     cause: str
@@ -71,7 +71,7 @@ _USE_A_SAVEPOINT = "Put statements that may fail, or that you may want to undo, 
 
 
 def rolled_back(error: BaseException | None, *, by_app: bool) -> Loss:
-    """Describe a rollback. Only the error's class is included, because database errors quote their parameters."""
+    """Describe a rollback. Omits the error message, because database errors include the statement's parameters."""
     cause = "the transaction was rolled back" + ("" if error is None else f" after {type(error).__name__}")
     return Loss(cause, _USE_A_SAVEPOINT, error, is_rollback=by_app)
 
@@ -143,19 +143,19 @@ class WriteTracker:
             self.add(CLOSED)
 
     def on_merge(self, row: object) -> None:
-        """Detect the merge of a deleted row's placeholder, which would insert the row again."""
+        """Detect when a deleted row's placeholder is merged into a session, which would re-insert the row."""
         if any(row is deleted for deleted in self.deleted_rows.values()):
             self.add(_DELETED)
         elif self._detached and (state := _state_of(row)).key is None:
             self._detached.pop(state, None)
 
     def on_save(self, rows: Iterable[object]) -> None:
-        """Stop tracking detached instances whose changes are about to be saved through `rows`."""
+        """Stop tracking the detached copies of `rows`, because their changes are about to be saved."""
         for state in map(_state_of, rows if self._detached else ()):
             self._detached.pop(state.key or state, None)
 
     def find_losses(self, committed: Session | None) -> list[Loss]:
-        """Return all losses since `reset`, including what would be lost if only this session is committed."""
+        """Return the changes lost since `reset`, assuming that only the session `committed` will be committed."""
         losses = list(self._losses.values())
         others = ((session, queue) for session, queue in self.open_sessions.items() if session is not committed)
         if any(queue.needs_commit or count_changes(session) for session, queue in others):
@@ -171,7 +171,7 @@ class WriteTracker:
         return losses
 
     def find_unintended_loss(self) -> Loss | None:
-        """Return any loss that was not caused by the job's own `rollback()`. Called after the job returns."""
+        """Detect changes that the finished job has lost, other than by calling `rollback()` itself."""
         session = self.sessions.existing()
         if session in self.open_sessions:
             queue = self.open_sessions[session]
@@ -188,7 +188,7 @@ class WriteTracker:
         }
 
     def end_transactions(self, *, has_failed: bool) -> None:
-        """Store or discard the jobs that still wait for a commit, before the outcome of the attempt is final."""
+        """Store or discard any jobs that are still deferred. Called before the attempt's outcome is finalized."""
         self.is_strict = False
         for session, queue in list(self.open_sessions.items()):
             queue.has_failed |= has_failed
@@ -197,7 +197,7 @@ class WriteTracker:
 
 
 def start_tracking(sessions: AppSessions) -> WriteTracker:
-    """Track the app's sessions for the rest of this `contextvars.Context`."""
+    """Start tracking writes to the app's sessions in the current `contextvars.Context`."""
     tracker = WriteTracker(sessions)
     current_tracker.set(tracker)
     return tracker
@@ -208,7 +208,7 @@ def _is_alive(state: InstanceState[Any]) -> bool:
 
 
 def _is_unsaved(state: InstanceState[Any]) -> bool:
-    """Whether a detached object has unsaved changes. For a garbage-collected object, any assignment counts."""
+    """Whether a detached instance has unsaved changes. Once it is garbage collected, any assignment counts as one."""
     if state.session_id is not None or not (state.modified or state.key is None):
         return False
     return state.key is None or not _is_alive(state) or any(each.history.has_changes() for each in state.attrs)

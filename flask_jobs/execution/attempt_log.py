@@ -18,15 +18,15 @@ DONE, SKIPPED, FAILED, RETRIED, RELEASED = OUTCOMES = ("done", "skipped", "faile
 
 _ERRORS = {Event.ERROR, Event.TIMED_OUT, Event.WORKER_DIED}
 
-# marshal is safe because both processes run as the same user. This format is the same in all Python versions.
+# The marshal format version, supported by all Python versions. marshal is safe, as both processes run as the same user.
 _FORMAT = 4
 
 
 class EndedAttempt(NamedTuple):
     """An attempt that the store has settled.
 
-    `due` and `started` are timestamps on the store's clock; `due` is 0 if unknown. The attempt ran for `seconds`.
-    `cause` is set for a permanent failure. `body` is empty unless the connection keeps job arguments.
+    `due` and `started` are timestamps on the store's clock. `due` is 0 if unknown. `seconds` is the duration. `cause`
+    is set for a permanent failure. `body` is empty unless the connection keeps job arguments.
     """
 
     id: str
@@ -50,7 +50,8 @@ _FIELD_COUNT = len(EndedAttempt._fields)
 class AttemptLog:
     """Sends finished attempts to the supervisor, with one message per group of settlements. Thread-safe.
 
-    `send` must not block, and returns whether the message fit. Attempts that do not fit are counted and dropped.
+    `send` must not block, and returns False if there is no room for the message. Unsent attempts are counted and
+    dropped.
     """
 
     def __init__(self, send: Callable[[bytes], bool], *, keep_fields: bool = False) -> None:
@@ -68,7 +69,7 @@ class AttemptLog:
         if not rows:
             return
         with self._lock:
-            # If the message does not fit, drop the bodies rather than the attempts.
+            # If the message is too large, retry without the job bodies before dropping any attempts.
             if self._send_rows(rows) or (self._keep_fields and self._send_rows([(*row[:-1], "") for row in rows])):
                 self._lost = 0
             else:
@@ -79,9 +80,9 @@ class AttemptLog:
 
 
 def read_attempts(message: bytes) -> tuple[int, Sequence[EndedAttempt]]:
-    """Parse a message. Return the number of attempts previously dropped for lack of space, and the new attempts."""
+    """Parse a message into the number of attempts dropped for lack of space and the list of new attempts."""
     lost, rows, *_ = marshal.loads(message)
-    if max(map(len, rows), default=0) > _FIELD_COUNT:  # sent by a worker of a later release
+    if max(map(len, rows), default=0) > _FIELD_COUNT:  # extra fields from a newer worker
         rows = [row[:_FIELD_COUNT] for row in rows]
     return lost, list(map(_as_attempt, rows))
 

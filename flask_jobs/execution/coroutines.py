@@ -38,9 +38,8 @@ def _run_awaitable(awaitable: Awaitable[object], *, limit: float) -> object:
     """Run the awaitable on an event loop, then cancel leftover tasks. `limit` is in seconds, and 0 means no limit.
 
     Uses the loop of `shared_event_loop` if there is one, and a new loop otherwise. The awaitable gets a copy of the
-    caller's context variables. At the limit it is cancelled and `JobTimeout` is raised, even if it handles the
-    cancellation. If this thread is already running a loop, the awaitable runs in a separate thread, because loops
-    cannot be nested.
+    caller's context variables. On timeout, it is cancelled and `JobTimeout` is raised even if it suppresses the
+    cancellation. If this thread is already running a loop, a separate thread is used, because loops cannot be nested.
     """
     if _is_in_event_loop():
         with ThreadPoolExecutor(1) as pool:
@@ -91,7 +90,7 @@ class _SharedLoop:
             runner.close()
 
     def _open(self) -> asyncio.Runner:
-        # A job can get the thread's current loop and close it.
+        # A job may have closed the loop itself.
         if self._runner is None or self._runner.get_loop().is_closed():
             self._runner = asyncio.Runner()
         return self._runner
@@ -116,7 +115,7 @@ async def _cancel_leftover_tasks() -> None:
 
     Tasks from installed packages keep running, because they manage client connections that the next job needs.
     """
-    await asyncio.sleep(0)  # lets dropped generators start closing, each in a task
+    await asyncio.sleep(0)  # let abandoned async generators start their cleanup tasks
     this = asyncio.current_task()
     while leftover := [task for task in asyncio.all_tasks() if task is not this and not _is_third_party(task)]:
         for task in leftover:
@@ -137,7 +136,7 @@ def _file_of(task: asyncio.Task[Any]) -> str | None:
 
 
 def _signal_wakeup_fd() -> int:
-    """Return the file descriptor that signals write to, or -1. An event loop with signal handlers sets one."""
+    """Return the signal wakeup file descriptor, or -1. An event loop sets one when it has signal handlers."""
     if threading.current_thread() is not threading.main_thread():
         return -1
     descriptor = signal.set_wakeup_fd(-1)

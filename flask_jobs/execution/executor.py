@@ -56,7 +56,7 @@ class JobLoader:
 
 @dataclass(frozen=True, slots=True)
 class AttemptScope:
-    """The app context, sessions and tracing span around an attempt. `run_in_span` is None unless the app traces."""
+    """Provides an attempt's app context, sessions and tracing span. `run_in_span` is None if tracing is off."""
 
     new_context: ContextFactory
     remove_sessions: Callable[[], None]
@@ -96,7 +96,7 @@ class Executor:
         try:
             Context().run(call_in_app, reservation, attempt, run.run_cleanups)
         except BaseException as error:  # an error while creating the app context also fails the attempt
-            if run.outcome is not None:  # the attempt had ended: this is a KeyboardInterrupt during the teardown
+            if run.outcome is not None:  # a KeyboardInterrupt during teardown, after the attempt ended
                 raise
             run.end(Raised(error))
         options = run.options or resolve_retries(self._loader.retry_options(reservation.envelope), defaults)
@@ -150,7 +150,7 @@ class Executor:
         return self._app.resumption.decode(envelope)
 
     def _start_redacting(self, envelope: Envelope) -> Redactor | None:
-        """Redact the job's sensitive values for the rest of this `Context`."""
+        """Start redacting the job's sensitive values in the current `contextvars.Context`."""
         redactor = self._loader.find_redactor(envelope)
         current_redactor.set(redactor)
         return redactor
@@ -158,7 +158,7 @@ class Executor:
     def run_hook(
         self, reservation: Reservation, error: BaseException, *, timer: Timer, limit: HookLimit, driver: Driver
     ) -> Hook:
-        """Rebuild the job in a fresh context, call its `failed(error)`, and return how the call ended. Never raises.
+        """Rebuild the job in a fresh context, call its `failed(error)`, and return the outcome. Never raises.
 
         `limit` is called right before the hook and returns the time limit in seconds, or 0 for no limit. `driver` is
         queried for the job's checkpoints if one of the job's rows was deleted.
@@ -203,7 +203,7 @@ class Executor:
     ) -> None:
         """Run `call` in a fresh app context, remove its sessions, and run the middleware's cleanups.
 
-        `call` returns the error that teardown functions receive. `run_cleanups` returns whether there were any.
+        `call` returns the error to pass to teardown functions. `run_cleanups` returns whether any cleanups ran.
         """
         context = self._scope.new_context()
         context.__enter__()
@@ -239,7 +239,7 @@ class Attempt:
     sentry_scope: sentry.SentryScope | None = None
 
     def run_undo(self) -> None:
-        """Free the slots reserved for a job that will not be released. Never raises, since they expire anyway."""
+        """Free the slots reserved for a retry that will not happen. Never raises, as the slots expire anyway."""
         for call in self.undo:
             try:
                 call()

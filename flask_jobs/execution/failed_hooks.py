@@ -25,7 +25,7 @@ logger = logging.getLogger(__name__)
 
 
 class FailedHooks:
-    """Calls `failed()` within the job's own time limit, and records in the store how the call ended.
+    """Calls `failed()` within the job's own time limit, and records the call's outcome in the store.
 
     `requests` holds the ids of failed jobs whose workers died before calling the hook. Other threads may add ids.
     `on_call` is called after each request is processed.
@@ -75,7 +75,7 @@ class FailedHooks:
             self._on_call()
 
     def call_remaining(self) -> None:
-        """Call all requested hooks when the worker stops. If the store is unavailable, leave them to another worker."""
+        """Call any pending hooks at worker shutdown. If the store is unavailable, leave them to another worker."""
         try:
             self.call_requested()
         except (ConnectionLost, StoreRefused) as error:
@@ -126,7 +126,7 @@ def _may_have_hook(attempt: Attempt) -> bool:
     if attempt.job is None:
         if isinstance(attempt.outcome, Unretryable) and isinstance(attempt.outcome.error, JobStopped):
             return True
-        # A job that failed because it cannot be rebuilt cannot be rebuilt for its hook either.
+        # If the job failed because it could not be rebuilt, rebuilding it for the hook would fail too.
         return not isinstance(attempt.outcome, Unretryable | NewerThanWorker | UnknownJobName)
     return type(attempt.job).failed is not Job.failed
 
@@ -142,7 +142,7 @@ _SUPERVISOR_ERRORS = (JobStopped, JobTimeout, WorkerDied, MaxAttemptsExceeded)
 
 
 def _error_of(failed: FailedJob) -> BaseException:
-    """Rebuild the stored error. An unknown exception class is replaced by a `MaxAttemptsExceeded` that mentions it."""
+    """Rebuild the stored error. If its class is unknown, return a `MaxAttemptsExceeded` that mentions the class."""
     name = failed.error.type.rpartition(".")[2]
     known: dict[str, type[BaseException]] = {error.__name__: error for error in _SUPERVISOR_ERRORS}
     if name in known:

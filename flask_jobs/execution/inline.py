@@ -20,7 +20,7 @@ from .reporter import OutcomeReporter
 from .runner import FinishedJob, HeldJob, JobRunner
 from .timeouts import SignalTimer, can_use_signals
 
-# The job runs in the caller's code, which must not be interrupted unless the job itself sets a time limit.
+# Inline jobs run inside the caller's code, so they have no time limit unless they set their own.
 _NO_TIMEOUT = WorkerDefaults(timeout=None)
 
 
@@ -30,7 +30,8 @@ def run_inline(
     """Run and settle the job now. Returns the store's result and, if the job failed, the error to raise.
 
     The first error fails the job, because there is no worker to retry it. A timeout is returned as `TimeoutError`, so
-    that ``except Exception`` in the caller catches it. `fallback_timer` is used where signals cannot interrupt a job.
+    that the caller can catch it with ``except Exception``. `fallback_timer` is used where signals cannot interrupt a
+    job.
     """
     timer_context: AbstractContextManager[Timer] = SignalTimer() if can_use_signals() else nullcontext(fallback_timer)
     with timer_context as timer:
@@ -40,7 +41,7 @@ def run_inline(
         finished = worker.runner.decide(HeldJob(reservation), _without_retry(attempt))
         settled = worker.settle(finished)
     if isinstance(attempt.outcome, Interrupted):
-        # The worker that runs the calling job is stopping, so the calling job is interrupted as well.
+        # This job was dispatched from another job whose worker is stopping, so interrupt the outer job as well.
         raise JobInterrupted(attempt.outcome.reason)
     if isinstance(attempt.outcome, TimedOut):
         return settled, _timeout_error(reservation, attempt.outcome)
@@ -87,7 +88,7 @@ def _without_retry(attempt: Attempt) -> Attempt:
 
 
 def _timeout_error(reservation: Reservation, outcome: TimedOut) -> TimeoutError:
-    # The limit that was exceeded may belong to the calling job. `outcome.error` identifies the limit.
+    # The time limit that was exceeded may be an outer job's. `outcome.error` says which one it was.
     own = f" (time limit {outcome.limit:g} s)" if outcome.limit else ""
     error = TimeoutError(f"{reservation.envelope.name}{own} was stopped: {outcome.error}")
     error.__cause__ = outcome.error

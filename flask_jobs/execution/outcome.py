@@ -20,10 +20,10 @@ class Skipped:
 
 @fast_dataclass
 class Released:
-    """The job is released back to its queue.
+    """The job was released back to its queue.
 
-    `started` means that `handle()` had started and the worker was not stopping. `spends` means that the release uses an
-    attempt even if `handle()` had not started.
+    `started` indicates that `handle()` had started and the worker was not stopping. `spends` indicates that the release
+    counts as an attempt even if `handle()` had not started.
     """
 
     delay: float
@@ -83,7 +83,7 @@ class Refused:
 
 @fast_dataclass
 class UnknownJobName:
-    """The job's name is not registered on this worker. A worker running different code may know it."""
+    """The job's name is not registered on this worker. A worker running different code may be able to run it."""
 
     error: BaseException
 

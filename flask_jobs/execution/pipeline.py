@@ -37,8 +37,8 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-# Extra seconds before the timer interrupts a coroutine. The event loop cancels the coroutine at its limit; the timer is
-# only for one that blocks the loop or ignores the cancellation.
+# Extra seconds before the timer interrupts an async job. The event loop normally cancels the job on timeout, so the
+# timer only fires if the job blocks the loop or ignores the cancellation.
 GRACE = 1.0
 
 # `current_job.stopping` becomes true when the remaining time falls to this fraction of the time limit or to this many
@@ -54,7 +54,7 @@ class Timer(Protocol):
 
 
 def untimed(limit: float, body: Callable[[], None], *, grace: float = 0) -> None:
-    """Call `body` without enforcing its limit."""
+    """Call `body` without enforcing a time limit."""
     body()
 
 
@@ -163,7 +163,7 @@ class JobRun:
         if self._interruption is not None and not isinstance(error, JobTimeout | JobInterrupted):
             error = self._interruption
         if error is None and self.checkpoints is not None and self.checkpoints.is_half_done:
-            error = self._body_error  # swallowing an error does not complete the job's work
+            error = self._body_error  # the job did not finish, even if middleware swallowed its error
         outcome = self._outcome_of_return() if error is None else self._outcome_of(error)
         if isinstance(outcome, Skipped) and not self.has_started:
             outcome = self._reject_skip_after_checkpoint(outcome)
@@ -177,7 +177,7 @@ class JobRun:
     def end(self, outcome: Outcome) -> None:
         """Set the outcome of the attempt."""
         self.outcome = outcome
-        # Tell the supervisor now that the job must not run again: later code may fail or exit the process.
+        # If the job must not run again, tell the supervisor now, because later code may fail or exit the process.
         match outcome:
             case Done():
                 self._worker.scoreboard.job_done()
@@ -185,7 +185,7 @@ class JobRun:
                 self._worker.scoreboard.job_done(skipped=True)
 
     def has_checkpoint(self, *, surely: bool = False) -> bool:
-        """Whether an earlier attempt passed a checkpoint. `surely` excludes a first step whose commit is uncertain."""
+        """Whether an earlier attempt reached a checkpoint. See `Resumption.has_checkpoint` for `surely`."""
         return self.skip_rules.has_checkpoint(surely=surely)
 
     def has_yielded(self) -> bool:
@@ -193,7 +193,7 @@ class JobRun:
         return self.skip_rules.has_yielded()
 
     def reload_rows(self) -> None:
-        """Reload the job's model instances and expire the rest. A deleted row is handled as it is at job start."""
+        """Reload the job's model instances and expire all other instances. Handles deleted rows as at job start."""
         reload, context = partial(self._app.reload_rows, self.reservation.envelope), self._outer_context
         if context is not None and self.writes is not None:
             find_session = self.writes.sessions.existing
@@ -207,10 +207,10 @@ class JobRun:
 
     @contextlib.contextmanager
     def waiting_for_store(self) -> Iterator[Callable[[float], None]]:
-        """Yield a `sleep` function for use after the time limit. Only a forced shutdown interrupts it.
+        """Yield a `sleep` function that ignores the job's time limit. Only a forced shutdown interrupts it.
 
-        The supervisor then treats the worker as waiting to settle a job. That state persists after an error, because
-        killing the worker for its expired lease would refund the attempt.
+        The supervisor then treats the worker as waiting to settle a job. This state persists after an error. Otherwise
+        the worker could be killed for its expired lease, and the attempt would not be counted.
         """
 
         def sleep(seconds: float) -> None:
@@ -232,12 +232,12 @@ class JobRun:
         self._report(progress)
 
     def should_yield(self) -> bool:
-        """Whether the worker is stopping or half of the time limit has elapsed."""
+        """Whether the worker is stopping or half of the job's time limit has elapsed."""
         assert self.options is not None
         return self._worker.is_stopping() or clock.monotonic() >= self._deadline - self.options.timeout / 2
 
     def should_stop(self) -> bool:
-        """Whether the worker is stopping or the time limit is near."""
+        """Whether the worker is stopping or the job is close to its time limit."""
         if self._worker.is_stopping():
             return True
         limit = self.options.timeout if self.options is not None else 0.0
@@ -274,10 +274,10 @@ class JobRun:
         return has_cleanups
 
     def undo_calls(self) -> tuple[Callable[[], object], ...]:
-        """Return the functions to call if the job is not released."""
+        """Return the functions that free the job's reserved slots, to be called unless the job is released."""
         if self.has_started or not _may_have_booked(self.reservation):
             return tuple(self.undo)
-        # An earlier attempt may have reserved a rate limit slot that this attempt ended without using.
+        # Also free any rate limit slot that an earlier attempt reserved and this attempt did not use.
         return (*self.undo, self._cancel_booking)
 
     def _cancel_booking(self) -> None:
@@ -347,22 +347,22 @@ class JobRun:
             return
         if isinstance(self.driver, HoldsKeys) and not self.driver.give_back_key(self.reservation):
             raise JobInterrupted("its lease passed to another worker before its body started")
-        # The instances were loaded while the key was held, so later changes did not dispatch a new job.
+        # Changes made while the key was held did not dispatch a new job, so reload the instances to pick them up.
         self.reload_rows()
 
     def _call_backoff(self, options: JobOptions) -> None:
-        """Replace the job's `backoff()` with its return value. The call may hang, so the job's time limit applies."""
+        """Call the job's `backoff()` under its time limit, in case it hangs, and store the result in `options`."""
 
         def call() -> None:
             self.options = options.with_backoff_for(self.reservation.attempt)
 
-        if self.options is options or self.options is None:  # if the call fails, `policy` must not retry it untimed
+        if self.options is options or self.options is None:  # keeps `policy` from calling it without a time limit
             self.options = replace(options, backoff=None)
         self._worker.scoreboard.timer_started(options.timeout, self.options.json_text)
         self._worker.timer(options.timeout, call)
 
     def _call_backoff_again(self, options: JobOptions) -> None:
-        """Call `backoff()` again after a failure, while models can still be loaded. Its value may have changed."""
+        """Refresh the `backoff()` value after a failure, while models can still be loaded."""
         if not callable(options.backoff):
             return
         try:

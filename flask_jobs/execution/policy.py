@@ -1,8 +1,7 @@
-"""Decides how to settle a job after an attempt, from the reservation, the outcome, the job's options and the time.
+"""Decides how to settle a job after an attempt, based on the reservation, outcome, job options and current time.
 
-The store counts an attempt when the job is popped, so that a crash cannot hide the attempt. A settlement refunds the
-attempt if `handle()` did not start, if a stopping worker interrupted it, or if this worker's code cannot rebuild the
-job.
+The store counts an attempt when the job is popped, so that crashes are counted too. The count is decremented again if
+`handle()` did not start, if a stopping worker interrupted it, or if this worker's code cannot rebuild the job.
 """
 
 from __future__ import annotations
@@ -116,7 +115,7 @@ def decide(
 
 
 def postpone_failure(fail: Fail, now: float) -> Release:
-    """Release a job instead of failing it, because it may have finished. The attempt is not refunded."""
+    """Release a job instead of failing it, because it may in fact have finished. The attempt still counts."""
     reservation = fail.reservation
     entry = fail.entry or Entry(Event.ERROR, now, reservation.attempt, fail.error.message)
     return Release(reservation, NOW, replace(fail.counters, attempts=reservation.attempt), entry)
@@ -143,17 +142,17 @@ def refuse(reservation: Reservation, options: JobOptions, now: float) -> Refused
 
 
 def has_started_before(reservation: Reservation) -> bool:
-    """Whether an earlier attempt started `handle()`. Middleware can use up attempts by releasing the job earlier."""
+    """Whether an earlier attempt started `handle()`. Attempts used up by middleware releases are ignored."""
     counters, entries = reservation.counters, reservation.history
     next_attempts = [*(entry.attempt for entry in entries[1:]), reservation.attempt]
     spent = [after > entry.attempt for entry, after in zip(entries, next_attempts, strict=False) if _is_blocked(entry)]
-    # The history may be truncated. Assume that the dropped releases were like the remaining ones.
+    # The history may be truncated. Assume that the missing releases resemble the ones still recorded.
     by_releases = counters.releases if spent and all(spent) else min(sum(spent), counters.releases)
     return bool(counters.errors or counters.interruptions) or reservation.attempt - 1 > by_releases
 
 
 def has_yielded(reservation: Reservation) -> bool | None:
-    """Whether the last attempt that started ended by yielding. Returns None if the history was truncated past it."""
+    """Whether the last attempt to start `handle()` yielded, or None if it is no longer in the history."""
     entries = reservation.history
     latest = next(
         (each for each in reversed(entries) if not _is_blocked(each) and each.event not in _NOT_REBUILT), None
@@ -186,7 +185,9 @@ def final_error(outcome: Outcome, record: ErrorRecord) -> BaseException:
 
 
 def _attempt_limit(reservation: Reservation, options: JobOptions) -> int:
-    """Return the attempt limit, or 0 for no limit. A deadline overrides the default limit but not an explicit one."""
+    """Return the attempt limit, or 0 for none. `retry_until` lifts the limit unless `max_attempts` is set
+    explicitly.
+    """
     if reservation.retry_until is not None and not options.sets_attempts:
         return 0
     return options.max_attempts
@@ -251,7 +252,7 @@ def _after_error(case: _Case, error: BaseException, event: Event, reason: str) -
 
 
 def _has_died_before(reservation: Reservation) -> bool:
-    """Whether a worker or its host has died while holding this job."""
+    """Whether a worker or its host has previously died while holding this job."""
     return any(entry.event in (Event.WORKER_DIED, Event.LEASE_EXPIRED) for entry in reservation.history)
 
 
@@ -302,7 +303,7 @@ def _after_interruption(case: _Case, reason: str) -> Settlement:
 
 
 def _leave_to_other_worker(case: _Case, error: BaseException, event: Event, delays: tuple[float, ...]) -> Settlement:
-    """Release the job for a worker running different code, or fail it once `delays` is exhausted."""
+    """Release the job so that a worker with different code can run it. Fail it once `delays` is exhausted."""
     counters = case.reservation.counters.plus(attempts=-1)
     reason = history.summary(error)
     releases = _releases_for(event, case.reservation)
@@ -312,7 +313,7 @@ def _leave_to_other_worker(case: _Case, error: BaseException, event: Event, dela
 
 
 def _releases_for(event: Event, reservation: Reservation) -> int:
-    """How many times the job was released for this event since a worker last rebuilt it."""
+    """Count the job's releases for this event since a worker last rebuilt the job successfully."""
     count = 0
     for entry in reversed(reservation.history):
         if entry.event not in _NOT_REBUILT:

@@ -14,14 +14,14 @@ from .executor import Attempt, AttemptAndSettlement
 from .outcome import Interrupted, Skipped, TimedOut
 
 LEASE_LOST_REASON = "its lease had passed to another worker"
-"""Why the store rejected a settlement."""
+"""The reason reported when the store rejects a settlement."""
 
 CallFailed = Callable[[Attempt, Fail, BaseException], None]
 """Calls the `failed()` method of a permanently failed job."""
 
 
 class OutcomeReporter:
-    """Reports attempts from the process that settled them.
+    """Reports the outcome of attempts. Runs in the process that settled them.
 
     If `has_queue` is false, a released job is reported as dropped.
     """
@@ -48,7 +48,7 @@ class OutcomeReporter:
             self._report_followed(followed)
 
     def report_lost(self, attempt: Attempt, settlement: Settlement, reason: str, *, known: bool) -> None:
-        """Report a lost settlement. If `known` is true it had no effect. Otherwise it may have reached the store."""
+        """Report a settlement that the store did not confirm. `known` is true if it definitely had no effect."""
         with redacting(attempt.redactor), _in_scope(attempt):
             self._events.settlement_lost(
                 settlement.reservation,

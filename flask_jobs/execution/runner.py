@@ -36,7 +36,7 @@ class JobRunner:
     """Runs the jobs of one worker.
 
     `defaults` apply to options that a job does not set. `timer` enforces time limits. `is_stopping` returns whether the
-    worker is stopping. `scoreboard` reports each attempt's phase to the supervisor. `jitter` returns numbers from 0 to
+    worker is stopping. `scoreboard` reports each attempt's phase to the supervisor. `jitter` returns a number from 0 to
     1. `announced_stops` contains the ids of the jobs for which the supervisor has seen a stop request.
     """
 
@@ -75,7 +75,7 @@ class JobRunner:
             return self._execute(held_job, _raising(self._worker, interruption))
         if request is None:
             return self._execute(held_job, self._worker)
-        # The executor still rebuilds the job for `failed()`, and notices if an earlier attempt has stored its result.
+        # Still use the executor, which rebuilds the job for `failed()` and detects an already stored result.
         attempt = self._execute(held_job, _raising(self._worker, stopped(request.by)))
         return attempt if isinstance(attempt.outcome, Done) else replace(attempt, outcome=_stopped_outcome(request))
 
@@ -128,7 +128,7 @@ def _stopped_outcome(request: StopRequest, *, cause: BaseException | None = None
 
 
 def _raising(worker: WorkerRuntime, error: BaseException) -> WorkerRuntime:
-    """Replace the timer with one that raises `error` instead of calling the middleware and `handle()`."""
+    """Return a copy of `worker` whose timer raises `error` instead of running the middleware and `handle()`."""
 
     def timer(limit: float, body: Callable[[], None], *, grace: float = 0) -> None:
         raise error
@@ -154,8 +154,8 @@ class HeldJob:
     """A reservation that this worker holds, and its lease.
 
     `lease_ends` and `received` are times on this host's monotonic clock. `renewed_until` returns the lease's expiry if
-    another process renews it. `position` is the job's index in its pop. The worker renews the lease only while
-    `is_held` is true.
+    another process renews it. `position` is the job's index among the jobs fetched with it. The worker renews the lease
+    only while `is_held` is true.
     """
 
     __slots__ = ("_renewed_until", "is_held", "lease_ends", "position", "received", "reservation")
@@ -230,7 +230,7 @@ class ProgressWriter:
     def close(self) -> None:
         """Stop writing. Progress that is not stored yet is dropped."""
         self._is_closed = True
-        # Most jobs report no progress and need no lock here: a report after this line sees that the writer is closed.
+        # Most jobs report no progress, so skip the lock. This is safe because any later report sees `_is_closed`.
         if self._latest is None and self._timer is None:
             return
         with self._lock:

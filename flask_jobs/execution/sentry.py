@@ -30,7 +30,7 @@ def new_scope(reservation: Reservation, find_redactor: FindRedactor = lambda env
 
 
 def start_span(name: str, operation: str) -> AbstractContextManager[object]:
-    """Group the block's queries under one span. Otherwise sentry-sdk 3 sends each separately, ahead of any failure."""
+    """Group the block's queries under one span. Otherwise sentry-sdk 3 queues each one ahead of failure events."""
     sdk = _find_sdk()
     if sdk is None or sdk.VERSION.startswith("2."):
         return nullcontext()
@@ -73,9 +73,9 @@ class SentryScope:
 
     @contextmanager
     def reporting(self, failure: BaseException, *, is_decoded: bool) -> Iterator[None]:
-        """Enter the scope and send one event for the failure, even if a log handler or receiver captures it too."""
+        """Enter the scope and send exactly one event for the failure, even if other code also captures it."""
         self._failure = failure
-        self._hides_variables = not is_decoded  # it may be unknown which fields are sensitive
+        self._hides_variables = not is_decoded  # an undecoded job's sensitive fields may be unknown
         client = self._sdk.get_client()
         is_tracing = client.options.get("traces_sample_rate") or client.options.get("traces_sampler")
         if is_tracing and client.transport is not None and not client.transport.is_healthy():
@@ -108,20 +108,20 @@ class SentryScope:
     def _is_failure(self, event: Mapping[str, Any], hint: Mapping[str, Any]) -> bool:
         if self._failure is None:
             return False
-        if event.get("logger") == lifecycle.name:  # the record has a redacted copy of the error, or none
+        if event.get("logger") == lifecycle.name:  # the log record's error is already redacted or absent
             return getattr(hint.get("log_record"), "job_id", None) == self._envelope.id
         return any(part is self._failure for part in hint.get("exc_info") or ())
 
 
 def _redact(value: object, redactor: Redactor, depth: int = 0) -> object:
-    """Return a redacted copy. The SDK serializes events later, so they still contain arbitrary objects."""
+    """Return a redacted copy of the value. It may be any object, because the SDK has not serialized the event yet."""
     if value is None or isinstance(value, bool | dt.datetime):
         return value
     if isinstance(value, str):
         return redactor(value)
     try:
         if isinstance(value, Mapping) and depth < _MAX_DEPTH:
-            # The outer keys belong to Sentry's protocol.
+            # Do not redact the outer keys, which are part of Sentry's protocol.
             return {
                 redactor(str(key)) if depth else key: _redact(item, redactor, depth + 1) for key, item in value.items()
             }

@@ -17,7 +17,7 @@ class Resumer(Protocol):
     """Detects and rebuilds partially completed jobs."""
 
     def has_checkpoint(self, driver: Driver, reservation: Reservation, *, surely: bool = False) -> bool:
-        """Whether an earlier attempt passed a checkpoint. `surely` excludes a first step whose commit is uncertain."""
+        """Whether an earlier attempt reached a checkpoint. See `Resumption.has_checkpoint` for `surely`."""
 
     def decode(self, envelope: Envelope) -> Job:
         """Rebuild the job, with placeholders for rows that have been deleted."""
@@ -33,7 +33,7 @@ class SkipRules:
         self._has_checkpoint: dict[bool, bool] = {}
 
     def find_reason(self, expires_at: object, now: float) -> str | None:
-        """Return the reason to skip the job if it has expired or its batch was cancelled. Called before rebuilding."""
+        """Return a skip reason if the job has expired or its batch was cancelled. Called before rebuilding the job."""
         if isinstance(expires_at, int | float) and now > expires_at and self._is_new() and not self.has_checkpoint():
             return "it expired before it started"
         ties = self._reservation.envelope.ties
@@ -44,7 +44,7 @@ class SkipRules:
         return f"its batch {ties.batch} was cancelled" if is_cancelled else None
 
     def find_skip_error(self, middleware: str) -> CheckpointError | None:
-        """Return an error if the job must fail rather than be skipped by this middleware, or None."""
+        """Return the error to fail the job with if middleware skipped it after a checkpoint, otherwise None."""
         if not self.has_checkpoint():
             return None
         if self.has_checkpoint(surely=True):
@@ -58,7 +58,7 @@ class SkipRules:
         )
 
     def has_checkpoint(self, *, surely: bool = False) -> bool:
-        """Whether an earlier attempt passed a checkpoint. `surely` excludes a first step whose commit is uncertain."""
+        """Whether an earlier attempt reached a checkpoint. See `Resumption.has_checkpoint` for `surely`."""
         is_first_delivery = not self._reservation.history and self._reservation.envelope.retried_from is None
         if not is_first_delivery and surely not in self._has_checkpoint:
             try:
@@ -74,10 +74,10 @@ class SkipRules:
         return self.has_checkpoint() if has_yielded is None else has_yielded
 
     def _is_new(self) -> bool:
-        # An operator who retries a job wants it to run, and the job's own failure may have cancelled its batch.
+        # Never skip a manual retry: the operator wants it to run, even if its earlier failure cancelled the batch.
         return self._reservation.envelope.retried_from is None and not policy.has_started_before(self._reservation)
 
 
 def missing_row_reason(error: ModelNotFound) -> str:
-    """Return the reason for skipping a job with `delete_when_missing`."""
+    """Return the skip reason for a `delete_when_missing` job whose row was deleted."""
     return f"a referenced row no longer exists: {redact(str(error))}"

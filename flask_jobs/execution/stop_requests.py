@@ -17,12 +17,12 @@ from ..driver.notes import Note
 from ..driver.stored import StoredJob, StoredNote
 from ..errors import SchemaMissing, StoreRefused
 
-# The same note kind as remote control commands, so that one poll reads both.
+# Stop requests share a note kind with remote control commands, so that a single poll reads both.
 NOTE_KIND, KEY_PREFIX = "orders", "stop/"
 
 _RETENTION = 30 * 86_400.0
 
-# Supervisors of earlier releases interrupt the attempts up to this number.
+# Supervisors from earlier releases only interrupt attempts up to a given number, so use the maximum.
 _EVERY_ATTEMPT = 2**31 - 1
 
 
@@ -67,5 +67,5 @@ def read_stop_request(driver: Driver, reservation: Reservation) -> StopRequest |
 
 
 def was_released(history: Sequence[Entry]) -> bool:
-    """Whether the history shows that a worker has released the job. A manual retry counts as a new job."""
+    """Whether a worker has ever released the job. Releases before the last manual retry are ignored."""
     return bool(history) and history[-1].event is not Event.RETRIED

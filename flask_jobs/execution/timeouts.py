@@ -37,7 +37,7 @@ _RETRY_DELAY = 0.001
 # The longest timer that the kernel accepts, in seconds. If it fires before the time limit, it is set again.
 _MAX_TIMER_SECONDS = 1e9
 
-# Timers count in microseconds, the monotonic clock in nanoseconds.
+# Allows for rounding, because timers have microsecond resolution and the monotonic clock has nanosecond resolution.
 _TOLERANCE = 0.001
 
 _STOPPED = "the worker had to stop before the job was done"
@@ -54,7 +54,7 @@ def can_use_signals() -> bool:
 
 
 def stopped(by: str) -> JobStopped:
-    """Return the error for a job stopped by this operator."""
+    """Return the error to raise in a job that the operator `by` has asked to stop."""
     return JobStopped(f"The job was stopped by {by}.")
 
 
@@ -63,7 +63,7 @@ def _not_stopped() -> str | None:
 
 
 class JobTimer(ABC):
-    """A `Timer` that interrupts a job at its limit, or when `interrupt` is called. Use it as a context manager.
+    """A `Timer` that interrupts a job on timeout, or when `interrupt` is called. Use it as a context manager.
 
     `stopped_by` returns who asked to stop the running job, or None. It is checked when a job starts, and then at each
     SIGALRM (`SignalTimer`) or tick (`ThreadTimer`). `on_interrupt` is called just before an error is raised in the job.
@@ -83,7 +83,7 @@ class JobTimer(ABC):
 
     @abstractmethod
     def interrupt(self) -> None:
-        """Interrupt the running job, and any later job as soon as it starts. Safe to call from a signal handler."""
+        """Interrupt the running job, and interrupt future jobs as they start. Safe to call from a signal handler."""
 
     def reinstall(self) -> None:
         """Reinstall the signal handler if a job has replaced it. Called between jobs."""
@@ -98,15 +98,15 @@ class JobTimer(ABC):
 class SignalTimer(JobTimer):
     """Interrupts a job in the main thread, using SIGALRM.
 
-    `__enter__` installs the signal handler, and `__exit__` restores the previous one. In other threads no signal can
-    interrupt a job: the timer then logs one warning, at the first job with a limit.
+    `__enter__` installs the signal handler, and `__exit__` restores the previous one. Signals cannot interrupt other
+    threads, so there the timer only logs a warning, the first time it runs a job that has a time limit.
 
-    A signal handler can run between any two instructions. This handler raises only if the body is on the stack. It
-    never raises in `__call__` itself, or in a finalizer or another signal handler that runs there, so its error always
-    propagates from the body.
+    A signal handler can run between any two instructions. This handler raises only while the timed function is on the
+    stack. It never raises in `__call__` itself, or in a finalizer or another signal handler that runs there, so its
+    error always propagates from the timed function.
 
     Timers can be nested, because a job may run another job inline. A process has only one interval timer, so it is set
-    for the timer that is due first, and the inner timer forwards alarms to the outer one.
+    to the earliest deadline, and the inner timer forwards alarms to the outer one.
     """
 
     def __init__(self) -> None:
@@ -151,7 +151,7 @@ class SignalTimer(JobTimer):
             signal.signal(signal.SIGALRM, self._handler)
 
     def interrupt(self) -> None:
-        """Interrupt the running job, and any later job as soon as it starts. Safe to call from a signal handler."""
+        """Interrupt the running job, and interrupt future jobs as they start. Safe to call from a signal handler."""
         self._is_interrupted = True
         if self._is_open:
             self._set_alarm(_RETRY_DELAY)
@@ -186,7 +186,7 @@ class SignalTimer(JobTimer):
                 self._restore_alarm(self._earlier_alarm, began)
 
     def _set_alarm(self, delay: float) -> None:
-        if self._inner is not None and self._inner._is_open:  # it owns the interval timer and forwards our alarms
+        if self._inner is not None and self._inner._is_open:  # the inner timer forwards our alarms
             self._inner._set_alarm(delay)
             return
         if self._outer is not None:
@@ -284,10 +284,10 @@ _raise_in_thread = ctypes.PYFUNCTYPE(ctypes.c_int, ctypes.c_ulong, ctypes.py_obj
 
 
 def _raise_pending_error() -> None:
-    """Trigger any error requested by `_raise_in_thread`. The interpreter checks for one at each function call.
+    """Raise any error scheduled by `_raise_in_thread`. Calling any function makes the interpreter check for one.
 
-    Cancelling the request with NULL leaves a flag set in Python 3.11. From then on, any thread that runs under a
-    profiler, a debugger or coverage loops forever.
+    The error cannot simply be cancelled by passing NULL. In Python 3.11 that leaves a flag set, after which any thread
+    running under a profiler, a debugger or coverage loops forever.
     """
 
 
@@ -318,7 +318,7 @@ class ThreadTimer(JobTimer):
         return self._is_interrupted
 
     def interrupt(self) -> None:
-        """Interrupt the running job at the next tick, and any later job as soon as it starts."""
+        """Interrupt the running job at the next tick, and interrupt future jobs as they start."""
         # Do not take the lock, because a signal handler may call this while the interrupted thread holds it.
         self._is_interrupted = True
         self._due_at = 0.0
@@ -355,7 +355,7 @@ class ThreadTimer(JobTimer):
             finally:
                 self._close()
         except (JobTimeout, JobInterrupted) as error:
-            if self._thread is not None:  # the error interrupted `_close`; the next one is REPEAT_AFTER seconds away
+            if self._thread is not None:  # `_close` was interrupted; no further error is due for REPEAT_AFTER seconds
                 self._close()
             if not has_returned:
                 raise self._full_error() or error from None
@@ -370,14 +370,14 @@ class ThreadTimer(JobTimer):
             self._thread = threading.get_ident()
 
     def _close(self) -> None:
-        """Stop raising errors in this thread, and discard an error that was requested and not raised yet."""
+        """Stop raising errors in this thread, and discard any error that is still pending."""
         while self._thread is not None:
             with contextlib.suppress(JobTimeout, JobInterrupted), self._lock:
                 _raise_pending_error()
                 self._thread = None
 
     def _full_error(self) -> BaseException | None:
-        """Rebuild the error with its message, which the interpreter cannot set. Return None if the job raised it."""
+        """Return the error that this timer raised, with its message added, or None if the timer raised nothing."""
         return None if self._raised is None else self._error()
 
     def _error(self) -> JobTimeout | JobInterrupted:
@@ -388,7 +388,7 @@ class ThreadTimer(JobTimer):
         return JobTimeout(_timeout_message(self._limit))
 
 
-# The number of forks between the first Python process and this one. Checking the pid would need a system call.
+# How many forks separate this process from the original one. Cheaper than checking the pid, which is a system call.
 _forks = 0
 
 

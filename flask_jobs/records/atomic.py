@@ -54,16 +54,16 @@ class AtomicRequirements:
             )
 
     def find_other_binds(self, cls: type[Job]) -> list[str]:
-        """Return the annotated arguments whose rows are in a database that the job's commit cannot cover."""
+        """Return the job's arguments that are annotated with models from a database other than the job store's."""
         context, session = self._context, self._context.sessions.current()
         engines = self._faked_engines(context.config.connection(read_or_default(cls, "connection")))
         models = {field: model for field, model in annotated_classes(cls) if context.registry.model_of(model)}
         return [field for field, model in models.items() if session.get_bind(mapper=model).engine not in engines]
 
     def join(self, session: Session, settings: ConnectionSettings, driver: Driver) -> sa.Connection | None:
-        """Return the connection for writing the record, or None for in-memory records. The session must be flushed.
+        """Return the connection for writing the record, or None for in-memory records. Flush the session first.
 
-        Raises `CheckpointError` unless a commit on a single connection covers the whole transaction.
+        Raises `CheckpointError` if the transaction cannot be committed through a single connection.
         """
         from ..dispatch.statements import autocommits  # an app without sessions never imports SQLAlchemy
 
@@ -119,11 +119,11 @@ class AtomicRequirements:
         return next(filter(driver.shares, self._engines()), None) if isinstance(driver, WritesRecordsWithin) else None
 
     def _would_join(self, settings: ConnectionSettings) -> bool:
-        """Decide from the settings of a faked connection, because a test may be unable to open the real driver."""
+        """Whether the driver would use the app's database. Checks settings only, as tests may lack the real store."""
         return not (settings.driver == "redis" or settings.options.get("url") or "store" in settings.options)
 
     def _faked_engines(self, settings: ConnectionSettings) -> list[sa.Engine]:
-        """Return the app's engine that would store the connection's jobs.
+        """Return the app's engines in which a faked connection would normally store its jobs.
 
         A `sync` or `fake` connection may stand in for any of the app's database connections.
         """
@@ -157,7 +157,7 @@ class AtomicRequirements:
 
 @contextmanager
 def guard_commits(session: Session, tracker: WriteTracker, before_commit: Callable[[], None]) -> Iterator[None]:
-    """Call `before_commit` before the session, its connections or a nested context commit. The callback may raise."""
+    """Call `before_commit` before any commit by the session, its connections or a nested context. It may raise."""
     from sqlalchemy import event  # an app without sessions never imports SQLAlchemy
 
     def listen(target: object, name: str, listener: Callable[..., None]) -> None:
@@ -193,6 +193,6 @@ def guard_commits(session: Session, tracker: WriteTracker, before_commit: Callab
 
 
 def keep_transaction_open(session: Session) -> None:
-    """Begin a transaction before an atomic job loads rows. Otherwise the loader would begin and commit its own."""
+    """Begin a transaction for an atomic job's rows, so that the row loader does not begin and commit its own."""
     if session.info.get(_GUARDED) and not session.in_transaction():
         session.begin()

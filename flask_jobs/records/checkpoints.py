@@ -46,7 +46,7 @@ _NOT_RETURNED = object()
 
 @dataclass(slots=True)
 class Simulation:
-    """The interruptions that `jobs.run` simulates. `crash_at` is cleared once the crash has happened."""
+    """The interruptions that `jobs.run` simulates. `crash_at` is cleared after the simulated crash."""
 
     always_yields: bool = False
     crash_at: str | None = None
@@ -76,7 +76,7 @@ class Checkpoints:
         self.steps_run: list[str] = []
 
     def start(self) -> Outcome | None:
-        """Claim the record before the job is decoded. Return the outcome if the job must not run."""
+        """Claim the record before the job is decoded. Return an outcome if the job must not run, otherwise None."""
         with suppress(DiscardJob, FailJob, JobInterrupted):
             claim = self._record.acquire()
             if self._options.atomic:
@@ -94,7 +94,7 @@ class Checkpoints:
                 f"The step {name!r} needs a function, not a task or job. Use step({name!r}, task.call, ...) to run a "
                 f"task here, or step({name!r}, jobs.dispatch, job) to queue a job."
             )
-        if not callable(function):  # after step("charge", charge(order)), every retry would charge again
+        if not callable(function):  # step("charge", charge(order)) would charge again on every retry
             self._reject(
                 f"The step {name!r} needs a function, not {type(function).__name__}. Pass the function without "
                 f"calling it: step({name!r}, function, *args)."
@@ -102,7 +102,7 @@ class Checkpoints:
         call = partial(function, *args, **kwargs)
         if inspect.iscoroutinefunction(call):
             return self._expect_await(name, self._async_step(name, call))
-        # A decorator around a coroutine function may return the coroutine or run it. Only calling it shows which.
+        # A decorated coroutine function may either return its coroutine or run it. The only way to tell is to call it.
         may_be_async = inspect.iscoroutinefunction(inspect.unwrap(call.func))
         if not may_be_async:
             self._reject_unawaited()
@@ -156,7 +156,7 @@ class Checkpoints:
 
     @property
     def is_half_done(self) -> bool:
-        """Whether the job would lose atomic work, or leave steps undone, if it ended now."""
+        """Whether ending the job now would lose atomic work or leave some of its steps unfinished."""
         return not self._data.finished and (self._options.atomic or bool(self._data.steps or self._data.cursors))
 
     def reject_running_step(self) -> None:
@@ -182,7 +182,7 @@ class Checkpoints:
         return outcome if ending is None or isinstance(error, JobStopped) else ending[0]
 
     def has_finished_despite(self, outcome: Outcome) -> bool:
-        """Check with the store whether the job finished anyway. Raises `RecordUnavailable` during an outage."""
+        """Check whether the job finished despite this outcome. Raises `RecordUnavailable` during an outage."""
         if not self._record.confirm_finished():
             return False
         self._log_late_error(getattr(outcome, "error", None))
@@ -212,7 +212,7 @@ class Checkpoints:
             record.write_after_time_limit(replace(self._data, has_committed=True))
 
     def _has_unrecorded_commit(self) -> bool:
-        """Whether the job has called `commit()` itself without a checkpoint, and its record does not reflect this."""
+        """Whether the job has called `commit()` before any checkpoint, and this is not yet noted in its record."""
         has_committed = self._has_committed or (bool(self._used_names) and self._writes.has_committed)
         return has_committed and not (self.is_half_done or self._data.has_committed)
 
@@ -275,7 +275,7 @@ class Checkpoints:
             self._writes.reset()
 
     def _end_read_transaction(self, session: Session, *, is_first: bool) -> None:
-        """Store the jobs deferred by a read-only transaction, and release the resources that the claim needs."""
+        """End a read-only transaction, to store its deferred jobs or to free resources for claiming the record."""
         has_jobs = transactions.queued_for(session, self._context.dispatcher)
         if has_jobs or (is_first and session.in_transaction() and not transactions.holds_server_state(session)):
             transactions.commit(session)  # even a read may hold a SQLite lock, or the connection that the claim needs
@@ -333,7 +333,7 @@ class Checkpoints:
     def _yield_if_due(self) -> None:
         if not self._has_advanced or not (self._simulation.always_yields or self._run.should_yield()):
             return
-        if self._run.progress not in (None, self._data.progress):  # a release clears the job's own progress
+        if self._run.progress not in (None, self._data.progress):  # save it in the record, as a release clears it
             self._record.commit(self._data)
         self._record.yield_job()
 
@@ -381,7 +381,7 @@ class Checkpoints:
             self._has_committed |= self._writes.has_committed
             for session in {self._context.sessions.existing(), *self._writes.open_sessions}:
                 roll_back(session)
-            # A job may abandon a step. If it abandons a page, its next checkpoint would move the cursor past that work.
+            # A job may skip a failed step, but not a failed cursor page: the next checkpoint would skip the lost work.
             has_lost_page = is_page and isinstance(error, Exception) and self._writes.find_losses(None)
             self._page_error = error if has_lost_page else None
             self._writes.reset()

@@ -31,7 +31,7 @@ logger = logging.getLogger(__name__)
 T = TypeVar("T")
 
 RETRY_FOR = 5.0
-"""Seconds for which a claim is retried while the store is unavailable, unless giving up would repeat work."""
+"""How long to retry a claim during a store outage, in seconds. Does not apply if giving up would repeat work."""
 
 # A write that fails this many times in a row, while the store accepts other writes, is treated as rejected.
 _MAX_REFUSALS = 5
@@ -40,7 +40,7 @@ Sleep = Callable[[float], None]
 
 
 class RecordUnavailable(StoreError):
-    """A job's record could not be read or written. The cause is the store's error."""
+    """A job's record could not be read or written. `__cause__` holds the store's error."""
 
 
 class Claim:
@@ -66,7 +66,7 @@ class Claim:
         data = self._records.load(self._record)
         if data.belongs_to(self._reservation):
             self.data = data
-        else:  # clear it now, because a retry of this job could not detect that the content belongs to another job
+        else:  # the record is from an earlier job with this id; clear it now, as a retry could not detect that
             self.write(RecordData(), UNFINISHED_RECORD, timeout=timeout)
 
     def write(self, data: RecordData, seconds: float, *, timeout: float, sleep: Sleep = time.sleep) -> None:
@@ -86,14 +86,15 @@ class Claim:
     ) -> bool:
         """Store `data` in the session's transaction, and commit atomically.
 
-        Returns False if the commit succeeded but raised an error. The session then treats its new instances as unsaved.
+        Returns False if `commit()` raised even though the database committed. In that case, the session wrongly treats
+        its new instances as unsaved.
         """
         assert isinstance(self.driver, WritesRecordsWithin)
         text = self._records.dump(self._record, data)
         try:
             written = _require_live(self.driver.write_record_within(connection, self._record, text, seconds))
             session.commit()
-        except Exception:  # only the record can tell whether a commit that raised took effect
+        except Exception:  # the commit may have succeeded anyway, which only the record can show
             roll_back(session)
             self._retry(self._claim, timeout)
             if self._record.text != text:
@@ -106,7 +107,7 @@ class Claim:
         return True
 
     def confirm_finished(self) -> bool:
-        """Return whether the job has finished. Reclaims the record first, to wait for any commit in flight."""
+        """Return whether the job has finished. Claims the record again first, to wait for any in-flight commit."""
         if self.is_refused:
             return False
         record = self._retry(lambda: self.driver.claim_record(self._reservation, create=False), RETRY_FOR)

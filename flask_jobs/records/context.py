@@ -17,7 +17,7 @@ from ..serializer.signing import Signing
 
 
 class RecordContext(Protocol):
-    """Implemented by `AppState`. Do not cache the properties, because they change if the app is configured late."""
+    """The app state that records need. Do not cache its properties: they change if the app is configured late."""
 
     app: Flask
     registry: Registry

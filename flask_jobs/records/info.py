@@ -14,7 +14,7 @@ R_co = TypeVar("R_co", covariant=True)
 
 
 class Returns(Protocol[R_co]):
-    """A job whose `handle()` returns this type."""
+    """A protocol for jobs, generic in the return type of `handle()`."""
 
     def handle(self) -> R_co:
         """Run the job."""
@@ -41,7 +41,7 @@ class JobState(StrEnum):
 class JobInfo(Generic[R_co]):
     """A snapshot of a job's status.
 
-    `id` is the current id, which changes on a retry. `name` is None if the store only remembers that the job has ended.
+    `id` is the current id, which changes on a retry. `name` is None if the store has kept only the ended job's id.
     `attempt` counts the attempts since the job last yielded. `error` is a one-line summary of the latest failure.
     """
 

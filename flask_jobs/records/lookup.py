@@ -32,7 +32,7 @@ _PAGE_SIZE = 100
 
 
 class JobLookup:
-    """Looks up the jobs of one class or task, or of any class if `of` is None."""
+    """Looks up jobs of the class or task given as `of`, or all jobs if `of` is None."""
 
     def __init__(self, records: AppRecords, of: Any) -> None:
         self._records = records
@@ -87,7 +87,7 @@ class JobLookup:
 
     def _driver(self, connection: str | None, subject: str) -> Driver:
         driver = store_of(self._context.connections.driver(connection or self._connection, subject))
-        if not driver.durable and isinstance(driver, KeepsRecords):  # no worker expires these records
+        if not driver.durable and isinstance(driver, KeepsRecords):  # no worker sweeps in-memory records
             driver.delete_old_records()
         return driver
 
@@ -126,10 +126,10 @@ class JobLookup:
         record = find_record(job_id)
         while True:
             current = job_id if record is None else record.job_id
-            # The original id may have been reused since the record moved to a retry.
+            # After a manual retry, the record has a new id, and a new job may have reused the original id.
             job = _find(driver, current) or (None if current == job_id else _find(driver, job_id))
             if job is not None:
-                # A job that yielded since the first read has moved its progress into the record.
+                # Read the record again if the job may have yielded meanwhile, which moves its progress into the record.
                 is_released = isinstance(job, StoredJob) and job.progress is None and job.history
                 return self._describe(job, find_record(job.envelope.id) if is_released else record)
             # The job may have finished or been retried since the record was read.
@@ -164,6 +164,6 @@ class JobLookup:
 
 
 def _find(driver: Inspectable, job_id: str) -> StoredJob | FailedJob | None:
-    # Reading in this order ensures that a job that fails between the two reads is still found.
+    # Check the failed jobs last, so that a job that fails between the two reads is still found.
     job = driver.find_in_store(job_id)
     return driver.find_failed(job_id) if job is None and isinstance(driver, StoresFailedJobs) else job

@@ -18,10 +18,10 @@ class Resumption:
         self._records = records
 
     def has_checkpoint(self, driver: Driver, reservation: Reservation, *, surely: bool = False) -> bool:
-        """Whether an earlier attempt passed a checkpoint. `surely` excludes a first step whose commit is uncertain.
+        """Whether an earlier attempt reached a checkpoint.
 
-        After a manual retry, that step counts regardless, because the operator has decided that the job should
-        continue.
+        If `surely` is true, ignore a first step that may not have committed. This does not apply after a manual retry,
+        because the operator has decided that the job should continue.
         """
         envelope, records = reservation.envelope, self._records
         if not isinstance(driver, KeepsRecords):
@@ -31,7 +31,7 @@ class Resumption:
             return False
         try:
             data = records.load(record)
-        except (MalformedEnvelope, NewerVersion):  # the claim reports it
+        except (MalformedEnvelope, NewerVersion):  # reported later, when the record is claimed
             return True
         # Without `keep_result` and `atomic`, only a step or cursor creates the record.
         has_begun = data.name is not None or records.options_of(envelope.name) is None
@@ -40,5 +40,5 @@ class Resumption:
         return data.belongs_to(reservation) and bool(data.steps or data.cursors or data.finished or may_have_committed)
 
     def decode(self, envelope: Envelope) -> Job:
-        """Rebuild the job with `AppRecords.load_rows`."""
+        """Rebuild the job, with placeholders for rows that have been deleted."""
         return self._records.context.serializer.decode(envelope, self._records.load_rows, restores=True)

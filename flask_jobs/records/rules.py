@@ -1,4 +1,4 @@
-"""Checks that the app's session is ready for a checkpoint. Each function returns the problem, or None."""
+"""Checks that the app's session is ready for a checkpoint. Each function returns the problem it finds, or None."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 def find_commit_blocker(session: Session | None, atomic_session: Session | None) -> str | None:
-    """Return why the session cannot be committed here, or None."""
+    """Return the reason why the session cannot be committed now, or None."""
     if session is not None and session.in_nested_transaction():
         return "A checkpoint cannot commit inside a savepoint. End the begin_nested() block first."
     if atomic_session not in (None, session):
@@ -41,10 +41,10 @@ def find_uncommitted_work(session: Session | None, name: str) -> str | None:
 
 
 def find_loss(tracker: WriteTracker, session: Session | None, *, is_atomic: bool) -> Loss | None:
-    """Return any unintended loss of changes since the last checkpoint.
+    """Detect changes that were accidentally lost since the last checkpoint.
 
-    A step may deliberately undo its work with `rollback()`. After a database error, however, it may have meant to undo
-    only the failed statement. That rollback only counts as deliberate if the step also commits by itself.
+    A step may deliberately undo its work with `rollback()`. However, a rollback after a database error may have been
+    meant to undo only the failed statement, so it only counts as deliberate if the step also calls `commit()` itself.
     """
     for loss in tracker.find_losses(session):
         is_intended = loss.is_rollback and (loss.error is None or tracker.has_committed)

@@ -27,7 +27,7 @@ _CLAIMS_PER_SWEEP, _SWEEP_LIMIT = 100, 200
 
 
 class AppRecords:
-    """Reads and writes the text of an app's records, and checks whether a connection supports them."""
+    """Signs and parses an app's job records, and checks whether a connection supports records."""
 
     def __init__(self, context: RecordContext) -> None:
         self.context = context
@@ -54,7 +54,7 @@ class AppRecords:
         return load_record(record, self._signer())
 
     def dump(self, record: StoredRecord, data: RecordData) -> str:
-        """Return the signed text that stores `data` in this record."""
+        """Serialize and sign `data` for storage in this record."""
         return dump_record(record, data, self._signer())
 
     def options_of(self, name: str) -> RecordOptions | None:
@@ -79,7 +79,7 @@ class AppRecords:
         )
 
     def load_rows(self, row_references: Collection[Reference]) -> Mapping[Reference, object]:
-        """Load rows. A deleted row is returned as a detached placeholder that has only its primary key."""
+        """Load the referenced rows. Deleted rows become detached placeholders that hold only the primary key."""
         keep_transaction_open(self.context.sessions.current())
         rows, deleted = self.context.serializer.references.load_remaining(row_references)
         if (tracker := current_tracker.get()) is not None:
@@ -96,19 +96,19 @@ class AppRecords:
             self.atomic.check(self.context.registry.name_of(cls), settings, driver, connect=connect)
 
     def sweep_occasionally(self, driver: KeepsRecords) -> None:
-        """Delete expired records twice as fast as claims create them. Called once per claim."""
+        """Periodically delete expired records, at twice the rate at which they are created. Call once per claim."""
         if next(self._claims) % _CLAIMS_PER_SWEEP == 0:
             with suppress(StoreError):  # the next sweep catches up
                 driver.delete_old_records(_SWEEP_LIMIT)
 
     def _signer(self) -> Signing:
-        has_key = bool(self.context.app.secret_key)  # it may be set after the first use
+        has_key = bool(self.context.app.secret_key)  # the key may be configured after the first use
         if has_key not in self._signers:
             self._signers[has_key] = self.context.new_signer(RECORD_SALT)
         return self._signers[has_key]
 
     def _reload_rows(self, row_references: Collection[Reference]) -> Mapping[Reference, object]:
-        """Reload a result's rows, because the caller may have read them before the job committed."""
+        """Reload the rows in a job's result, because the caller may have loaded them before the job committed."""
         self.context.sessions.end_snapshot()
         keep_transaction_open(self.context.sessions.current())
         return self.context.serializer.references.reload(row_references)

@@ -37,8 +37,8 @@ if TYPE_CHECKING:
 class RecordWriter:
     """Writes the record for an attempt.
 
-    If a method ends the attempt, `ending` holds the outcome and the exception raised. The outcome stands even if the
-    job catches the exception. `unsaved` is a checkpoint whose work is committed but which is not stored yet.
+    If a method ends the attempt, `ending` holds the outcome and the exception raised. That outcome applies even if the
+    job catches the exception. `unsaved` is a checkpoint that has not been stored although its work has been committed.
     `is_committing` is true while the library itself is committing.
     """
 
@@ -56,7 +56,7 @@ class RecordWriter:
 
     @property
     def data(self) -> RecordData:
-        """The last content known to be stored."""
+        """The record's content as of the last successful read or write."""
         return RecordData() if self._claim is None else self._claim.data
 
     def acquire(self) -> Claim:
@@ -107,7 +107,7 @@ class RecordWriter:
         self.unsaved = None
 
     def write_after_time_limit(self, data: RecordData) -> None:
-        """Like `write`, for use after the job's own code has finished."""
+        """Like `write`, but for use after the job's code has finished and its time limit no longer applies."""
         with self._run.waiting_for_store() as sleep:
             self.write(data, sleep)
 
@@ -126,7 +126,7 @@ class RecordWriter:
         return self._claim is not None and self._claim.confirm_finished()
 
     def yield_job(self) -> None:
-        """End the attempt at its latest checkpoint. Does nothing on `sync`, which would drop the released job."""
+        """End the attempt at its latest checkpoint. Does nothing with the `sync` driver, which cannot resume jobs."""
         if not self.acquire().driver.runs_inline:
             self.end(Yielded(), ReleaseJob(0, YIELDED))
 
@@ -141,14 +141,14 @@ class RecordWriter:
 
     @property
     def _timeout(self) -> float:
-        # Once the job has started, giving up would repeat work, so wait for one lease, as a worker does when settling.
+        # Giving up on a started job would repeat work, so retry for a full lease period, as a worker does to settle.
         return self.settings.retry_after if self._run.has_started else claims.RETRY_FOR
 
     def _commit_atomically(self, session: Session, connection: sa.Connection, data: RecordData) -> None:
         revision, seconds = self._next_revision(data), self._retention(data)
         with self._using_store():
             is_clean = self.acquire().commit(session, connection, data=revision, seconds=seconds, timeout=self._timeout)
-        if not is_clean and not data.finished:  # the objects that the job holds are stale, so it loads them again
+        if not is_clean and not data.finished:  # the job's instances are stale, so yield to reload them
             self.yield_job()
 
     def _next_revision(self, data: RecordData) -> RecordData:
@@ -163,7 +163,7 @@ class RecordWriter:
         )
 
     def _retention(self, data: RecordData) -> float:
-        # The result becomes visible with the ack, which a crash can delay by one lease.
+        # Add one lease period, because the result is only visible after the ack, which a crash can delay that long.
         return (self.options.keep_result or 0) + self.settings.retry_after if data.finished else UNFINISHED_RECORD
 
     @contextmanager

@@ -28,7 +28,7 @@ Scope = tuple[type, str]
 
 @dataclass(frozen=True, slots=True)
 class Candidates:
-    """The classes in a field's annotation. `unclear` means that the annotation uses a name undefined at run time."""
+    """The classes in a field's annotation. `unclear` is true if the annotation uses a name undefined at run time."""
 
     classes: tuple[type, ...] = ()
     unclear: bool = False
@@ -54,8 +54,8 @@ NOTHING = Candidates()
 class Annotations:
     """Reads and caches the annotations of job classes and dataclasses.
 
-    A field combines its class-level annotation with that of the `__init__` parameter of the same name. A task's job
-    uses the parameters of the task function.
+    A field's class-level annotation is merged with the annotation of the `__init__` parameter of the same name. For
+    tasks, the task function's parameters are used.
     """
 
     def __init__(self) -> None:
@@ -66,7 +66,7 @@ class Annotations:
         return self._fields(owner).get(field, NOTHING)
 
     def for_decoding(self, owner: type, field: str) -> Candidates:
-        """Return the classes that this stored field may hold. A removed field may hold the classes of any field."""
+        """Return the classes that a stored field may hold. If the field was removed, allow any field's classes."""
         fields = self._fields(owner)
         if field in fields:
             return fields[field]
@@ -86,9 +86,9 @@ RETURN = "return"
 
 
 class ReturnAnnotation(Annotations):
-    """Treats a single value as the field `RETURN` of this class.
+    """Wraps a standalone value's annotation so that the value can be treated as a field named `RETURN`.
 
-    `source` is a function whose return annotation applies to the value, or a class, or a tuple of classes.
+    `source` is a class, a tuple of classes, or a function whose return annotation describes the value.
     """
 
     def __init__(self, source: Any) -> None:

@@ -32,7 +32,7 @@ MAX_PLAIN_INT = 1 << 63
 
 _MAX_KEY_LENGTH = 40
 
-# Matches between two surrogates that are separate characters. JSON would decode the pair as one character.
+# Matches between a high and a low surrogate. JSON would merge these two characters into one when decoding.
 _SPLIT_SURROGATES = re.compile("(?<=[\ud800-\udbff])(?=[\udc00-\udfff])")
 
 
@@ -48,9 +48,9 @@ class Reference(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ColumnValue:
-    """A primary key value in the form that its column type sends to the database, such as an enum member's name.
+    """A primary key value as its column type sends it to the database, such as an enum member's name.
 
-    It has its own tag, because earlier releases would report the row as deleted if they read the bare value.
+    It needs its own tag. Earlier releases would misread an untagged value and report the row as deleted.
     """
 
     value: object
@@ -69,7 +69,7 @@ class References(Protocol):
         """
 
     def load(self, references: Collection[Reference], *, stand_ins: bool = False) -> Mapping[Reference, object]:
-        """Load the rows of all references. For a deleted row, return a placeholder or raise `ModelNotFound`."""
+        """Load the referenced rows. A deleted row raises `ModelNotFound` unless `stand_ins` enables placeholders."""
 
     def load_remaining(
         self, references: Collection[Reference]
@@ -81,7 +81,7 @@ class References(Protocol):
 
 
 LoadRows = Callable[[Collection[Reference]], Mapping[Reference, object]]
-"""Maps each row reference to an object."""
+"""A function that loads rows, and returns them keyed by reference."""
 
 
 class InvalidValue(Exception):
@@ -109,14 +109,14 @@ class InvalidValue(Exception):
 
 
 def path_step(key: object, position: int) -> str:
-    """Format a dict key as a path step. Non-identifier keys may be user data, so their 1-based position is shown."""
+    """Format a dict key as a path step. Non-identifiers may be user data, so show their 1-based position instead."""
     is_name = type(key) is str and key.isidentifier() and len(key) <= _MAX_KEY_LENGTH
     return f"[{key!r}]" if is_name else f"[key {position}]"
 
 
 @dataclass(frozen=True, slots=True)
 class ScalarType:
-    """A scalar type. `read` raises one of `READ_ERRORS` for a stored value of another type."""
+    """Describes how a scalar type is stored. `read` raises one of `READ_ERRORS` if a value has the wrong type."""
 
     tag: str
     cls: type
@@ -125,7 +125,7 @@ class ScalarType:
 
 
 READ_ERRORS = (ValueError, TypeError, KeyError, AttributeError, ArithmeticError, OSError)
-"""The errors for invalid stored values. Decimals and overflows raise `ArithmeticError`, time zones `OSError`."""
+"""The errors that invalid stored values can raise, including `ArithmeticError` (numbers) and `OSError` (time zones)."""
 
 
 def is_plain(text: str) -> bool:
@@ -204,7 +204,7 @@ def _read_datetime(raw: JSON) -> dt.datetime:
 
 
 def _iso_is_enough(zone: dt.tzinfo | None) -> bool:
-    """Whether ISO 8601 can fully represent the zone. This holds for None and for unnamed fixed offsets."""
+    """Whether ISO 8601 can fully represent the time zone. Only true for None and for unnamed fixed offsets."""
     if zone is None:
         return True
     if type(zone) is not dt.timezone or zone.tzname(None) != _nameless(zone).tzname(None):

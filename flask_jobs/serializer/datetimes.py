@@ -12,9 +12,9 @@ def unfrozen(cls: type) -> type:
 
 
 def with_standard_zone(value: dt.datetime | dt.time) -> dt.datetime | dt.time:
-    """Return the same local time and offset in a `ZoneInfo` or `timezone`.
+    """Convert the value's time zone to a `ZoneInfo` or `timezone`, keeping the local time and offset.
 
-    A zone with neither a name nor a fixed offset has no equivalent, and is left in place.
+    A zone with neither a name nor a fixed offset has no equivalent, and is left unchanged.
     """
     zone = value.tzinfo
     if zone is None or type(zone) in (dt.timezone, ZoneInfo) or (offset := value.utcoffset()) is None:
@@ -25,7 +25,8 @@ def with_standard_zone(value: dt.datetime | dt.time) -> dt.datetime | dt.time:
                 return converted
     elif not _has_fixed_offset(zone):
         return value
-    # Also reached if a named zone's rules give a different offset, as after pytz arithmetic. Keep the absolute time.
+    # Fall back to a fixed offset. This keeps the time correct even if the named zone disagrees, as after pytz
+    # arithmetic.
     return value.replace(tzinfo=dt.timezone(offset))
 
 

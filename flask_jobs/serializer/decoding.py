@@ -189,7 +189,7 @@ def _reference(raw: JSON) -> Reference:
 
 
 def _named(name: JSON, candidates: Iterable[type]) -> Any:
-    """Return the class with this name. A sole candidate matches any name, because classes may be renamed."""
+    """Return the candidate class with this name. A sole candidate matches any name, as it may have been renamed."""
     found = list(candidates)
     matching = [cls for cls in found if cls.__name__ == name] or found
     if len(matching) != 1:

@@ -17,9 +17,9 @@ def readable(raw: JSON) -> str:
 
 
 def has_value(raw: JSON, path: Sequence[str], text: str) -> bool:
-    """Whether a stored value, or the value at `path` within it, equals `text` when formatted in lower case.
+    """Whether a stored value, or the part of it at `path`, matches the lowercase `text`.
 
-    A list, tuple or set matches if any item does. A row matches its primary key, or the form ``order#4711``.
+    A list, tuple or set matches if any item does. A row matches either its primary key or text like ``order#4711``.
     """
     try:
         return _has_value(raw, path, text, 0)

@@ -103,7 +103,7 @@ class Encoder:
         return self._object(value, depth, scope)
 
     def _with_inherited_codec(self, codec: ValueCodec, value: object, depth: int, scope: Scope) -> JSON:
-        """Use the codec of a base class, unless it alters a value that has a native format."""
+        """Encode with a base class's codec. If that would alter a natively supported value, encode it natively."""
         cls, restored, cause = unfrozen(type(value)), None, None
         try:
             restored = codec.decode(codec.encode(value))
@@ -284,7 +284,7 @@ def _proxied_object(proxy: LocalProxy[Any]) -> object:
 
 
 def _is_intact(restored: Any, value: Any) -> bool:
-    """Compare by attributes, because a class's `==` may ignore some fields, or compare identity."""
+    """Whether a value survived a round trip. Compares attributes, as `==` may ignore fields or compare identity."""
     cls = unfrozen(type(value))
     if restored is value or unfrozen(type(restored)) is not cls:
         return restored is value
@@ -320,7 +320,7 @@ def _unsupported_type(value: object) -> str:
 
 
 def _conversion(value: object) -> str:
-    """Suggest a lossless conversion. Checking for an iterable is not enough, because lazy strings are iterable too."""
+    """Suggest a lossless conversion to a supported type. Iterability alone is not enough: lazy strings iterate too."""
     cls = type(value)
     if isinstance(value, PurePath) or hasattr(cls, "__html__") or hasattr(cls, "casefold") or "LazyStr" in cls.__name__:
         return "Pass str(...) of it"

@@ -36,7 +36,7 @@ def to_stored(value: Any, column_type: TypeEngine[Any], find_dialect: Callable[[
 
 
 def from_stored(stored: object, column_type: TypeEngine[Any], find_dialect: Callable[[], sa.Dialect]) -> object:
-    """Reverse `to_stored`. The column type may have changed in the meantime, and its errors propagate."""
+    """Reverse `to_stored`. Errors from the column type, which may have changed since, are not caught."""
     if not isinstance(stored, ColumnValue):
         return stored
     dialect = find_dialect()

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class LateReferences:
-    """A lazy `ModelReferences`, imported only once the app has imported SQLAlchemy's ORM or a job refers to a row."""
+    """A proxy that imports `ModelReferences` only once the app has imported the ORM or a job refers to a row."""
 
     def __init__(self, registry: Registry, session: Callable[[], Session]) -> None:
         self._registry = registry

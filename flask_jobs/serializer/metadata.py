@@ -18,7 +18,7 @@ from ..job import Job
 
 Metadata = Mapping[str, Any]
 
-# The last key of a body. No string in the metadata can contain it, because JSON escapes the quotes.
+# The last key in a job's body. It cannot occur inside a metadata string, because JSON would escape the quotes.
 _START = '"meta":'
 
 _MAX_TITLE_LENGTH = 200
@@ -85,7 +85,7 @@ def display_name(envelope: Envelope) -> str | None:
 
 
 def named(envelope: Envelope) -> str:
-    """Return the registered name of the job, followed by its display name if it has one."""
+    """Return the job's registered name, followed by its display name if it has one."""
     title = display_name(envelope)
     return envelope.name if title is None else f'{envelope.name} "{title}"'
 

@@ -63,7 +63,7 @@ def rebuild(cls: Any, stored: Mapping[str, Any]) -> object:
 
 
 def _resolved_fields(cls: Any) -> Any:
-    # Pydantic resolves forward references on the first validation, and a worker validates nothing.
+    # Pydantic resolves forward references on first validation, which never happens in a worker.
     cls.model_rebuild(raise_errors=False)
     return cls.model_fields
 

@@ -29,9 +29,9 @@ _dumps = json.JSONEncoder(separators=(",", ":")).encode
 class RecordData:
     """The content of a record, with its values still encoded. `revision` counts the writes.
 
-    `is_sensitive` means that the job has `sensitive` fields, so operators must not see the values. `blocking` lists the
-    steps whose function wraps a coroutine function but returned a plain value. `has_committed` means that the job
-    called `commit()` itself in an attempt that ended before its first checkpoint.
+    `is_sensitive` is true if the job has `sensitive` fields, so operators must not see the values. `blocking` lists the
+    steps that wrap a coroutine function but returned a plain value. `has_committed` is true if an attempt called
+    `commit()` itself and then ended without reaching a checkpoint.
     """
 
     name: str | None = None
@@ -56,14 +56,14 @@ class RecordData:
 
 
 def dump_record(record: StoredRecord, data: RecordData, signer: Signing) -> str:
-    """Return the signed text that stores `data` in this record."""
+    """Serialize and sign `data` for storage in this record."""
     # `key` identifies the signing key, so that a reader can tell a key rotation from tampering.
     header = {"v": RECORD_FORMAT, "key": signer.sign("{}"), "first_id": record.first_id}
     return signer.sign(_dumps({**header, **vars(data), "progress": data.progress and astuple(data.progress)}))
 
 
 def load_record(record: StoredRecord, signer: Signing) -> RecordData:
-    """Verify and parse a record. Raises `MalformedEnvelope`, or `NewerVersion` for the format of a later release."""
+    """Verify and parse a record. Raises `MalformedEnvelope`, or `NewerVersion` if a later release wrote it."""
     if not record.text:
         return RecordData()
     subject = f"The record of job {record.job_id}"
@@ -140,5 +140,5 @@ class ValueSerializer:
 
 
 def _explain(invalid: InvalidValue) -> str:
-    # The path is left out because it may contain dict keys, which are values too.
+    # Omit the path, because any dict keys in it are user data.
     return f"{'it' if invalid.path == RETURN else 'a part of it'} {invalid.reason}"

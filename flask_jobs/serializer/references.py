@@ -67,15 +67,15 @@ class ModelReferences:
         return Reference(model.name, key)
 
     def load(self, references: Collection[Reference], *, stand_ins: bool = False) -> Mapping[Reference, object]:
-        """Load all rows, with one query per model and per `VALUES` key values.
+        """Load the referenced rows, using one query per model for every `VALUES` key values.
 
-        Each key that this query does not return in the same form is then looked up separately.
+        Keys with no exact match in the results are then looked up individually.
 
         The rows are read from the primary server and belong to the session. The transaction that reads them is ended
         afterwards, unless the application began it.
 
-        Raises `ModelNotFound` for a deleted row. With `stand_ins` it instead returns a placeholder that has the key,
-        and raises `ObjectDeletedError` when another column is read.
+        Raises `ModelNotFound` for a deleted row. If `stand_ins` is true, a placeholder is returned instead. It holds
+        only the primary key, and raises `ObjectDeletedError` when any other column is read.
         """
         rows, missing = self._load(references)
         if missing and not stand_ins:
@@ -100,7 +100,7 @@ class ModelReferences:
         _expire_unchanged(session, known.values())
         held = set(session.identity_map.keys()) if len(known) < len(references) else set()
         rows, missing = self._load(references, is_open=is_open)
-        # The session may already hold a row under a different form of its key, which only the query reveals.
+        # The session may already hold a row under an equivalent but unequal key. Only the query can reveal this.
         stale = {
             reference: row
             for reference, row in rows.items()
@@ -109,7 +109,7 @@ class ModelReferences:
         _expire_unchanged(session, stale.values())
         missing |= self._load(stale, is_open=is_open)[1]
         known |= stale
-        # A filter enabled meanwhile, such as for soft deletion, hides a row from queries but not from `refresh`.
+        # A newly enabled filter, such as for soft deletion, can hide a row from queries, but `refresh` bypasses it.
         for reference in [reference for reference in missing if reference in known]:
             with suppress(exc.InvalidRequestError), _reading_from_the_primary(session):
                 session.refresh(known[reference])
@@ -126,7 +126,7 @@ class ModelReferences:
         return session.identity_map.get(mapper.identity_key_from_primary_key(self._key_of(reference)))
 
     def _key_of(self, reference: Reference) -> _Key:
-        """Return the primary key as `session.get()` takes it."""
+        """Return the primary key in the form that `session.get()` expects."""
         model = self._registry.model_named(reference.model)
         mapper = _mapper_of(model)
         if len(reference.identity) != len(mapper.primary_key):
@@ -177,8 +177,8 @@ class ModelReferences:
 def _reading_from_the_primary(session: Session) -> Iterator[None]:
     """Within the block, make a session that uses replicas read from the primary server.
 
-    A replica may lack the rows, or have stale versions from before the dispatch. Such sessions choose the primary while
-    flushing, as in the recipe in SQLAlchemy's documentation, so the block sets that flag.
+    A replica may lack the rows, or have stale versions from before the dispatch. Sessions that follow the recipe in
+    SQLAlchemy's documentation use the primary while flushing, so the block marks the session as flushing.
     """
     before, session._flushing = session._flushing, True
     try:
@@ -202,7 +202,7 @@ def _end_transaction(session: Session) -> None:
 
 
 def _mapper(cls: type) -> Mapper[Any] | None:
-    # Called with the class, because `inspect` returns unrelated objects for instances of Engine or Session.
+    # Inspect the class rather than the instance, because `inspect` also accepts objects such as engines and sessions.
     mapper: object = sa.inspect(cls, raiseerr=False)
     return mapper if isinstance(mapper, Mapper) else None
 
@@ -215,7 +215,7 @@ def _mapper_of(model: Model) -> Mapper[Any]:
 
 
 def _current_identity(state: InstanceState[Any]) -> _Key | None:
-    """Return the primary key, including one that is being flushed. `identity` only changes after the flush events."""
+    """Return the primary key, even during a flush. `state.identity` is only updated after the flush events."""
     if state.session is None or not state.session._flushing:
         return state.identity
     names = [state.mapper.get_property_by_column(column).key for column in state.mapper.primary_key]
@@ -249,7 +249,7 @@ def _load_model(
             for start in range(0, len(values), size):
                 rows = _query(session, model, _select_many(mapper), {_KEY: values[start : start + size]}, locks=locks)
                 found |= {sa.inspect(row).identity: row for row in rows}
-    # The database may return a key padded or in a different time zone, so only the database can compare keys.
+    # Look up missing keys individually, because the database may have returned them padded or in another time zone.
     for key in keys.values():
         if key not in found:
             select = _select_one(mapper, nulls=tuple(part is None for part in key))
@@ -260,7 +260,10 @@ def _load_model(
 
 
 def _has_snapshot(connection: sa.Connection) -> bool:
-    """Whether later commits only affect locking reads. MySQL returns the new data, while PostgreSQL raises an error."""
+    """Whether the transaction reads from a snapshot, so that plain reads miss later commits.
+
+    A locking read of a changed row returns the new data on MySQL, and raises an error on PostgreSQL.
+    """
     return connection.dialect.name != "sqlite" and connection.get_isolation_level() in _SNAPSHOT_LEVELS
 
 

@@ -50,7 +50,7 @@ def _unmatched(cls: type[Job], fields: Mapping[str, JSON]) -> set[str]:
 
 
 def _scalars(raw: JSON) -> Iterator[str | bytes]:
-    """Yield each part of a stored value as a message would quote it. Includes dict keys but not None or booleans."""
+    """Yield each scalar in a stored value as it might appear in a message. Includes dict keys, skips None and bools."""
     match raw:
         case None | bool():
             pass

@@ -62,7 +62,7 @@ class _Payload(TypedDict):
 class Serializer:
     """Encodes and decodes the jobs of one registry. `max_payload` is in bytes.
 
-    `trace` records the dispatch of a job by its name, queue and id, and returns the context that the job carries.
+    `trace` is called with a job's name, queue and id to record the dispatch. It returns the trace context to store.
     """
 
     def __init__(
@@ -118,9 +118,9 @@ class Serializer:
         return name, body
 
     def can_store(self, cls: type[Job], field: str, value: object) -> bool:
-        """Whether this field of a job can hold values of this type.
+        """Whether the given field of a job class can store a value of this type.
 
-        Returns True even for an instance without a primary key, which `encode` rejects later.
+        Returns True even for a model instance without a primary key, which `encode` rejects later.
         """
         encoder = Encoder(self._registry, self.references, self._annotations, self._max_values)
         try:
@@ -130,9 +130,9 @@ class Serializer:
         return True
 
     def decode(self, envelope: Envelope, load: LoadRows | None = None, *, restores: bool = False) -> Job:
-        """Rebuild the job in an envelope, and load its rows. `load` substitutes other objects for the rows.
+        """Rebuild the job from an envelope, and load its rows. Pass `load` to replace the default row loader.
 
-        If `restores` is true, the job's carried values are restored first, because they may select the database.
+        If `restores` is true, the values of `Jobs.carry` are restored first, because they may select the database.
 
         Raises `MalformedEnvelope`, `UnknownJob`, `NewerVersion`, `UnrebuildableJob`, `ModelNotFound`, or an error from
         the database that holds the rows.
@@ -159,7 +159,7 @@ class Serializer:
             raise
 
     def reload(self, envelope: Envelope) -> None:
-        """Read the rows of a decoded job again. Raises `ModelNotFound` as `decode` does."""
+        """Reload the rows of a decoded job. Like `decode`, raises `ModelNotFound` for a deleted row."""
         if '"$model"' not in envelope.body:
             return
         payload = self._payload(envelope)
@@ -214,7 +214,7 @@ class Serializer:
         except (MalformedEnvelope, UnknownJob):
             return {}
         stored = {**({} if issubclass(cls, TaskJob) else payload["fields"]), **options_of(envelope)}
-        with suppress(Exception):  # it may be absent, or be the very field that could not be decoded
+        with suppress(Exception):  # `backoff` may be missing, or may be the field that failed to decode
             stored |= Decoder(self._registry, self._annotations, {}).fields(cls, {"backoff": stored["backoff"]})
         names = [name for name in ("max_attempts", "backoff") if name in stored or is_set(cls, name)]
         return {name: stored.get(name, read_or_default(cls, name)) for name in names}
@@ -282,7 +282,7 @@ def _apply_delete_when_missing(error: ModelNotFound, cls: type[Job], payload: _P
 
 
 def _delete_when_missing(cls: type[Job], fields: Mapping[str, JSON]) -> bool | None:
-    """Whether to discard a job whose row was deleted. A job instance may override this. None defers to the model."""
+    """Whether to discard a job whose row was deleted, or None to let the model decide. Honors instance overrides."""
     stored = None if issubclass(cls, TaskJob) else fields.get("delete_when_missing")
     chosen: bool | None = stored if type(stored) is bool else read_or_default(cls, "delete_when_missing")
     return chosen
@@ -292,7 +292,7 @@ def _raise_unserializable(name: str, job: Job, invalid: InvalidValue) -> NoRetur
     sensitive = hidden_fields(
         type(job), job.version, {**fields_of(job), "sensitive": [*sensitive_names(job.sensitive)]}
     )
-    # The path may contain keys of a dict, which are values, too.
+    # Omit the path within a sensitive field, because it may contain sensitive dict keys.
     path = invalid.field if invalid.field in sensitive else invalid.path
     raise (invalid.error or UnserializableJob)(
         f"{name} cannot be stored: {path} {invalid.reason}"
