@@ -77,7 +77,7 @@ def create_as(driver_class: type[D], settings: ConnectionSettings, surroundings:
     # The dashboard's drivers are read-only, and must not wait for one of the app's connections.
     if direct_url is not None and app_engine is not None and surroundings.answer_within is None:
         driver.direct_url = DirectUrl(driver.dialect, driver.engine, app_engine, surroundings.app_connection)
-    # Check now, so that an error is raised by the dispatch rather than by the commit that the job is deferred to.
+    # Check now, so that a deferred dispatch raises the error immediately rather than at commit time.
     driver.dialect.check_engine(engine)
     return driver
 
@@ -95,7 +95,7 @@ def _direct_url(settings: ConnectionSettings, app_engine: sa.Engine | None, wher
 
 
 def _is_supported(engine: sa.Engine) -> bool:
-    """Whether the driver can run its own transactions on this engine, rather than only push in app transactions."""
+    """Whether the driver can run its own transactions on this engine. Otherwise it can only join the app's."""
     return engine.dialect.name == "sqlite" or engine.dialect.driver in SUPPORTED_DRIVERS
 
 
@@ -125,7 +125,7 @@ def _parse_url(value: object, where: str) -> sa.URL:
         raise ConfigurationError(f"{where} {_INVALID_URL}") from None
     except ValueError:  # the error message quotes the port, which may be part of a password
         url = None
-    # SQLAlchemy splits the URL at the first "@", so errors would show the rest of the password as host or database.
+    # SQLAlchemy splits the URL at the first "@", so errors could leak the rest of a password that contains one.
     if url is None or (
         url.password is not None and re.match(r".*?://[^:]*:[^@]*@([^/?]*@|[^=]*@[^?]*[:/])", str(value))
     ):

@@ -55,7 +55,7 @@ class AdminQueries(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promota
             return Sizes(*transaction.rows(self._queue_statements.sizes, {"queue": queue})[0])
 
     def levels(self, queue: str, *, upto: int) -> Levels:
-        """Count the queue's jobs, stopping at `upto`, and find the oldest due job. Uses only the pop index."""
+        """Count the queue's jobs, up to `upto`, and find the oldest due job. Uses only the index for popping."""
         return self.levels_of([queue], upto=upto)[queue]
 
     def levels_of(self, queues: Collection[str], *, upto: int) -> Mapping[str, Levels]:
@@ -76,7 +76,7 @@ class AdminQueries(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promota
             return None if ended_at is None else float(ended_at)
 
     def was_cancelled(self, job_id: str) -> bool:
-        """Whether the id is remembered as belonging to a cancelled or cleared job."""
+        """Whether the job with this id is known to have been cancelled or cleared."""
         return bool(self.read_autocommit(self._queue_statements.was_cancelled, {"job_id": job_id}))
 
     def queues(self) -> list[str]:
@@ -195,7 +195,7 @@ class AdminQueries(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promota
             return was_paused
 
     def paused(self) -> Mapping[str, float | None]:
-        """Map each paused queue to the time its pause expires, or None."""
+        """Map each paused queue to the time its pause expires, or to None if the pause is indefinite."""
         with self.reading() as transaction:
             return dict(transaction.rows(self._queue_statements.paused, {}))
 
@@ -286,7 +286,7 @@ def _walk() -> sa.Select[Any]:
 
 
 def _select_levels_of(compile_: Compiler, size: int) -> sa.Select[Any] | sa.CompoundSelect[Any]:
-    """Select what `_levels` needs for each of several queues."""
+    """Like `_select_levels`, for several queues."""
     names = placeholders("queue", size, sa.String)
     if not compile_.dialect.knows_subquery_bounds:
         return sa.union_all(*(_select_levels(compile_, name) for name in names))
@@ -294,7 +294,7 @@ def _select_levels_of(compile_: Compiler, size: int) -> sa.Select[Any] | sa.Comp
 
 
 def _select_levels(compile_: Compiler, queue: sa.ColumnElement[str]) -> sa.Select[Any]:
-    """Select what `_levels` needs. `queue` is a parameter or a table column."""
+    """Select a queue's job counts and oldest due times. `queue` is a parameter or a table column."""
     return sa.select(queue, compile_.now, *_sizes(compile_, queue, is_bounded=True), *_due_since(compile_, queue))
 
 
@@ -330,7 +330,7 @@ def _select_in_queue(queue: sa.ColumnElement[str], column: sa.ColumnElement[Any]
 
 
 def _due_since(compile_: Compiler, queue: sa.ColumnElement[str]) -> Sequence[sa.ColumnElement[Any]]:
-    """Return the oldest push time at the queue's head, and the earliest expired delay and lease. Each may be NULL."""
+    """Select when the oldest ready job, due delayed job and expired lease became available. Each may be NULL."""
     next_ready = _select_in_queue(queue, jobs.c.pushed_at).where(jobs.c.state == constant(READY))
     # Jobs at the head of the queue may be newer than the jobs behind them.
     first = (

@@ -32,9 +32,9 @@ logger = logging.getLogger(__name__)
 
 
 class Translation:
-    """The only place where database errors are translated into library errors.
+    """A context manager that translates database errors into library errors. No other code does so.
 
-    `stored` is whether the changes would be committed if the connection were lost now.
+    `stored` indicates whether the changes would be committed if the connection were lost now.
     """
 
     __slots__ = ("_translate", "stored")
@@ -48,7 +48,7 @@ class Translation:
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
         if error is not None and isinstance(error, sa.exc.StatementError):
-            error.hide_parameters = True  # they contain job arguments
+            error.hide_parameters = True  # the parameters contain job arguments
         # Only the dialect knows the DBAPI's exception classes.
         if isinstance(error, Exception) and (translated := self._translate(error, self.stored)) is not None:
             raise translated from error
@@ -98,7 +98,7 @@ class DatabaseBase(Driver):
     def prepare(self) -> None:
         """Create the tables, check their version, and enable SQLite's write-ahead log.
 
-        If the database rejects this release's additions to existing tables, jobs run without them.
+        If existing tables cannot be upgraded, jobs still run, but without this release's schema additions.
         """
         try:
             self.create_tables()
@@ -121,7 +121,7 @@ class DatabaseBase(Driver):
         self._ready = True
 
     def problems(self) -> list[str]:
-        """Report missing or mismatched tables, or a server that cannot store jobs."""
+        """Report missing or outdated tables and unsupported servers."""
         try:
             with self.translating(), self._connecting() as connection:
                 self.dialect.check_engine(self.engine)
@@ -151,7 +151,7 @@ class DatabaseBase(Driver):
         return []
 
     def pooler_warnings(self) -> list[str]:
-        """Warn if the driver may have to wait for pooler connections that the app's open transactions hold."""
+        """Warn if the app's open transactions could exhaust the pooler's connections and block the driver."""
         # A `direct_url` may point to a separate pool.
         if self.direct_url is not None and self.direct_url.has_own_address:
             return []
@@ -190,7 +190,7 @@ class DatabaseBase(Driver):
 
     @cached_property
     def bookings(self) -> RateLimits:
-        """Charges rate limits, and releases a job's reserved slots when the job finishes."""
+        """The rate limit storage, which also releases a job's reserved slots when the job finishes."""
         return RateLimits(self.compile)
 
     @contextmanager
@@ -316,13 +316,13 @@ class DatabaseBase(Driver):
 
     @contextmanager
     def _connecting(self) -> Iterator[sa.Connection]:
-        """Connect for reading, with the same timeouts as `checkout`, but without requiring the tables."""
+        """Connect for reading, with the same timeouts as `checkout`, even if the tables do not exist."""
         with self.engine.connect() as connection, self.dialect.on_checkout(connection.connection):
             yield connection
 
     @contextmanager
     def within(self, connection: sa.Connection) -> Iterator[AppTransaction]:
-        """Use the app's own transaction. Create missing tables in it if the dialect allows that."""
+        """Join the app's transaction. Create missing tables in it if the dialect supports that."""
         with self.translating():
             self.dialect.check_engine(self.engine)
             if self.direct_url is not None:
@@ -353,7 +353,7 @@ class DatabaseBase(Driver):
         return nullcontext(transaction) if self.must_read_within(transaction.connection) else self.reading()
 
     def must_read_within(self, connection: sa.Connection) -> bool:
-        """Whether the app's transaction sees all commits, and a second connection might have to wait for it."""
+        """Whether to read in the app's transaction, because it sees all commits and a second connection might block."""
         return self.shares_pooler(connection) and self.dialect.sees_new_commits(connection.connection)
 
     def shares_pooler(self, connection: sa.Connection) -> bool:
@@ -376,9 +376,9 @@ class DatabaseBase(Driver):
         # The app's transaction may have a different search path, and may hold the only connection in its pool.
         engine = self.engine if self._owns_engine else engine_beside(self.engine)
         with engine.connect() as connection, self.dialect.on_checkout(connection.connection):
-            connection.detach()  # a process that only pushes within app transactions never needs it again
+            connection.detach()  # a process that only pushes within app transactions never needs this connection again
             found = self.dialect.schema_of(connection, schema.schema.name)
-            # Tables that do not exist yet may still be created in another schema.
+            # Cache the schema only once the tables exist, because they could still be created elsewhere.
             if self._tables_exist(connection):
                 self._schema = found
         return found

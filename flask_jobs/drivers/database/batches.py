@@ -1,4 +1,4 @@
-"""Batch storage. A member is counted in the same transaction that finishes it."""
+"""Batch storage. The batch's counts are updated in the same transaction that finishes a member job."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ class Batches:
             return None
         self._planned.keep(transaction, batch.id, [(role, 0, push) for role, push in batch.callbacks.items()])
         results = self._inserter.store(transaction, batch.members)
-        # The row already counts all members. Reading it would make serializable transactions abort each other.
+        # Recount only if necessary, because reading the batch's row makes serializable transactions abort each other.
         if not results or not all(result.stored for result in results):
             self._count_members(transaction, batch.id, results, assumed=len(batch.members))
         return results
@@ -62,7 +62,7 @@ class Batches:
         return results if self._count_members(transaction, batch_id, results) else None
 
     def handle_ends(self, transaction: Transaction, batch_id: str, job_ends: Sequence[JobEnd]) -> list[Followed]:
-        """Count finished members and callbacks, and push callbacks that are due. Return what was pushed or dropped."""
+        """Update the counts for finished jobs, and push due callbacks. Return the pushed or dropped callbacks."""
         found = self._lock(transaction, batch_id)
         if found is None:
             return []
@@ -106,7 +106,7 @@ class Batches:
     def _count_members(
         self, transaction: Transaction, batch_id: str, results: Sequence[Pushed], *, assumed: int = 0
     ) -> bool:
-        """Count stored members and skipped duplicates. Return False if the batch has finished.
+        """Add stored and skipped members to the batch's counts. Return False if the batch has finished.
 
         `assumed` is the number of members already counted as pending.
         """

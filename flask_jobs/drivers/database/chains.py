@@ -50,7 +50,7 @@ class Chains:
         self._end = compile_(sa.delete(chains).where(_CHAIN))
 
     def push(self, transaction: Transaction, chain: ChainPush) -> Pushed:
-        """Store the chain and push its first link. If that link is not stored, the chain is not stored either."""
+        """Store the chain and push its first link. If the link is skipped, the chain is not stored either."""
         (result,) = self._inserter.store(transaction, chain.links[:1])
         if not result.stored:
             return result
@@ -75,7 +75,7 @@ class Chains:
         return StoredChain(chain_id, total, link, job_id, created_at, waiting, catch)
 
     def handle_end(self, transaction: Transaction, chain_id: str, ended: JobEnd) -> Followed | None:
-        """Advance the chain after a link has finished. Return what was pushed or dropped."""
+        """Advance the chain after a link has finished. Return the follow-up job that was pushed or dropped, if any."""
         rows = transaction.rows(self._lock, {"chain": chain_id})
         if not rows or rows[0][1] != ended.ties.link:
             return None
@@ -124,7 +124,7 @@ _PLACE = planned.c.place == parameter("place", sa.Integer)
 
 
 class PlannedJobs:
-    """Stores later links and callbacks until they are due to be pushed. Each is pushed once.
+    """Stores later chain links and callbacks until they are due, and pushes each only once.
 
     The caller must have locked the chain's or batch's row. The transaction that pushes a job also deletes its planned
     row.
@@ -172,11 +172,11 @@ class PlannedJobs:
         return Followed(push.envelope, result.holder)
 
     def discard(self, transaction: Transaction, owner: str, role: Role) -> None:
-        """Delete the planned push of one callback, so that it never runs."""
+        """Delete a stored callback, so that it never runs."""
         transaction.run(self._take, {"owner": owner, "role": role.value, "place": 0})
 
     def drop(self, transaction: Transaction, owners: Sequence[str]) -> None:
-        """Delete all planned pushes of these chains or batches."""
+        """Delete all later links and callbacks stored for these chains or batches."""
         transaction.run_many(self._drop, [{"owner": owner} for owner in owners])
 
 

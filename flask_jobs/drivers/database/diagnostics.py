@@ -42,7 +42,7 @@ class Diagnostics(DatabaseBase, FindsStoppedPartitions, ReportsJobStates):
             return [StoppedPartition(*row) for row in transaction.rows(self._diagnostic_statements.stopped, {})]
 
     def waiting_behind(self, envelope: Envelope) -> int:
-        """Count the jobs behind the first job of a partition."""
+        """Count the jobs waiting behind the first job of a partition."""
         if (partition := envelope.partition) is None:
             return 0
         params = {"job_id": envelope.id, "queue": partition.queue, "partition": float(partition.number)}

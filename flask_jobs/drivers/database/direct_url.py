@@ -15,7 +15,7 @@ _FIND_TABLE = "SELECT to_regclass('flask_jobs')::oid"
 
 
 class DirectUrl:
-    """Compares the driver's `engine` with the app's. For `app_connection`, see `Surroundings`."""
+    """Checks that the driver's and the app's engines reach the same tables. See `Surroundings.app_connection`."""
 
     def __init__(
         self,
@@ -32,7 +32,7 @@ class DirectUrl:
 
     @property
     def has_own_address(self) -> bool:
-        """Whether the URL differs from the app's, so that it does not share the app's pool of server connections."""
+        """Whether the URL differs from the app's, in which case it uses a separate pool of server connections."""
         own, app_side = (
             (url.username, url.host, url.port, url.database) for url in (self._engine.url, self._app_engine.url)
         )

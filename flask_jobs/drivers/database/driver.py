@@ -77,11 +77,10 @@ class TableDriver(
 
     Unlike `DatabaseDriver`, it cannot push or cancel jobs in the app's transactions.
 
-    - `app_engine` is the app's engine for the same database, if any. It allows pushing in the app's transactions.
-    - `retry_after` is the lease duration.
-    - `remember_ids` is how long an id is remembered after its push.
-    - `keep_failed` is how long failed jobs are retained. None means forever.
-    - `clock` is "store" for server time or "local" for this process's time.
+    - `app_engine` is the app's engine for the same database, if any. It allows pushing in the app's transactions. -
+      `retry_after` is the lease duration. - `remember_ids` is the deduplication window for job ids, measured from the
+      push. - `keep_failed` is how long failed jobs are retained. None means forever. - `clock` is "store" for server
+      time or "local" for this process's time.
     """
 
     def __init__(
@@ -196,7 +195,7 @@ class TableDriver(
 
     @retry_on_conflict
     def renew(self, reservations: Sequence[Reservation]) -> list[Reservation]:
-        """Extend the live leases to `retry_after` from now, and return the lost reservations."""
+        """Extend unexpired leases to `retry_after` from now, and return the reservations that were lost."""
         if not reservations:
             return []
         with self.writing() as transaction:
@@ -217,11 +216,11 @@ class TableDriver(
 
     @cached_property
     def store(self) -> DatabaseStore:
-        """The store for locks, rate limits and counters, in the same database."""
+        """The store that keeps locks, rate limits and counters in the same database as the jobs."""
         return _PARTS[type(self.dialect)].store(self)
 
     def shares(self, engine: sa.Engine) -> bool:
-        """Whether this is the app's engine, and the driver can send statements through its connections."""
+        """Whether `engine` is the app's engine and uses a parameter style that the driver supports."""
         # An engine with different execution options is a separate object that shares the pool.
         is_app_engine = self._app_engine is not None and engine.pool is self._app_engine.pool
         return is_app_engine and engine.dialect.paramstyle in PARAMETER_STYLES
@@ -292,13 +291,13 @@ class TableDriver(
     def _wait(self, queues: Sequence[str], deadline: float, stopping: Callable[[], bool]) -> None:
         watch, seen = self._current_watch(), None
         while not stopping() and (remaining := deadline - clocks.monotonic()) > 0:
-            # Read the counter before the queues, so that a commit in between changes the next count.
+            # Read the change counter first, so that a commit between the two reads is detected on the next iteration.
             count = watch.count(queues)
             if count is not None and count != seen:
                 seen = count
                 summary = self._summarize(queues)
                 if summary.has_work:
-                    # The next pop need not read the queues first.
+                    # Let the next pop skip its check for empty queues.
                     self._was_empty = False
                     return
                 deadline = min(deadline, _next_poll_at(summary))
@@ -332,7 +331,7 @@ class DatabaseDriver(TableDriver, CancelsWithin):
             return self.workflows.push(transaction, packages)
 
     def holder_within(self, connection: sa.Connection, digest: str) -> str | None:
-        """Like `holder`. Behind a pooler, read through the app's connection if it sees the latest commits."""
+        """Like `holder`, but behind a pooler, use the app's connection if it sees the latest commits."""
         with self.translating():
             if not self.must_read_within(connection):
                 return self.holder(digest)
@@ -352,10 +351,10 @@ class DatabaseDriver(TableDriver, CancelsWithin):
 
     def committed(self, packages: Sequence[Package]) -> None:
         """Wake the workers waiting for these jobs, after the app's transaction has committed them."""
-        # The app's pool may have only one connection, held by an outer transaction around the session's transaction.
+        # Skip this on a shared engine, because an outer app transaction may hold the pool's only connection.
         if self._owns_engine:
             envelopes = [push.envelope for package in packages for push in pushes_in(package)]
-            # A partition wakes the workers when it advances.
+            # For partitioned jobs, workers are woken when the partition advances.
             self.wake({envelope.queue for envelope in envelopes if envelope.partition is None})
         self._advance_committed(partitions_of(packages))
 
@@ -379,7 +378,7 @@ class DatabaseDriver(TableDriver, CancelsWithin):
 
 
 class _Parts(NamedTuple):
-    """The implementation classes for one kind of server."""
+    """The server-specific classes that the driver uses."""
 
     inserter: type[JobInserter] = JobInserter
     reserver: type[JobReserver] = JobReserver
@@ -404,7 +403,7 @@ _PARTS: Mapping[type[Dialect], _Parts] = {
 }
 
 
-# The server's clock may lag by this much. When the wait ends, the job must be due by the server's clock too.
+# Maximum lag of the server's clock. Waits are extended by this much, so that the server also considers the job due.
 _CLOCK_RESOLUTION = 0.001
 
 

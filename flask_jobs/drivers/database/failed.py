@@ -167,7 +167,7 @@ class FailedJobs(Records, Diagnostics, GroupsFailedJobs, RetriesInPlace, Spreads
         return self._delete_failed(job_id, is_flushed=False)
 
     def flush_job(self, job_id: str) -> bool:
-        """Delete the failed job and the `then` callback of its batch. Return whether the job existed."""
+        """Delete the failed job, and discard its batch's `then` callback. Return whether the job existed."""
         return self._delete_failed(job_id, is_flushed=True)
 
     @retry_on_conflict
@@ -217,9 +217,10 @@ class FailedJobs(Records, Diagnostics, GroupsFailedJobs, RetriesInPlace, Spreads
         new_id: Callable[[], str],
         spread: tuple[float, float] | None = None,
     ) -> tuple[list[tuple[str, str]], str | None]:
-        """Retry the jobs whose unique keys are free. Return (old, new) id pairs, and the first blocking key holder.
+        """Retry the jobs whose unique keys are free.
 
-        `spread` is (delay of the first job, interval between jobs), in seconds.
+        Return the (old id, new id) pairs, and the id of the first job that held a required key, if any. `spread` is
+        (delay of the first job, interval between jobs), in seconds.
         """
         if not found:
             return [], None
@@ -248,7 +249,7 @@ class FailedJobs(Records, Diagnostics, GroupsFailedJobs, RetriesInPlace, Spreads
     def _insert_again(
         self, transaction: OwnTransaction, found: Sequence[_Retried], rows: Sequence[Parameters], *, is_delayed: bool
     ) -> list[str | None]:
-        """Reinsert the jobs. For each, return None if it was inserted, or the holder of its unique key if not."""
+        """Reinsert the jobs. Each result is None on success, or the id of the job that holds the unique key."""
         if any(job.unique_key for job in found):
             insert = self._failed_statements.put_back_keyed[is_delayed]
             return [self._insert_keyed(transaction, job, row, insert) for job, row in zip(found, rows, strict=True)]
@@ -275,7 +276,7 @@ _MAX_POSITION = 2**63 - 1
 
 _GROUP_CHUNK_SIZE = 200
 
-# Matches `dump_ties` of a job that blocks its partition. A join would need a table that older databases lack.
+# Matches the serialized ties of a job that blocks its partition. A join would need a table that older databases lack.
 _STOPS_PARTITION = '%"partition":[%,true]}'
 
 _BOOLEANS = (False, True)
@@ -403,7 +404,7 @@ def _oldest(compile_: Compiler, by_age: bool, by_queue: bool, by_cause: bool) ->
 
 
 def _put_back(is_delayed: bool, **more: sa.ColumnElement[Any]) -> tuple[list[str], sa.Select[Any]]:
-    """Return the columns of a retried job, and the query for their values."""
+    """Return the column names and the SELECT for reinserting a failed job."""
     values: dict[str, sa.ColumnElement[Any]] = {
         "id": parameter("new_id", sa.String),
         "name": failed.c.name,

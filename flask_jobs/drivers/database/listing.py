@@ -1,4 +1,4 @@
-"""Lists the jobs of one queue or all queues, in the order of the index that pops use."""
+"""Lists the jobs of one queue or all queues, in the order of the index used for popping."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _INFINITY = 1e18
 
 
 class _Range(NamedTuple):
-    """A contiguous range of the index. `low` and `high` bound `at`, as offsets from now."""
+    """A contiguous range of the index. `low` and `high` are bounds on the `at` column, relative to now."""
 
     shown: State
     stored: int
@@ -40,7 +40,7 @@ _RANGES = (
 
 
 class _Cursor(NamedTuple):
-    """A pagination cursor, consisting of a job's range number and index values."""
+    """A pagination cursor: the number of a `_Range`, and a job's index values within that range."""
 
     range: int
     at: float

@@ -1,4 +1,4 @@
-"""Lock storage, with one row per slot of a key."""
+"""Lock storage. Each slot of a lock key is one row."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _HOLDER = parameter("lock_holder", sa.String)
 _OF_KEY = locks.c.key == _KEY
 _ROW = (_OF_KEY, locks.c.place == _PLACE)
 
-# How many acquires trigger a sweep of abandoned slots, and the maximum slots deleted per sweep.
+# The number of acquisitions between sweeps of abandoned slots, and the maximum slots deleted per sweep.
 _SWEEP_THRESHOLD, _SWEEP_LIMIT = 50, 20
 
 # Maximum attempts when other processes keep taking the free slot first.
@@ -54,7 +54,7 @@ class Locks:
 
     @retry_on_conflict
     def acquire(self, key: str, holder: Holder, places: int, seconds: float) -> Held | Taken:
-        """Acquire one of the key's slots, or return the holder whose slot expires first."""
+        """Acquire one of the lock's slots. If all are taken, return the holder whose slot expires first."""
         row = {"lock_key": key, "places": places, **self._holder_parameters(holder, seconds)}
         with self._database.writing(durable=False) as transaction:
             for _ in range(_MAX_ATTEMPTS):
@@ -78,12 +78,12 @@ class Locks:
 
     @retry_on_conflict
     def release(self, key: str, holder_id: str) -> bool:
-        """Release the holder's slot. Return False if it holds none."""
+        """Release the holder's slot. Return False if the holder has no slot."""
         with self._database.writing(durable=False) as transaction:
             return transaction.run(self._release, {"lock_key": key, "lock_holder": holder_id}) > 0
 
     def page(self, after: tuple[str, int], limit: int) -> list[Hold]:
-        """Return the held slots after the given (key, slot)."""
+        """Return a page of held slots, starting after the given (key, slot) pair."""
         key, place = after
         page = {"lock_key": key, "lock_place": place, "limit": limit, "now": clock.now()}
         with self._database.reading() as transaction:
@@ -112,7 +112,7 @@ class Locks:
         return {**row, "lock_seq": int(seq), "lock_token": token, "seconds": self._retry_after}
 
     def _try_acquire(self, transaction: OwnTransaction, holder: str, row: Mapping[str, object]) -> Held | Taken | None:
-        """Try once to acquire a slot, locking the existing rows. Return None if a row may have been added meanwhile."""
+        """Try once to acquire a slot. Return None if the caller must try again because a row was missing."""
         known = {place for (place,) in transaction.rows(self._rows, row)}
         # A separate statement, so that it sees what was committed during the wait for the row locks.
         live = transaction.rows(self._live, {**row, "now": clock.now()})

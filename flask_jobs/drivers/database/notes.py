@@ -113,7 +113,7 @@ class Notes(DatabaseBase, KeepsSchedules):
 
     @retry_on_conflict
     def _delete_old(self, kinds: Collection[str], keep: int, limit: int) -> None:
-        """Delete expired notes, and all but the newest `keep` of each kind."""
+        """Delete expired notes, keeping at most the newest `keep` notes of each kind."""
         statements = self._note_statements
         with self.writing(durable=False) as transaction:
             old = {*transaction.rows(statements.ended, {"limit": limit})}
@@ -125,7 +125,7 @@ class Notes(DatabaseBase, KeepsSchedules):
 
     @retry_on_conflict
     def advance(self, steps: Sequence[ScheduleStep]) -> list[Pushed | bool]:
-        """Apply the schedule steps whose notes are unchanged."""
+        """Apply each schedule step, unless its note has changed since it was read."""
         check_names([step.push for step in steps if step.push is not None])
         self.require_table(table)
         results: dict[int, Pushed | bool] = {}
@@ -139,7 +139,7 @@ class Notes(DatabaseBase, KeepsSchedules):
         return [results.get(index, False) for index in range(len(steps))]
 
     def _write_step(self, transaction: OwnTransaction, step: ScheduleStep, now: float) -> Callable[[], int]:
-        """Write the note if it has the expected text. Return a callable that reports the affected row count."""
+        """Write the step's note if the stored text is unchanged. Return a callable that reports the row count."""
         row = {**_note_parameters(step.note, now), "note_before": step.before}
         if step.before is not None:
             return transaction.run_later(self._schedule_statements.change, row)
@@ -148,7 +148,7 @@ class Notes(DatabaseBase, KeepsSchedules):
         return lambda: int(is_added)
 
     def _push_jobs(self, transaction: OwnTransaction, steps: dict[int, ScheduleStep]) -> dict[int, Pushed]:
-        """Push the steps' jobs, and correct the notes of steps whose unique key is held."""
+        """Push the steps' jobs. If a job's unique key is held, set the step's note to its `if_held` text."""
         pushes = {index: step.push for index, step in steps.items() if step.push is not None}
         if not pushes:
             return {}
@@ -228,7 +228,7 @@ class _NoteStatements:
 
 
 def _newest(sorted_notes: sa.Select[Any], max_rows: sa.BindParameter[int]) -> sa.Select[Any]:
-    """Select the first notes, with their kind as the first column, for use in a UNION."""
+    """Select the first `max_rows` notes, with an added `kind` column, for use in a UNION."""
     # A subquery, because SQLite does not allow ORDER BY or LIMIT on a member of a UNION.
     first = sorted_notes.add_columns(table.c.kind).limit(max_rows).offset(constant(0)).subquery()
     return sa.select(first.c.kind, *[column for column in first.c if column.name != "kind"])
@@ -251,7 +251,7 @@ class _ScheduleStatements:
 
 
 def _rounds(steps: Sequence[ScheduleStep]) -> list[list[int]]:
-    """Group the steps' indexes into rounds, with at most one step per note in each.
+    """Group the step indexes into rounds, so that no round changes the same note twice.
 
     Each round is sorted by note key, so that concurrent transactions do not deadlock.
     """

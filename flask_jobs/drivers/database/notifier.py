@@ -1,4 +1,4 @@
-"""Wakes workers that are waiting on a queue in PostgreSQL. On other servers, workers poll."""
+"""Wakes workers that are waiting for jobs on PostgreSQL. On other servers, workers poll."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ class QueueNotifier:
         return queues_due
 
     def notification(self, queues: Collection[str]) -> tuple[Statement, Parameters]:
-        """Return the statement that wakes the workers of these queues. Its commit does not wait for the disk."""
+        """Return the statement that wakes the workers of these queues. It commits without a disk flush."""
         return self._notify, {"queues": json.dumps(sorted(queues))}
 
 

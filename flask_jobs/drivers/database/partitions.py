@@ -87,20 +87,20 @@ class Partitions:
         self._is_used = False
 
     def advance(self, transaction: Transaction) -> None:
-        """Enqueue the next job of each partition that the transaction changed, unless it still has a first job."""
+        """Enqueue the next job of each partition that the transaction changed, unless its first job is unfinished."""
         changed, transaction.partitions = sorted(transaction.partitions.items()), {}
         self._is_used = True
         for start in range(0, len(changed), PORTION):
             self._advance(transaction, dict(changed[start : start + PORTION]))
 
     def job_removed(self, transaction: Transaction, partition: Partition) -> None:
-        """Mark the partition for advancing if the deleted job was its first."""
+        """Schedule the partition to advance if the deleted job was its first job."""
         # No lock needed: a transaction that tries to enqueue the deleted job waits for its row, which is locked here.
         if transaction.rows(self._vacant(1), {"number0": float(partition.number)}):
             transaction.partitions[partition.number] = partition.queue
 
     def job_retried(self, transaction: Transaction, ties: Ties, *, old_id: str, new_id: str, due: object) -> None:
-        """Put a retry in its partition: first if the failed job was still first, otherwise last with its due time."""
+        """Add a retried job to its partition. It stays first if the failed job was first, and otherwise goes last."""
         if (partition := ties.partition) is None:
             return
         row = {"partition": float(partition.number), "job_id": old_id, "first_now": new_id}
@@ -123,7 +123,7 @@ class Partitions:
             stopped |= {int(number): queue for number, has_first in rows if not has_first}
             if len(rows) == _SCAN_CHUNK_SIZE:
                 self._scan_cursor = min(self._scan_cursor or rows[-1][0], rows[-1][0])
-        # Partitions with no waiting jobs. The table may not exist until partitions are first used.
+        # Also scan partitions without waiting jobs. Their table may not exist until partitions are first used.
         if stopped or self._is_used:
             rows = transaction.rows(self._next_rows, {"number_after": self._row_cursor, "limit": _SCAN_CHUNK_SIZE})
             stopped |= {int(number): of_queue for number, of_queue, has_first in rows if not has_first}
@@ -141,7 +141,7 @@ class Partitions:
             if ended := [{"partition": number} for number, seq, *_ in found if seq is None]:
                 _run_for_each(transaction, self._remove, ended)
             following = [_first_parameters(*row) for row in found if row[1] is not None]
-            # If another transaction has deleted the next job meanwhile, its partition is vacant again.
+            # If another transaction has deleted the next job meanwhile, the partition must advance again.
             all_exist = self._enqueue(transaction, following)
             remaining = [] if all_exist else [float(number) for number in changed]
             self._notifier.wake_after_commit(transaction, {changed[int(row["partition"])] for row in following})
@@ -165,7 +165,7 @@ _SCAN_CHUNK_SIZE = 500
 
 
 def _run_for_each(transaction: Transaction, statement: Statement, rows: Sequence[Parameters]) -> None:
-    """Run the statement for each row. With only one row, defer it to share the next statement's round trip."""
+    """Run the statement once per row. A single row is deferred, so that it shares the next round trip."""
     if len(rows) == 1 and isinstance(transaction, OwnTransaction):
         transaction.run_later(statement, rows[0])
     else:
@@ -180,7 +180,7 @@ def _first_parameters(number: float, seq: int, job_id: str, text: object) -> dic
 
 
 def _has_first() -> sa.ColumnElement[bool]:
-    """Whether a partition's first job is still stored, or has failed and blocks the partition."""
+    """Whether a partition's first job is still in the jobs table, or has failed and blocks the partition."""
     return sa.or_(_is_first_in(jobs), sa.and_(partitions.c.stops, _is_first_in(failed)))
 
 
@@ -214,7 +214,7 @@ def _line() -> sa.Select[Any]:
 
 
 def _next_rows() -> sa.Select[Any]:
-    """Select the next partitions, and whether each has a first job."""
+    """Select the next chunk of partitions, and whether each has a first job."""
     has_first = sa.case((_has_first(), constant(1)), else_=constant(0))
     rows = sa.select(partitions.c.number, partitions.c.queue, has_first)
     is_next = partitions.c.number > parameter("number_after", sa.Double)
@@ -222,7 +222,7 @@ def _next_rows() -> sa.Select[Any]:
 
 
 def _stopped(compile_: Compiler) -> sa.Select[Any]:
-    """Select a queue's next partitions that have waiting jobs, and whether each has a first job."""
+    """Select the next chunk of a queue's partitions with waiting jobs, and whether each has a first job."""
     found = _walk() if compile_.dialect.knows_subquery_bounds else _distinct_numbers()
     has_first = sa.select(partitions.c.number).where(partitions.c.number == found.c.number, _has_first())
     has_first_job = sa.exists(has_first.limit(constant(1)).offset(constant(0)).correlate(found))

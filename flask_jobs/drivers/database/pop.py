@@ -56,7 +56,7 @@ class QueueState:
     has_expired: bool = False
     due_times: tuple[float, ...] = ()
     ready: Sequence[JobRow] = ()
-    """Ready jobs that are already read and locked. `has_ready` is whether there may be more."""
+    """Ready jobs that were prefetched and locked. `has_ready` then indicates whether there may be more."""
 
 
 class JobReserver:
@@ -109,9 +109,9 @@ class JobReserver:
         return [queue_state(queue, *rows[0]) for queue, rows in zip(queues, results, strict=True)]
 
     def _skip_empty(self, read_each: ReadEach, queues: Sequence[str]) -> Sequence[str]:
-        """Drop queues that are empty and not paused. The first queue is kept, because its state includes the time.
+        """Filter out queues that are empty and not paused. Keep the first queue, whose state provides the time.
 
-        Each queue in use costs a round trip, so if many are in use, all queues are returned unfiltered.
+        Each non-empty queue costs a round trip, so if there are many, all queues are returned unfiltered.
         """
         if len(queues) < MANY_QUEUES:
             return queues
@@ -151,7 +151,7 @@ class JobReserver:
     def _next_jobs(self, transaction: OwnTransaction, state: QueueState, limit: int, now: float) -> Iterator[JobRow]:
         parameters = {"queue": state.queue, "now": now, "limit": limit}
         due_first = self.due_first.get(state.queue, False)
-        # Query only the kinds of jobs that the queue had. Jobs that were just reclaimed are due now.
+        # Query only the kinds of jobs that the queue is known to have. Jobs that were just reclaimed are due now.
         ready = self._read_ready(transaction, state, parameters)
         due = self._read(transaction, self._due, parameters) if state.has_due or state.has_expired else iter(())
         for row in in_turn(ready, due, due_first=due_first):
@@ -185,7 +185,7 @@ class JobReserver:
 def queue_state(
     queue: str, now: float, ready: object, delayed: object, reserved: object, paused_until: float
 ) -> QueueState:
-    """Build a `QueueState`. `delayed` and `reserved` are when the first delay and the first lease expire."""
+    """Build a `QueueState`. `delayed` and `reserved` are the earliest due time and the earliest lease expiry."""
     if paused_until > now:
         return QueueState(queue, now, due_times=(paused_until,))
     # SQLite sorts text after all numbers, so a job whose time was overwritten with text never becomes due.
@@ -236,7 +236,7 @@ def _select_next_queue() -> sa.Select[Any]:
 
 
 def paused_until() -> sa.ColumnElement[float]:
-    """Return when the pause of a queue ends, or 0."""
+    """Return an expression for when a queue's pause ends, or 0 if the queue is not paused."""
     until = sa.select(sa.func.coalesce(paused.c.until, _FOREVER)).where(paused.c.queue == QUEUE).scalar_subquery()
     return sa.func.coalesce(until, sa.literal_column("0.0", sa.Double))
 

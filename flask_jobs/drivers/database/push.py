@@ -67,7 +67,7 @@ class JobInserter:
 
     def store(self, transaction: Transaction, pushes: Sequence[Push]) -> list[Pushed]:
         """Store the new jobs in chunks, and return whether each push was stored."""
-        # Write first. On SQLite, a transaction that reads first fails if another one writes before it does.
+        # Write first, because on SQLite a transaction that starts with a read fails if another transaction then writes.
         self._prune(transaction, pushes)
         if isinstance(transaction, OwnTransaction):
             self.lock_keys(transaction, pushes)
@@ -82,7 +82,7 @@ class JobInserter:
     def _remove_concurrently_used(
         self, transaction: Transaction, pushes: Sequence[Push], pushed: Sequence[Pushed]
     ) -> list[Pushed]:
-        """Delete jobs that the app's transaction stored under an id that a different job has used in the meantime.
+        """Delete newly stored jobs whose ids were used concurrently by other jobs.
 
         The app's transaction may see a stale snapshot. A locking read would abort it on some servers and block other
         transactions on the rest, so the latest state is read on a driver connection. There is no race after that read,
@@ -99,7 +99,7 @@ class JobInserter:
         return [Pushed(one.id, stored=False) if one.id in used_ids else one for one in pushed]
 
     def find_used_ids(self, transaction: Transaction, ids: Sequence[str]) -> set[str]:
-        """Return the ids that the transaction sees as failed or remembered."""
+        """Return the ids that belong to failed jobs or are still within the deduplication window."""
         found: set[str] = set()
         for chunk in chunked(ids):
             rows = padded("id", chunk)
@@ -143,7 +143,7 @@ class JobInserter:
         return self._results(transaction, pushes, push_token)
 
     def store_single(self, transaction: Transaction, row: Parameters) -> Pushed:
-        """Store one job with ties. If its unique key is held, the result identifies the holder."""
+        """Store one job with ties. If another job holds its unique key, the result identifies that job."""
         for _ in range(MAX_KEY_ATTEMPTS):
             if self.insert_with_ties(transaction, row):
                 return Pushed(str(row["id"]))
@@ -152,7 +152,7 @@ class JobInserter:
         raise conflict_error(f"The push of {row['id']}")
 
     def explain_conflict(self, transaction: Transaction, row: Parameters) -> Pushed | None:
-        """Return the result for a job that was not inserted, or None if the conflict no longer exists."""
+        """Return a result that explains why a job was not inserted, or None if the conflict no longer exists."""
         id_, digest = str(row["id"]), row["unique_key"]
         if transaction.rows(self._find_known_id, {"id": id_}):
             return Pushed(id_, stored=False)
@@ -166,7 +166,7 @@ class JobInserter:
         return self.keys.insert(transaction, self._insert_with_ties, row)
 
     def mark_ids_used(self, transaction: Transaction, ids: Sequence[str]) -> None:
-        """Remember the ids of batch members that were counted but not stored, so that they are not counted again."""
+        """Record the ids of batch members that were counted but not stored, so that they are not counted again."""
         if ids:
             transaction.run_many(self._ended_jobs.insert_used_id, [{"id": id_} for id_ in ids])
 
@@ -174,7 +174,7 @@ class JobInserter:
         """Raise `StoreRefused` if a statement containing this text is too large for the server."""
 
     def heads(self, transaction: Transaction, pushes: Sequence[Push]) -> dict[str, float]:
-        """Return a position ahead of all ready jobs, for each queue with a push to the front.
+        """Map each queue that receives a `front` push to a position ahead of all its ready jobs.
 
         Jobs pushed to the front together share one position, which preserves their order.
         """
@@ -209,7 +209,7 @@ def select_head() -> sa.Select[Any]:
 
 
 def push_row(push: Push, push_token: str, heads: Mapping[str, float]) -> dict[str, object]:
-    """Return the push as parameters. `push_token` marks the rows of this push."""
+    """Convert the push to bind parameters. `push_token` identifies the rows inserted by this push."""
     envelope = push.envelope
     row: dict[str, object] = {
         "id": envelope.id,
@@ -246,7 +246,7 @@ def join_partitions(transaction: Transaction, pushes: Sequence[Push]) -> None:
 
 
 def have_ties(pushes: Sequence[Push]) -> bool:
-    """Whether any job has ties, in which case the columns for ties must be written."""
+    """Whether any job has ties, in which case the insert must include the columns that store them."""
     return any(push.envelope.ties is not None for push in pushes)
 
 
@@ -261,7 +261,7 @@ def _is_due_now(push: Push) -> bool:
 
 
 def row_values(compile_: Compiler) -> dict[str, sa.ColumnElement[Any]]:
-    """Return the columns of a new row, with the parameters of `push_row`."""
+    """Map the columns of a new job row to the parameters that `push_row` provides."""
     return {
         "id": parameter("id", sa.String),
         "name": parameter("name", sa.String),
@@ -277,7 +277,7 @@ def row_values(compile_: Compiler) -> dict[str, sa.ColumnElement[Any]]:
 
 
 def tied_row_values(compile_: Compiler) -> dict[str, sa.ColumnElement[Any]]:
-    """Return the columns of a new row with ties, with the parameters of `push_rows`."""
+    """Map the columns of a new job row with ties to the parameters that `push_rows` provides."""
     return {
         **row_values(compile_),
         "ties": parameter("ties", sa.Text),
@@ -318,13 +318,13 @@ def _find_used_ids(compile_: Compiler, size: int) -> sa.CompoundSelect[Any]:
 
 
 def _expired_keys(compile_: Compiler, size: int) -> sa.Select[Any]:
-    """Select the jobs that have one of these unique keys but whose key has expired."""
+    """Select the jobs that have one of the given unique keys, if that key has expired."""
     of_digests = jobs.c.unique_key.in_(placeholders("digest", size, sa.String))
     return sa.select(jobs.c.id).where(of_digests, jobs.c.key_until <= compile_.now)
 
 
 MAX_KEY_ATTEMPTS = 5
-"""Maximum insert attempts when the unique key's holder keeps disappearing before it can be looked up."""
+"""Maximum insert attempts when a conflicting job keeps disappearing before it can be looked up."""
 
 _OF_DIGEST = jobs.c.unique_key == parameter("digest", sa.String)
 
@@ -380,7 +380,7 @@ class UniqueKeys:
 
 
 def holds_key(compile_: Compiler) -> sa.ColumnElement[bool]:
-    """Whether a job with a unique key still holds the key."""
+    """Return the SQL condition that a job's unique key has not expired."""
     return sa.or_(jobs.c.key_until.is_(None), jobs.c.key_until > compile_.now)
 
 
@@ -417,6 +417,6 @@ def _tie_parameters(ties: Ties | None) -> dict[str, object]:
 
 
 def key_until_parameters(ties: Ties | None) -> dict[str, object]:
-    """Return the unique key's expiry as the parameters of a timestamp named `key`."""
+    """Return the unique key's expiry as bind parameters for `Compiler.timestamp("key")`."""
     seconds = None if ties is None or ties.key is None else ties.key.seconds
     return timestamp_parameters("key", None if seconds is None else After(seconds))

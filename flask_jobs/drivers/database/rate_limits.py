@@ -49,7 +49,7 @@ class _Booking:
 
 
 class RateLimits:
-    """Charges quotas and reserves turns. Every transaction locks the limit rows first, in key order."""
+    """Charges quotas and reserves start times. Every transaction locks the quota rows first, in key order."""
 
     def __init__(self, compile_: Compiler) -> None:
         dialect = compile_.dialect
@@ -77,7 +77,7 @@ class RateLimits:
     def book(
         self, transaction: OwnTransaction, quotas: Sequence[Quota], *, owner: str, name: str, ahead: bool
     ) -> Granted | Turn:
-        """Charge the quotas now if they all have capacity. Otherwise reserve the earliest turn that fits them all."""
+        """Charge the quotas now if they all have capacity. Otherwise reserve the earliest start time that all allow."""
         held = self._lock_limits(transaction, quotas)
         # Read the time after locking all rows, so that reservation times always increase.
         now = self._now(transaction)
@@ -103,14 +103,14 @@ class RateLimits:
         return bool(booked)
 
     def return_places(self, transaction: OwnTransaction, places: Sequence[Place]) -> None:
-        """Refund capacity that was charged but not used."""
+        """Restore quota capacity that was charged but not used."""
         for place in sorted(places, key=lambda place: place.quota.key):
             row = {"quota_key": place.quota.key, "slice_number": place.number}
             transaction.run(self._reopen, {**row, "reopens": reopens(place.quota, place.number)})
             transaction.run(self._put_back, row)
 
     def turns(self, transaction: OwnTransaction, limit: int) -> list[BookedTurn]:
-        """Return the unexpired reserved turns, earliest expiry first."""
+        """Return the start times that jobs have reserved and that have not expired, earliest expiry first."""
         rows = transaction.rows(self._turns, {"limit": limit, "now": clock.now()})
         return [BookedTurn(key, owner, float(until)) for key, owner, until in rows]
 
@@ -167,7 +167,7 @@ class RateLimits:
     def _store_limits(
         self, transaction: OwnTransaction, lines: Sequence[Line], places: Sequence[Place], now: float
     ) -> None:
-        """Store each quota's first slice with capacity, and charge the slices that were taken."""
+        """Store each quota's first time slice with free capacity, and charge the slices in `places`."""
         for line in sorted(lines, key=lambda line: line.quota.key):
             quota = line.quota
             row = {
@@ -182,7 +182,7 @@ class RateLimits:
             row = {"quota_key": place.quota.key, "slice_number": place.number}
             if not transaction.run(self._take, row):
                 transaction.run(self._add_slice, row)
-                # Each new slice deletes a chunk of old ones, so that they cannot accumulate.
+                # Delete a chunk of old slices whenever a new slice is added, so that they cannot accumulate.
                 self._remove_old(transaction, place.quota.key, before=reopens(place.quota, place.quota.slice_at(now)))
 
     def _remove_old(self, transaction: OwnTransaction, key: str, *, before: int | None) -> bool:
@@ -213,7 +213,7 @@ class RateLimits:
         for one in sorted(booked, key=lambda one: one.key):
             row = {"quota_key": one.key, "slice_number": one.number, "reopens": one.reopens}
             transaction.run(self._reopen, row)
-            # Only the transaction that deletes the reservation refunds its slice.
+            # Only the transaction that deletes the reservation restores the slice's capacity.
             if transaction.run(self._remove_booking, {**row, "owner": one.owner, "limiter": one.name}):
                 transaction.run(self._put_back, row)
 
@@ -230,7 +230,7 @@ class _LimitRow:
     last: int
 
     def line(self, quota: Quota, now: float, read: Any) -> Line:
-        # The frontier depends on the amount, which the app may change at any time.
+        # The first slice with capacity depends on the quota's amount, which the app may change at any time.
         frontier = self.frontier if self.amount == quota.amount else None
         return Line(quota, now, read, frontier=frontier, last=self.last)
 

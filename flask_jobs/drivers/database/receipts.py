@@ -70,7 +70,7 @@ def receipt_parameters(reservation: Reservation) -> dict[str, Any]:
 
 
 def all_live(size: int) -> list[sa.ColumnElement[bool]]:
-    """Return the condition `IS_LIVE` for several reservations of one pop."""
+    """Return the `IS_LIVE` condition for several reservations from the same pop."""
     # Adding 0 makes the server use the primary key rather than the index on `state`.
     is_reserved = jobs.c.state + constant(0) == constant(RESERVED)
     return [_seq_in(size), jobs.c.token == parameter("holder", sa.String), is_reserved]
@@ -93,7 +93,7 @@ _SETTLEMENT = parameter("settlement", sa.String)
 class EndedJobs:
     """Records the outcomes of jobs and reservations, and prunes old rows in small chunks.
 
-    An id is remembered for `remember_ids` seconds from its push. A settlement is remembered for at least `retry_after`
+    A job id is deduplicated for `remember_ids` seconds after its push. A settlement is kept for at least `retry_after`
     seconds, because a worker may retry a settlement whose reply was lost.
     """
 
@@ -124,11 +124,11 @@ class EndedJobs:
         return self._insert_ends(self._compile.dialect.by_primary_key(ends, jobs))
 
     def insert_release(self, *of: sa.ColumnElement[bool]) -> Statement:
-        """Compile a statement that records a release. The job's id stays in use."""
+        """Compile a statement that records a release. Unlike `insert_end`, it does not mark the job as finished."""
         return self._insert_ends(self._select_ends(_SETTLEMENT, sa.literal_column("0.0", sa.Double)).where(*of))
 
     def has_settlement(self, transaction: Transaction, job_id: str, settlement: str) -> bool:
-        """Whether this settlement was applied before."""
+        """Whether this settlement has already been applied."""
         return bool(transaction.rows(self._find, {"id": job_id, "settlement": settlement}))
 
     def prune_in_own_transaction(self, database: DatabaseBase, added: int) -> None:
@@ -142,7 +142,7 @@ class EndedJobs:
             self._forget_oldest(transaction, chunk)
 
     def prune(self, transaction: Transaction, added: int, *, always: bool = False) -> None:
-        """Delete up to twice as many expired rows as were added. Runs about once per hundred new rows."""
+        """Delete up to two expired rows per added row. Unless `always` is set, run about once per hundred new rows."""
         chunk = self._prune_limit(added, always=always)
         if chunk is None:
             return
@@ -174,7 +174,7 @@ class EndedJobs:
 
 
 def _insert_used_id(compile_: Compiler, seconds: float) -> sa.Insert:
-    """Build the insert that remembers an id that was never stored."""
+    """Build the insert that records an id for deduplication without storing a job."""
     until = compile_.now + sa.literal_column(repr(seconds), sa.Double)
     return sa.insert(ended).values(id=parameter("id", sa.String), settlement=sa.null(), at=compile_.now, until=until)
 

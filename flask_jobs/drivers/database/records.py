@@ -1,4 +1,4 @@
-"""Job record storage. Records have their own table, so writing one in an app transaction never locks the job."""
+"""Job record storage. Records have a separate table, so writing a record in an app transaction never locks its job."""
 
 from __future__ import annotations
 
@@ -36,15 +36,15 @@ from .statements import (
 
 
 class _StaleClaim(Exception):
-    """Raised to roll back the transaction that claims a record."""
+    """Raised to roll back the claim on a record if the job's reservation is stale."""
 
 
 class Records(DatabaseBase, WritesRecordsWithin):
-    """Stores job records. Older databases lack the table, so it is only required for creating a record."""
+    """Stores job records. Older databases lack the records table, so only creating a record requires it."""
 
     @retry_on_conflict
     def claim_record(self, reservation: Reservation, *, create: bool = True) -> StoredRecord | None:
-        """Lock the record, replace its fencing token and check the reservation, in one transaction."""
+        """Lock the job's record, replace its fencing token and return it. Return None if the reservation is stale."""
         if create:
             self.require_table(table)
         elif not self.has_records_table():
@@ -106,7 +106,7 @@ class Records(DatabaseBase, WritesRecordsWithin):
 
     @retry_on_conflict
     def delete_old_records(self, limit: int = PORTION) -> int:
-        """Delete or postpone due records, and return how many were due."""
+        """Delete expired records, extending any that are still needed. Return how many were processed."""
         if not self.has_records_table():
             return 0
         statements = self._record_statements
@@ -119,7 +119,7 @@ class Records(DatabaseBase, WritesRecordsWithin):
         return len(due)
 
     def has_records_table(self) -> bool:
-        """Whether the table exists and this database user may use it. Must be called outside a transaction."""
+        """Whether the records table exists and is accessible. Must be called outside a transaction."""
         if table.name not in self._required and self.has_tables():
             with suppress(SchemaMissing, NotAllowed):
                 self.read_autocommit(self._record_statements.by_id, {"record_id": ""})
@@ -194,7 +194,10 @@ class _RecordStatements:
 
 
 def _select_due(compile_: Compiler) -> sa.Select[Any]:
-    """Select due records and whether each is still needed. A single snapshot cannot miss a concurrently failing job."""
+    """Select expired records and whether each is still needed.
+
+    Using one statement ensures that a job is not missed while it moves to the failed jobs table.
+    """
     open_jobs = batches.c.pending + batches.c.failed + batches.c.callbacks
     is_needed = sa.or_(
         _exists(jobs.c.id == table.c.job_id),
@@ -202,7 +205,7 @@ def _select_due(compile_: Compiler) -> sa.Select[Any]:
         _exists(chains.c.id == table.c.owner),
         _exists(batches.c.id == table.c.owner, open_jobs > constant(0)),
     )
-    # Postponing the record of a running job would make its checkpoint fail under snapshot isolation.
+    # Extending the record of a running job would make its checkpoint fail under snapshot isolation.
     is_reserved = _exists(jobs.c.id == table.c.job_id, jobs.c.state + constant(0) == constant(RESERVED))
     due = sa.select(table.c.job_id, table.c.stamp, is_needed).where(table.c.until <= compile_.now, ~is_reserved)
     return limited(due.order_by(table.c.until))

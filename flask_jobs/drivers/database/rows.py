@@ -64,7 +64,7 @@ class JobRow(NamedTuple):
 
     @property
     def counters(self) -> Counters:
-        """The attempts, errors, releases and interruptions of the job."""
+        """The job's attempt, error, release and interruption counts."""
         return Counters(self.attempts, self.errors, self.releases, self.interruptions)
 
     def reservation(self, token: str, now: float) -> Reservation:
@@ -82,7 +82,7 @@ class JobRow(NamedTuple):
         )
 
     def held_reservation(self, token: str, now: float) -> Reservation:
-        """Return the reservation of a job that this token has already reserved."""
+        """Return the existing reservation of a job that is reserved under `token`."""
         return replace(self.reservation(token, now), counters=self.counters)
 
     def stored_job(self, now: float) -> StoredJob:
@@ -111,9 +111,9 @@ _STATES = {RESERVED: State.RESERVED, WAITING: State.WAITING}
 
 
 def job_row(row: Sequence[Any]) -> JobRow:
-    """Return the row as a `JobRow`. A corrupt number counts as 0, as in SQL.
+    """Return the row as a `JobRow`. Corrupt numeric values are treated as 0, as in SQL.
 
-    A non-text job name is replaced with its `repr`, which matches no job.
+    A job name that is not text is replaced with its `repr`, which matches no registered job.
     """
     job = JobRow._make(row)
     # One check for all columns, because this runs for each popped job.
@@ -203,7 +203,7 @@ def history_after(reservation: Reservation, entry: Entry | None) -> str | None:
 
 
 def dump_progress(progress: Progress) -> str:
-    """Serialize progress."""
+    """Serialize a job's progress for storage."""
     return json.dumps([progress.done, progress.total, progress.message])
 
 
@@ -218,7 +218,7 @@ def _load_progress(text: str | None) -> Progress | None:
 
 
 def dump_ties(ties: Ties) -> str:
-    """Serialize ties."""
+    """Serialize a job's ties for storage."""
     return _dump(_ties_object(ties))
 
 
@@ -250,7 +250,7 @@ def load_not_before(text: object) -> float:
 
 
 def dump_push(push: Push) -> str:
-    """Serialize a push, to be stored until it is needed."""
+    """Serialize a push, so that it can be stored and performed later."""
     envelope = push.envelope
     return _dump(
         {

@@ -1,4 +1,4 @@
-"""The tables, their indexes and their version. `metadata` is for Alembic and Flask-Migrate."""
+"""Defines the tables, their indexes and the schema version. `metadata` is exposed for Alembic and Flask-Migrate."""
 
 from __future__ import annotations
 
@@ -84,13 +84,13 @@ jobs = sa.Table(
     *_job_columns(),
     sa.UniqueConstraint("id", name="uq_flask_jobs_id"),
     sa.Index("ix_flask_jobs_next", "state", "queue", "at", "seq"),
-    # A key lives as long as its row. SQLite and PostgreSQL leave rows without a key out of the index.
+    # Deleting a job's row releases its unique key. SQLite and PostgreSQL do not index rows without a key.
     sa.Index("uq_flask_jobs_key", "unique_key", unique=True, postgresql_where=_HAS_KEY, sqlite_where=_HAS_KEY),
     **TABLE_OPTIONS,
 )
 
-# A position is never reused, so that a retry of all failed jobs knows where to stop. The id is not unique here, because
-# a failure must be recorded even if the id has failed before.
+# Positions are never reused, so that retrying all failed jobs has a fixed end point. The id is not unique here, because
+# a failure must be recorded even if a job with the same id has failed before.
 failed = sa.Table(
     "flask_jobs_failed",
     metadata,
@@ -113,7 +113,7 @@ failed = sa.Table(
     **TABLE_OPTIONS,
 )
 
-# Reservation outcomes, used to detect retried settlements. `until` is how long the job's id counts as used.
+# Reservation outcomes, used to detect retried settlements. `until` is when deduplication of the job's id ends.
 ended = sa.Table(
     "flask_jobs_ended",
     metadata,
@@ -186,7 +186,7 @@ paused = sa.Table(
 )
 
 # The holders of lock slots. A job holds its slot while its reservation is live, and `until` is when to check whether
-# the slot is abandoned. If the holder is not a job, the slot expires at `until`.
+# the slot is abandoned. For any other holder, the slot expires at `until`.
 locks = sa.Table(
     "flask_jobs_locks",
     metadata,
@@ -201,7 +201,7 @@ locks = sa.Table(
     **TABLE_OPTIONS,
 )
 
-# Rate limit quotas: which slices to search for capacity (see `driver.rate_limits`), and when the row expires.
+# One row per rate limit quota, with the range of time slices to search for capacity (see `driver.rate_limits`).
 limits = sa.Table(
     "flask_jobs_limits",
     metadata,
@@ -224,7 +224,7 @@ slices = sa.Table(
     **TABLE_OPTIONS,
 )
 
-# The slices that jobs have reserved, per limiter. `reopens` is the first slice that a cancellation may free up.
+# The time slices that jobs have reserved, per limiter. `reopens` is the first slice that a cancellation may free up.
 bookings = sa.Table(
     "flask_jobs_bookings",
     metadata,

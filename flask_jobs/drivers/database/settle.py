@@ -1,6 +1,6 @@
 """Applies settlements: acks, releases and failures of reserved jobs.
 
-The receipt fences off late settlements. Each settlement is applied atomically, and duplicates are detected.
+The receipt acts as a fencing token against late settlements. Each settlement is atomic, and duplicates are detected.
 """
 
 from __future__ import annotations
@@ -112,7 +112,7 @@ class SettlementWriter:
         return transaction.run(self._give_back_key, receipt_parameters(reservation)) == 1
 
     def _ack(self, transaction: OwnTransaction, rows: Mapping[str, Sequence[int]]) -> list[Callable[[], int]]:
-        """Acknowledge these rows' live reservations. Return callables that report the affected row counts."""
+        """Acknowledge the jobs in `rows` that are still reserved. Return callables that report the row counts."""
         counts: list[Callable[[], int]] = []
         for holder, numbers in rows.items():
             for chunk in chunked(sorted(numbers)):
@@ -153,7 +153,7 @@ class SettlementWriter:
             **error_parameters(fail.error, partial(self._charsets.encodable, transaction)),
             **counter_parameters(fail.counters),
             "past": history_after(fail.reservation, fail.entry),
-            # Use the key from the original push, because a retry reacquires it even if the job has released it.
+            # Store the job's original unique key, because a retry reacquires it even if the job has released it.
             "key_again": digest_of(fail.reservation.envelope.ties),
         }
         if not transaction.run(self._record_end, row):
@@ -184,7 +184,7 @@ def settlement_parameters(kind: str, reservation: Reservation) -> dict[str, Any]
 
 
 def rows_by_token(acks: Sequence[Ack]) -> dict[str, list[int]]:
-    """Group the row numbers of the reservations by the token of their pop."""
+    """Group the reservations' row numbers by pop token."""
     numbers: dict[str, list[int]] = defaultdict(list)
     for ack in acks:
         number, _, holder = ack.reservation.receipt.partition(":")
@@ -241,7 +241,7 @@ class Leases:
         self._head = compile_(select_head())
 
     def renew(self, transaction: OwnTransaction, reservations: Sequence[Reservation]) -> list[Reservation]:
-        """Extend the live leases, and return the reservations whose lease has expired."""
+        """Extend unexpired leases, and return the reservations that were lost."""
         if len(reservations) > 1:
             self._row_locks.lock_in_order(transaction, [row_number(reservation) for reservation in reservations])
         renewed = [
@@ -267,7 +267,7 @@ class Leases:
         return len(lost)
 
     def held(self, transaction: OwnTransaction, token: str, now: float) -> list[Reservation]:
-        """Return the token's reservations, in the order they were popped or last renewed."""
+        """Return the reservations held under `token`, in the order they were popped or last renewed."""
         rows = map(job_row, transaction.rows(self._find_held, {"holder": token}))
         return [row.held_reservation(token, now) for row in rows]
 

@@ -90,11 +90,11 @@ class Compiler:
         self._engine = engine
 
     def __call__(self, statement: sa.sql.ClauseElement) -> Statement:
-        """Return the statement, which is compiled to text when it is first used."""
+        """Wrap the statement so that it is compiled on first use."""
         return _CompiledStatement(statement, self._engine.dialect)
 
     def timestamp(self, name: str) -> sa.ColumnElement[float]:
-        """Return a timestamp expression that takes the parameters from `timestamp_parameters`."""
+        """Return an SQL expression for a timestamp, whose values come from `timestamp_parameters`."""
         # Some servers recompute the time at each reference. The CASE avoids that for absolute timestamps.
         is_relative = parameter(f"{name}_relative", sa.Integer) == constant(1)
         since = sa.case((is_relative, self.now), else_=sa.literal_column("0.0", sa.Double))
@@ -126,7 +126,7 @@ class _CompiledStatement(Statement):
 
 
 def timestamp_parameters(name: str, when: When | None) -> dict[str, object]:
-    """Return `when` as parameters. The server adds a duration to its own time; None becomes NULL."""
+    """Convert `when` to bind parameters. A duration is relative to the server's time, and None becomes NULL."""
     match when:
         case None:
             return {f"{name}_amount": None, f"{name}_relative": 0}
@@ -145,7 +145,7 @@ def multi_row_insert(insert: Statement, rows: Sequence[Parameters]) -> tuple[Sta
     texts: list[str] = []
     parameters: dict[str, object] = {}
     for index, params in enumerate(rows):
-        # Parameters that belong to no row, such as the time of a local clock, keep their names.
+        # Parameters shared by all rows, such as the local clock's time, keep their names.
         texts.append(_NAMED_PARAMETER.sub(_renaming(index, params), row))
         parameters |= {f"{name}_{index}": value for name, value in params.items()}
     return Statement(head + values + ", ".join(texts), None), parameters
@@ -159,7 +159,7 @@ class Transaction(Protocol):
     """Runs statements in one transaction. With a local clock, they all share the same value for the `now` parameter."""
 
     partitions: dict[int, str]
-    """Maps the number of each partition that jobs have joined or left to its queue. See `Partitions.advance`."""
+    """The partitions that this transaction changed, as a mapping of number to queue. See `Partitions.advance`."""
 
     def run(self, statement: Statement, parameters: Parameters) -> int:
         """Run the statement, and return how many rows it changed."""
@@ -196,7 +196,7 @@ class OwnTransaction:
     def run_later(self, statement: Statement, parameters: Parameters) -> Callable[[], int]:
         """Defer the statement until the next statement or the commit. Return a callable that reports the row count.
 
-        Calling it before the statement has been sent may cost a round trip.
+        Invoking the callable before the statement has been sent may cost a round trip.
         """
         row_count = self.run(statement, parameters)
         return lambda: row_count
@@ -249,8 +249,8 @@ PARAMETER_STYLES = frozenset({"format", "pyformat", "qmark"})
 class AppTransaction(ExitStack):
     """Runs statements in the app's transaction, so that the app's logs and query counters see them.
 
-    `schema` contains the job tables. The transaction itself may use another schema, such as a tenant's. Settings are
-    overridden from the first statement that searches a table until the end of the `with` block.
+    `schema` contains the job tables, and may differ from the transaction's own schema, such as a tenant's. The driver's
+    query settings apply from the first table lookup until the end of the `with` block.
     """
 
     def __init__(self, connection: sa.Connection, dialect: Dialect, schema: str | None = None) -> None:
@@ -307,7 +307,7 @@ _COMMIT: BoundStatement = ("COMMIT", {})
 
 
 class PipelinedTransaction(OwnTransaction):
-    """Sends deferred statements in one message with the next statement. An error skips the remaining statements."""
+    """Pipelines deferred statements with the next statement. After an error, the remaining statements are skipped."""
 
     def __init__(
         self,

@@ -32,7 +32,7 @@ from .schema import tallies
 from .servers.errors import retry_on_conflict
 from .statements import Compiler, OwnTransaction, chunked, limited, padded, parameter, placeholders
 
-# Expired rows are deleted once per this many rate limit reservations or counter updates.
+# The number of rate limit reservations or counter updates between sweeps of expired rows.
 _SWEEP_THRESHOLD = 50
 
 
@@ -49,7 +49,7 @@ class DatabaseStore(InspectableStore):
         self._calls = _SWEEP_THRESHOLD
 
     def acquire(self, key: str, holder: Holder, *, places: int = 1, seconds: float) -> Held | Taken:
-        """Acquire one of the key's slots, or return the holder whose slot expires first."""
+        """Acquire one of the lock's slots. If all are taken, return the holder whose slot expires first."""
         self._locks.sweep()
         return self._locks.acquire(stored_key(key), holder, places, length(seconds, what="seconds"))
 
@@ -58,11 +58,11 @@ class DatabaseStore(InspectableStore):
         return self._locks.extend(stored_key(key), holder, length(seconds, what="seconds"))
 
     def release(self, key: str, holder: Holder) -> bool:
-        """Release only this holder's slot."""
+        """Release the holder's slot, leaving the lock's other slots untouched."""
         return self._locks.release(stored_key(key), holder.id)
 
     def book(self, quotas: Sequence[Quota], *, owner: str, name: str, ahead: bool = True) -> Granted | Turn:
-        """Charge the quotas if they all allow a job to start now. Otherwise return the next available turn."""
+        """Charge the quotas if they all allow a job to start now. Otherwise return the next available start time."""
         self._calls += 1
         if self._calls >= _SWEEP_THRESHOLD:
             self._calls = 0
@@ -74,7 +74,7 @@ class DatabaseStore(InspectableStore):
 
     @retry_on_conflict
     def give_back(self, owner: str | None, places: Sequence[Place] = ()) -> bool:
-        """Cancel the owner's reserved slots, and refund the unused capacity in `places`."""
+        """Cancel the owner's reserved slots, and restore the unused capacity in `places` to its quotas."""
         stored_places = [Place(_with_stored_key(place.quota), place.number) for place in places]
         with self._database.writing(durable=False) as transaction:
             was_booked = owner is not None and self._bookings.release(transaction, owner)
@@ -86,11 +86,11 @@ class DatabaseStore(InspectableStore):
         return self._locks.page(after, limit)
 
     def free(self, hold: Hold) -> bool:
-        """Release the slot on behalf of its holder. Return False if that holder has none."""
+        """Release a slot on behalf of its holder. Return False if the slot is no longer held."""
         return self._locks.release(hold.key, hold.holder)
 
     def turns(self, *, limit: int = 50) -> list[BookedTurn]:
-        """Return the unexpired reserved turns, earliest expiry first."""
+        """Return the start times that jobs have reserved and that have not expired, earliest expiry first."""
         with self._database.reading() as transaction:
             return self._bookings.turns(transaction, limit)
 
@@ -172,7 +172,7 @@ class Counts:
 
     @retry_on_conflict
     def add(self, key: str, add: int, seconds: float) -> Tally:
-        """Add to the counter. The first addition sets its expiry."""
+        """Increment the counter. Only the first increment sets its expiry."""
         self._sweep()
         with self._database.writing(durable=False) as transaction:
             for _ in range(_MAX_ATTEMPTS):

@@ -91,7 +91,7 @@ class WorkflowOperations(DatabaseBase, HoldsKeys, RunsChains, RunsBatches, RunsP
 
     @retry_on_conflict
     def prune_batches(self, *, older_than: float, limit: int = PORTION) -> int:
-        """Delete up to `limit` old finished batches that have no callbacks or failed members left."""
+        """Delete up to `limit` old finished batches that have no remaining callbacks or failed members."""
         age = seconds(older_than, what="older_than")
         with self.writing() as transaction:
             return self.workflows.batches.prune(transaction, age, min(limit, PORTION))
@@ -166,12 +166,12 @@ def partitions_of(packages: Sequence[Package]) -> list[Partition]:
 
 
 def not_stored(pushes: Sequence[Push]) -> list[Pushed]:
-    """Return the results for jobs that were already stored."""
+    """Return a `Pushed` result with `stored=False` for each push."""
     return [Pushed(push.envelope.id, stored=False) for push in pushes]
 
 
 def _pushed_now(packages: Sequence[Package]) -> list[Push]:
-    """Return the jobs that are stored immediately. Planned jobs acquire their unique keys when they are pushed."""
+    """Return the jobs that are stored immediately, which excludes later chain links and callbacks."""
     stored: list[Push] = []
     for package in packages:
         match package:

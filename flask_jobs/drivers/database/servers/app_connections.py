@@ -59,7 +59,7 @@ class AppConnections:
     def creator_with(
         self, change: Change, limit: Limit = nullcontext
     ) -> Callable[[ConnectionPoolEntry], DBAPIConnection]:
-        """Return a `creator` for a library engine. If the app has its own `creator`, `change` is not applied."""
+        """Return a `creator` for one of the library's engines. `change` is ignored if the app has its own `creator`."""
 
         def creator(connection_record: ConnectionPoolEntry) -> DBAPIConnection:
             with self._context():
@@ -68,7 +68,7 @@ class AppConnections:
         return creator
 
     def extra_arguments(self) -> Arguments | None:
-        """Return the arguments that are not in the URL, or None if the app connects via a `creator` or listener."""
+        """Return the connection arguments that are not in the URL, or None if the app uses a `creator` or listener."""
         with self._context(), _changing(_capture):
             try:
                 self._engine.pool._invoke_creator(None).close()  # type: ignore[arg-type]  # not opened for a pool
@@ -88,8 +88,8 @@ class AppConnections:
 
     def _open(self, entry: Any, change: Change, limit: Limit) -> DBAPIConnection:
         pool = self._engine.pool
-        # A pool from `pool.recreate()` would also emit "checkout", whose listeners set per-request state such as the
-        # tenant.
+        # Avoid `pool.recreate()`. That pool would also emit "checkout", whose listeners set per-request state such as
+        # the tenant.
         with _changing(change):
             connection = pool._invoke_creator(entry)
         try:
@@ -145,7 +145,7 @@ _SHARED = frozenset(
     | {"ssl_verify_cert", "ssl_verify_identity"}
 )
 
-# Arguments that change neither the server nor the encryption.
+# Arguments that affect neither which server is reached nor how the connection is encrypted.
 _HARMLESS = frozenset(
     {"application_name", "autocommit", "cached_statements", "charset", "check_same_thread", "client_flag", "compress"}
     | {"command_timeout", "connect_timeout", "conv", "cursorclass", "detect_types", "isolation_level", "read_timeout"}

@@ -12,7 +12,7 @@ from ..statements import Compiler, OwnTransaction, Transaction
 _CODECS = {"latin1": "cp1252", **dict.fromkeys(("KOI8R", "koi8r"), "koi8-r"), "KOI8U": "koi8-u"}
 _CODE_PAGE = re.compile(r"WIN(\d+)")
 
-# Characters that Python's codecs have, but MySQL's and MariaDB's character sets of the same name lack.
+# Characters that Python's codecs support, but the MySQL and MariaDB character sets of the same name do not.
 _MISSING_ON_MYSQL = {"greek": "ͺ‘’€₯", "hebrew": "¯", "cp866": "¤№", "cp1256": "ٹڈڑکںھہے"}
 
 _FULL_UNICODE = {"utf8mb4", "UTF8"}
@@ -32,7 +32,7 @@ class Charsets:
         self._own: list[str] | None = None
 
     def encodable(self, transaction: Transaction, text: str) -> str:
-        """Return the text escaped for this transaction, and truncated by `history.storable`."""
+        """Escape characters that the transaction's connection cannot store, and truncate the text if necessary."""
         if text.isascii() or self._query is None:
             return history.storable(text)
         names = self._names(transaction)
@@ -51,7 +51,7 @@ class Charsets:
 
 
 def escaped(text: str, charsets: list[str]) -> str:
-    """Escape the characters that any of these character sets lacks."""
+    """Escape every character that is missing from at least one of these character sets."""
     for name in charsets:
         text = _escaped(text, name)
     return text
@@ -81,7 +81,7 @@ def _is_encodable(codec: str, character: str) -> bool:
         return False
     if not _is_east_asian(codec):
         return True
-    # Servers and Python disagree on symbols and later additions, but not on these letters.
+    # Servers and Python disagree on symbols and recently added characters, but agree on these letters.
     return len(encoded) == 2 and character.isalpha() and character >= _FIRST_KANA
 
 

@@ -12,7 +12,7 @@ from sqlalchemy.pool import ConnectionPoolEntry, Pool, PoolProxiedConnection, Qu
 from .... import clock
 
 POOL_SIZE, MAX_CONNECTIONS = 5, 15
-"""The number of connections kept open and the maximum number, per process and server."""
+"""The pool size and the maximum number of connections, per process and server."""
 
 MAX_CONNECTION_AGE = 300.0
 """Maximum connection age in seconds. After a failover, the address may point to a different server."""
@@ -32,7 +32,7 @@ class ConnectionOrigin:
         self._opened_at = clock.monotonic()
 
     def is_outdated(self) -> bool:
-        """Whether the connection is old or its engine was disposed, so a new one might reach a different server."""
+        """Whether the connection is too old or its engine was disposed. Reconnecting might reach a different server."""
         return self._engine.pool is not self._pool or clock.monotonic() - self._opened_at > MAX_CONNECTION_AGE
 
 

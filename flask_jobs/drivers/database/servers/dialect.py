@@ -35,7 +35,7 @@ class Watch(Protocol):
     """Cheaply detects whether jobs may have changed. Thread-safe."""
 
     def is_current(self) -> bool:
-        """Whether the watch still sees the changes that new connections make."""
+        """Whether the watch is still valid, meaning that it sees changes made on new connections."""
 
     def count(self, queues: Sequence[str]) -> int | None:
         """Return a number that changes after each write, or None if it cannot be read right now.
@@ -44,7 +44,7 @@ class Watch(Protocol):
         """
 
     def pause(self, limit: float) -> None:
-        """Wait until `count` is worth calling again, for at most `limit` seconds."""
+        """Wait until `count` should be polled again, for at most `limit` seconds."""
 
     def close(self) -> None:
         """Close the watch's connections and files."""
@@ -54,7 +54,7 @@ class Dialect(ABC):
     """Base class for the behavior that differs between database servers."""
 
     knows_subquery_bounds: ClassVar[bool] = True
-    """Whether the server computes a bound from a subquery before it plans the query."""
+    """Whether the server can use a subquery's result as a bound for an index scan."""
 
     has_one_writer: ClassVar[bool] = False
     """Whether only one transaction can write at a time."""
@@ -90,7 +90,7 @@ class Dialect(ABC):
         """Advance each lagging sequence past its table's rows."""
 
     def check_writable(self, connection: sa.Connection, table: sa.Table) -> None:
-        """Raise the error that a write to the table would raise, without changing or locking a row."""
+        """Raise an error if the table is not writable, without changing or locking any rows."""
         try:
             connection.execute(sa.delete(table).where(sa.false()))
         except sa.exc.DBAPIError:
@@ -102,7 +102,7 @@ class Dialect(ABC):
 
     @abstractmethod
     def begin(self, connection: PoolProxiedConnection, *, durable: bool = True) -> None:
-        """Begin a read-write transaction in which concurrent writes cannot invalidate what it has read.
+        """Begin a read-write transaction whose reads cannot be invalidated by concurrent writes.
 
         Unless `durable` is set, the commit may skip the disk flush, and be lost in a power failure.
         """
@@ -147,7 +147,7 @@ class Dialect(ABC):
         return found
 
     def filtered(self, column: sa.ColumnElement[float]) -> sa.ColumnElement[float]:
-        """Wrap a trailing index column, so that a condition on it only filters and does not affect the index scan."""
+        """Wrap a trailing index column, so that conditions on it filter rows without affecting the index scan."""
         return column
 
     def by_index(self, found: sa.Select[Any], table: sa.Table, index: str) -> sa.Select[Any]:
@@ -177,7 +177,7 @@ class Dialect(ABC):
         return row < last if backwards else row > last
 
     def reading(self, connection: PoolProxiedConnection) -> AbstractContextManager[None]:
-        """Within the block, apply the settings that queries on a checked-out connection depend on."""
+        """Apply the driver's query settings to a checked-out connection for the duration of the block."""
         return NO_OP
 
     def end_reading(self, connection: PoolProxiedConnection) -> None:
@@ -201,7 +201,7 @@ class Dialect(ABC):
         return {}
 
     def schema_of(self, connection: sa.Connection, table: str) -> str | None:
-        """Return the schema in which the connection finds or creates this table, or None unless `has_schemas`."""
+        """Return the schema in which the connection finds or creates this table, or None if there are no schemas."""
         return None
 
     def schema_within(self, connection: PoolProxiedConnection, *, is_pooled: bool) -> tuple[str, int | None] | None:
@@ -217,14 +217,14 @@ class Dialect(ABC):
         return False
 
     def is_same_database(self, engine: sa.Engine, connection: PoolProxiedConnection) -> bool:
-        """Whether the engine is known to reach the database of this connection."""
+        """Whether the engine and the connection are known to use the same database."""
         return False
 
     def ensure_app_transaction(self, connection: sa.Connection) -> None:
         """Ensure that the app's connection is in a transaction, so that table creation is part of it."""
 
     def overriding_settings(self, connection: sa.Connection) -> AbstractContextManager[None]:
-        """Within the block, apply the settings that the driver's queries depend on to the app's transaction."""
+        """Apply the driver's query settings to the app's transaction for the duration of the block."""
         return NO_OP
 
     def skip_locked(self, select: Select) -> Select:
@@ -248,17 +248,17 @@ class Dialect(ABC):
 
     @abstractmethod
     def insert_new(self, table: sa.Table, names: Sequence[str], rows: Select, *, unique: Unique) -> sa.Insert:
-        """Insert the rows whose values in the `unique` columns are not in the table yet."""
+        """Insert the rows, skipping any that would duplicate a value in the `unique` columns."""
 
     @abstractmethod
     def insert_or_replace(self, table: sa.Table, row: Mapping[str, sa.ColumnElement[Any]]) -> sa.Insert:
-        """Insert a row, or update the other given columns if its primary key exists."""
+        """Build an upsert, which updates the given columns if the row's primary key already exists."""
 
     @abstractmethod
     def insert_unless_taken(self, table: sa.Table, names: Sequence[str], rows: Select) -> sa.Insert:
-        """Insert a row. If a unique value is taken, do nothing or raise an error that `is_duplicate` recognises.
+        """Insert a row. On a uniqueness conflict, do nothing or raise an error that `is_duplicate` recognises.
 
-        The insert waits for other transactions that have inserted or deleted such a value.
+        The insert waits for other transactions that have inserted or deleted a conflicting row.
         """
 
     def is_duplicate(self, error: BaseException) -> bool:
@@ -270,7 +270,7 @@ class Dialect(ABC):
 
     @abstractmethod
     def watch(self, engine: sa.Engine, *, notify: bool) -> Watch:
-        """Return the watch that `wait` uses between polls."""
+        """Return the `Watch` that the driver's `wait` method uses to detect new jobs."""
 
     @abstractmethod
     def translate(self, error: BaseException, engine: sa.Engine, stored: Stored) -> JobsError | None:
@@ -350,7 +350,7 @@ class SingleStatement:
 
 @fast_dataclass
 class StatementResult:
-    """The number of rows that a statement changed or found, and the rows that it returned."""
+    """A statement's row count and the rows that it returned."""
 
     row_count: int
     rows: Sequence[tuple[Any, ...]] = ()
@@ -366,7 +366,7 @@ _MIN_POLL_INTERVAL, _MAX_POLL_INTERVAL = 0.01, 0.05
 
 
 class IntervalWatch:
-    """Makes `wait` poll the queues at increasing intervals."""
+    """A fallback watch that makes the driver poll the queues at increasing intervals."""
 
     def __init__(self) -> None:
         self._polls = 0
@@ -377,12 +377,12 @@ class IntervalWatch:
         return True
 
     def count(self, queues: Sequence[str]) -> int | None:
-        """Return a new number each time."""
+        """Return a new number on every call, so that the queues are always polled."""
         self._polls += 1
         return self._polls
 
     def pause(self, limit: float) -> None:
-        """Wait a little longer each time."""
+        """Sleep for an interval that grows with each call."""
         time.sleep(min(self._pause, limit))
         self._pause = min(self._pause * 1.5, _MAX_POLL_INTERVAL)
 

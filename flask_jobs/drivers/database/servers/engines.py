@@ -55,7 +55,7 @@ def engine_beside(
     server, dialect = app_engine.url.get_backend_name(), app_engine.dialect
     url = (direct_url or app_engine.url).set(drivername=server if dialect.is_async else f"{server}+{dialect.driver}")
     app = AppConnections(app_engine, context, direct_url)
-    # A `creator`, or the arguments of a different DBAPI driver, cannot be redirected to a new address.
+    # `direct_url` cannot be combined with a `creator`, or with arguments meant for a different DBAPI driver.
     is_usable = direct_url is None or (app.driver in SUPPORTED_DRIVERS and app.extra_arguments() is not None)
     return _open(url, app if is_usable else None, durable=durable, answer_within=answer_within)
 
@@ -69,7 +69,7 @@ def _open(url: sa.URL, app: AppConnections | None, *, durable: bool, answer_with
         case "mysql" | "mariadb":
             return _open_mysql(url, app, answer_within=answer_within)
         case other:
-            _dialect_named(other)  # fail early, before SQLAlchemy asks for a DBAPI driver that would not help
+            _dialect_named(other)  # reject an unsupported server before SQLAlchemy asks for its DBAPI driver
             return sa.create_engine(url)
 
 
@@ -148,7 +148,7 @@ SUPPORTED_DRIVERS = frozenset({*_POSTGRESQL, *_MYSQL})
 
 
 def _with_driver(url: sa.URL, known: Mapping[str, str]) -> sa.URL:
-    """Return the URL with an installed DBAPI driver. Keep the URL's driver if supported, or use the preferred one."""
+    """Return the URL with its own DBAPI driver if supported, otherwise with the first supported one installed."""
     named = url.drivername.partition("+")[2]
     candidates = {named: known[named]} if named in known else known
     for driver in candidates:
@@ -196,7 +196,7 @@ def _open_postgresql(
 
 
 def _limit_initialization(dialect: sa.Dialect, limit: Limit) -> None:
-    """Apply the timeout to SQLAlchemy's queries on an engine's first connection. No event hook covers them."""
+    """Apply the response timeout to SQLAlchemy's queries on the first connection, which no event hook covers."""
     initialize = dialect.initialize
 
     def initialize_with_timeout(connection: sa.Connection) -> None:
@@ -287,7 +287,10 @@ def _set_statement_timeout(seconds: float, connection: Any, _entry: ConnectionPo
 
 
 class _MysqlSession:
-    """Pings or replaces idle connections, depending on `should_ping`. A ping may block as long as a statement."""
+    """Checks a MySQL connection's health. After an idle period, it is pinged if `should_ping`, or else replaced.
+
+    A ping may block for as long as a statement.
+    """
 
     def __init__(self, connection: Any, *, should_ping: bool) -> None:
         self._should_ping = should_ping

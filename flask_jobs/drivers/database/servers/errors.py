@@ -52,7 +52,7 @@ class ReadOnly(StoreRefused):
 
 @dataclass(frozen=True, slots=True)
 class ErrorCodes(Generic[C]):
-    """A server's error codes, grouped by meaning. Some codes have advice for the user."""
+    """A server's error codes, grouped by meaning. Some codes map to a hint for the user."""
 
     conflicts: Collection[C]
     no_tables: Collection[C]
@@ -103,7 +103,7 @@ def refused_statement(message: str, where: str) -> StoreRefused:
 
 
 def describe_lagging_sequence(table: str, engine: sa.Engine) -> str:
-    """Return the message for a sequence that is behind the rows of its table."""
+    """Return the error message for a sequence that lags behind the rows in its table."""
     return (
         f"The sequence of {table} in {mask_password(engine.url)} is behind its rows, so new rows can be refused "
         "or out of order. Run `flask jobs init-db` as the owner of the tables."
@@ -144,7 +144,7 @@ _RETRY_TIMEOUT = 5.0
 
 
 def retry_on_conflict(step: Callable[P, R]) -> Callable[P, R]:
-    """Retry the function after transaction conflicts, and once if the server was read-only.
+    """Retry the decorated function on transaction conflicts, and retry it once if the server was read-only.
 
     A failed transaction has no effects, so retrying is safe. After a failover, the second attempt uses a new
     connection, which reaches the new primary.

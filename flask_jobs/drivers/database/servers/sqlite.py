@@ -63,7 +63,7 @@ class Sqlite(OnConflictDialect):
             )
 
     def check_writable(self, connection: sa.Connection, table: sa.Table) -> None:
-        """Check that the file is writable. Even an empty write would wait for the write lock."""
+        """Check file permissions and disk space instead of trying a write, which would wait for the write lock."""
         url = connection.engine.url
         file = Path((url.database or "").removeprefix("file:"))
         if not file.is_file():
@@ -75,7 +75,7 @@ class Sqlite(OnConflictDialect):
             raise StoreRefused(f"The disk of {file} is full, so jobs cannot be dispatched. Free some space.")
 
     def begin(self, connection: PoolProxiedConnection, *, durable: bool = True) -> None:
-        # A transaction that reads first fails at its first write if another process wrote in between.
+        # Take the write lock now. Upgrading a read transaction fails if another process has written in the meantime.
         connection.cursor().execute("BEGIN IMMEDIATE")
 
     def commit(self, connection: PoolProxiedConnection) -> None:
@@ -163,7 +163,7 @@ def _is_locked(error: BaseException | None) -> bool:
 
 
 def translate(error: sqlite3.Error, file: str) -> JobsError | None:
-    """Return the library's error, or None if the statement itself is wrong."""
+    """Translate a database error into a library error. Return None if the statement itself is invalid."""
     file = file.removeprefix("file:").partition("?")[0]
     match _code(error):
         case sqlite3.SQLITE_BUSY | sqlite3.SQLITE_LOCKED:
@@ -288,7 +288,7 @@ class FileWithDeadline:
         connection.set_progress_handler(lambda: clock.monotonic() > self._deadline, _STEPS)
 
     def is_current(self) -> bool:
-        """Whether the path still refers to the same file. Called on checkout, so it also starts the timeout."""
+        """Whether the path still refers to the same file. This is called on checkout, and also starts the timeout."""
         self._deadline = clock.monotonic() + self._seconds
         return self._file.is_current()
 
@@ -301,7 +301,7 @@ def _identity(path: str) -> tuple[int, int] | None:
     return found.st_dev, found.st_ino
 
 
-# Seconds between polls of the counter without inotify. This trades latency against CPU use.
+# Seconds between polls of the change counter without inotify. This trades latency against CPU use.
 _POLL_INTERVAL = 0.012
 
 # Seconds between polls with inotify, to cover file systems that do not report writes, and to notice a stop request.
@@ -341,7 +341,7 @@ class FileWatch:
         return self._file.is_current()
 
     def count(self, queues: Sequence[str] = ()) -> int | None:
-        """Return the counter of commits by other connections, or None during a commit."""
+        """Return a counter that changes when another connection commits, or None while a commit is in progress."""
         with self._lock:
             try:
                 row = self._raw.execute("PRAGMA data_version").fetchone()
@@ -353,7 +353,7 @@ class FileWatch:
             return int(row[0])
 
     def pause(self, limit: float) -> None:
-        """Wait until `count` is worth calling again, for at most `limit` seconds."""
+        """Wait until `count` should be polled again, for at most `limit` seconds."""
         if self._events is None:
             time.sleep(min(_POLL_INTERVAL, limit))
             return
@@ -401,13 +401,13 @@ class FileEvents:
         self._watch_files()
 
     def wait(self, seconds: float) -> bool:
-        """Return True after a write to a file, or False after `seconds`."""
+        """Wait up to `seconds` for a write to one of the files. Return whether a write occurred."""
         # At least a millisecond, because 0 would make this a busy loop.
         if not wait_readable([self._descriptor], max(0.001, seconds)):
             return False
         try:
             os.read(self._descriptor, 65_536)
-        except BlockingIOError:  # another thread has read it
+        except BlockingIOError:  # another thread has already read the events
             return True
         # A file may have been created or replaced.
         self._watch_files()

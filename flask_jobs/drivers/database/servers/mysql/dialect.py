@@ -206,7 +206,7 @@ DUPLICATE = 1062
 # Deadlock, lock wait timeout, row changed since MariaDB's snapshot, and auto-increment deadlock or timeout.
 _CONFLICTS = {1213, 1205, 1020, 1467}
 
-# No such table or column. A missing database counts as a bad login.
+# No such table or column. A missing database is treated as a login failure.
 _NO_TABLES = {1146, 1054}
 
 # Wrong user, password, host or database; locked account or expired password; unsupported authentication method or
@@ -249,7 +249,7 @@ def number(error: BaseException) -> int:
 
 
 def translate(error: BaseException, engine: sa.Engine, stored: Stored) -> JobsError | None:
-    """Return the library's error, or None if the statement itself is wrong."""
+    """Translate a database error into a library error. Return None if the statement itself is invalid."""
     where = mask_password(engine.url)
     timeout = pool_timeout(error, where)
     if timeout is not None:

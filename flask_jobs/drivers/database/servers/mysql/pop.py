@@ -38,7 +38,7 @@ class MysqlJobReserver(JobReserver):
         ),
         *(jobs.c[name] for name in ("id", "retried_from", "history", "ties", "body")),
     ]
-    """A job's columns. The first column concatenates all numbers, the queue and the name, and `row` splits it."""
+    """The columns selected for each job. The numbers, queue and name are concatenated into one, which `row` splits."""
 
     def __init__(self, compile_: Compiler, *, retry_after: float) -> None:
         super().__init__(compile_, retry_after=retry_after)

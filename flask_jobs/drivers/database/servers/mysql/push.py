@@ -35,7 +35,7 @@ _STATEMENT_OVERHEAD = 10_000
 
 
 class MysqlJobInserter(JobInserter):
-    """Inserts jobs first, then deletes any whose id was already used. This order prevents a race on the id."""
+    """Inserts jobs first, then deletes any whose id was already used. Checking the ids first would be racy."""
 
     def __init__(self, database: DatabaseBase, ended_jobs: EndedJobs) -> None:
         super().__init__(database, ended_jobs)
@@ -53,7 +53,7 @@ class MysqlJobInserter(JobInserter):
         self._remove_if_used = compile_(_remove_if_used(compile_))
 
     def store_in_one_statement(self, pushes: Sequence[Push]) -> list[Pushed] | None:
-        """Store one job without ties. If its id was already used, remove the job again before the commit."""
+        """Store one job without ties. If its id was already used, delete the new row before the commit."""
         envelope = pushes[0].envelope
         if len(pushes) > 1 or pushes[0].front or envelope.ties is not None:
             return None
@@ -95,7 +95,7 @@ class MysqlJobInserter(JobInserter):
             transaction.rows(self._lock_version_row, {})
 
     def explain_conflict(self, transaction: Transaction, row: Parameters) -> Pushed | None:
-        """Return the result for a job that was not inserted, or None if the conflict no longer exists."""
+        """Return a result that explains why a job was not inserted, or None if the conflict no longer exists."""
         if isinstance(transaction, OwnTransaction):
             return super().explain_conflict(transaction, row)
         # The app's transaction usually has an older snapshot, and MariaDB 11.6+ would abort it for locking a row that
@@ -116,7 +116,7 @@ class MysqlJobInserter(JobInserter):
         return None
 
     def insert_with_ties(self, transaction: Transaction, row: Parameters) -> bool:
-        """Insert one row with ties. Return False if its id is stored or its unique key is held."""
+        """Insert one row with ties. Return False if a job with its id exists or its unique key is held."""
         return self._insert_all(transaction, [row])
 
     def _insert_part(self, transaction: Transaction, rows: Sequence[Parameters]) -> list[Pushed]:
@@ -137,7 +137,7 @@ class MysqlJobInserter(JobInserter):
         return self.keys.insert(transaction, statement, parameters)
 
     def _remove_used(self, transaction: Transaction, ids: Sequence[str], push_token: str) -> set[str]:
-        """Remove the jobs whose id belongs to a failed job or is still remembered, and return their ids."""
+        """Delete new jobs whose id belongs to a failed or recently finished job, and return those ids."""
         used_ids = self.find_used_ids(transaction, ids)
         if used_ids:
             transaction.run_many(self._remove_pushed, [{"id": id_, "push": push_token} for id_ in used_ids])
@@ -186,7 +186,7 @@ _IS_STRICT = Statement("SHOW VARIABLES LIKE 'innodb_snapshot_isolation'", None)
 
 
 class Snapshots:
-    """Finds the jobs that the app's transaction can lock on MariaDB without being aborted."""
+    """Finds the jobs that the app's transaction can lock without MariaDB aborting the transaction."""
 
     def __init__(self, database: DatabaseBase) -> None:
         self._database = database

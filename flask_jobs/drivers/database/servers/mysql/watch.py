@@ -30,7 +30,7 @@ _RECONNECT_DELAY = 2.0
 _QUERY = 3
 _PRIVATE_ATTRIBUTES = ("_execute_command", "_rfile", "_read_query_result")
 
-# The last of the five packets in a response with one row and one column.
+# The final packet of a response with one row and one column, which always consists of five packets.
 _END = b"\x05\x00\x00\x05\xfe"
 
 
@@ -62,14 +62,14 @@ class PollingWatch:
         return True
 
     def count(self, queues: Sequence[str]) -> int | None:
-        """Return the number of polls whose response had changed or was missing."""
+        """Return how many polls so far have had a changed or missing response."""
         with self._lock:
             if self._has_changed(_state_query(tuple(queues))):
                 self._changes += 1
             return self._changes
 
     def pause(self, limit: float) -> None:
-        """Wait until `count` is worth calling again, for at most `limit` seconds."""
+        """Wait until `count` should be polled again, for at most `limit` seconds."""
         time.sleep(min(_FALLBACK_POLL_INTERVAL if self._connection is None else _POLL_INTERVAL, limit))
 
     def close(self) -> None:
@@ -135,7 +135,7 @@ class PollingWatch:
 
 @cache
 def _state_query(queues: tuple[str, ...]) -> bytes:
-    """Return a query for these queues' state as one string. The names are validated, and need no escaping."""
+    """Return a query that selects the queues' state as one string. Queue names are validated, so need no escaping."""
     parts = [part for queue in queues for part in (*_earliest(queue), _paused(queue))]
     shown = ", ".join(f"COALESCE(({part}), '-')" for part in parts)
     return f"SELECT CONCAT_WS(' ', {shown}) AS shown".encode()

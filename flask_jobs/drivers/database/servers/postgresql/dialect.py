@@ -46,7 +46,7 @@ SELECT coalesce(
     quote_ident(current_schema())
 )"""
 
-# Each schema that has job tables, and whether the transaction resolves names as a new session would.
+# Lists the schemas that have job tables, and whether the transaction has the session's initial search path and role.
 _OWN_SCHEMAS = """
 SELECT relnamespace::regnamespace::text,
     has_schema_privilege(relnamespace, 'USAGE') AND has_table_privilege(oid, 'SELECT'), pg_table_is_visible(oid),
@@ -57,7 +57,7 @@ FROM pg_class WHERE relname = 'flask_jobs_schema'"""
 _PREFER_OWN_SCHEMA = f"""
 SELECT set_config('search_path', concat_ws(', ', ({_SCHEMA_OF}), nullif(current_setting('search_path'), '')), true)"""
 
-# A table is moved unless its schema contains a separate, complete set of job tables.
+# Lists tables in the wrong schema. A table is not moved if it belongs to a separate set of job tables.
 _TABLES_ELSEWHERE = """
 SELECT c.relname, CASE WHEN NOT EXISTS (
     SELECT FROM pg_class WHERE relname = own.relname AND relnamespace = c.relnamespace
@@ -94,7 +94,7 @@ def text_statement(text: str, *, local_clock: bool) -> Statement:
 
 
 class Postgresql(OnConflictDialect):
-    """Uses connections with autocommit, and sends BEGIN and COMMIT itself."""
+    """The PostgreSQL dialect. It uses autocommit connections, and sends BEGIN and COMMIT explicitly."""
 
     # The statement's start time is constant, so the server can use it as an index bound.
     server_time = sa.cast(sa.extract("epoch", sa.func.statement_timestamp()), sa.Double)
@@ -134,7 +134,7 @@ class Postgresql(OnConflictDialect):
     def read_each(
         self, connection: PoolProxiedConnection, reads: Sequence[SingleStatement], module: Any
     ) -> list[Sequence[tuple[Any, ...]]]:
-        # Prepared statements, because planning takes far longer than running them.
+        # Use prepared statements, because planning these queries takes far longer than running them.
         return [self.run_autocommit(connection, read, module).rows for read in reads]
 
     def run_without_waiting(self, connection: PoolProxiedConnection, single: SingleStatement, module: Any) -> None:
@@ -200,7 +200,8 @@ class Postgresql(OnConflictDialect):
     def schema_within(self, connection: PoolProxiedConnection, *, is_pooled: bool) -> tuple[str, int | None] | None:
         found = _query(connection, _OWN_SCHEMAS)
         for name, is_readable, is_visible, has_default_path in found:
-            # Behind a pooler only a transaction changes the path, and workers must be using the only set of tables.
+            # Behind a pooler, a non-default search path is local to the transaction. If there is only one set of
+            # tables, workers must be using it.
             if is_readable and (is_visible if has_default_path else is_pooled and len(found) == 1):
                 return name, _query(connection, f"SELECT max(version) FROM {name}.{schema.name}")[0][0]
         return None
@@ -214,7 +215,7 @@ class Postgresql(OnConflictDialect):
         return bool(_query(connection, "SHOW transaction_isolation")[0][0] == "read committed")
 
     def is_same_database(self, engine: sa.Engine, connection: PoolProxiedConnection) -> bool:
-        # A lock distinguishes a database from its replicas and restored copies, which have the same name and ids.
+        # An advisory lock distinguishes a database from its replicas and restored copies, which share its name and ids.
         try_lock = f"SELECT pg_try_advisory_xact_lock({secrets.randbits(62)})"
         with engine.connect().execution_options(isolation_level="READ COMMITTED") as own:
             with self._response_timeout.enforce(own.connection.driver_connection, session_of(own.connection)):

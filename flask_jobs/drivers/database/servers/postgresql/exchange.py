@@ -60,9 +60,10 @@ class SingleRoundTrip:
     def exchange(
         self, settlements: Sequence[Settlement], queues: Sequence[str], token: str, room: Room
     ) -> tuple[Settled, Popped | None]:
-        """Return the stale settlements and the popped jobs. The jobs are None if a lease has expired.
+        """Apply the settlements and pop jobs. Return the stale settlements and the popped jobs.
 
-        In that case, the caller must pop in a transaction that also returns expired jobs to their queues.
+        If a lease has expired, None is returned instead of the jobs. The caller must then pop in a transaction that
+        also returns expired jobs to their queues.
         """
         acks = cast("Sequence[Ack]", settlements)
         parameters = {
@@ -92,7 +93,7 @@ class SingleRoundTrip:
     def advance(self, changed: Mapping[int, str]) -> None:
         """Enqueue the next job of each given partition that has no first job.
 
-        The commit does not wait for the disk. If a crash undoes it, workers find the stalled partitions.
+        The commit skips the disk flush. If a crash undoes the commit, workers later find the stalled partitions.
         """
         partitions = self._partitions
         params = partitions.prepare_advance(changed)
@@ -102,7 +103,7 @@ class SingleRoundTrip:
         self._database.wake({queue for (queue,) in rows})
 
     def _exchange_tied(self, acks: Sequence[Ack], pop: Statement, parameters: Parameters) -> Sequence[Row]:
-        """Acknowledge the jobs, advance their partitions and pop, in one message. A stale ack advances nothing."""
+        """Acknowledge the jobs, advance their partitions and pop, in one round trip. Stale acks have no effect."""
         reservations = [ack.reservation for ack in acks]
         ids = {settlement_parameters("ack", one)["settlement"]: one.envelope.id for one in reservations}
         params, before = {**parameters, "settlements": json.dumps(ids)}, [self._end_each]

@@ -42,7 +42,7 @@ UPDATE flask_jobs SET state = 1, at = greatest({now}, substring(ties, %(due_patt
 WHERE seq = ANY (ARRAY (SELECT seq FROM vacant))
 RETURNING queue"""
 
-# These patterns match the output of `rows.dump_waiting_ties`. With a JSON cast, one corrupt row fails the statement.
+# These patterns match the output of `rows.dump_waiting_ties`. A JSON cast would fail on any corrupt row.
 _PATTERNS = {
     "stops_pattern": r'"partition":\["[^"]*",\d+,"(?:[^"\\]|\\.)*",true\]',
     "due_pattern": r'[,{]"not_before":([0-9]{1,17}(?:\.[0-9]+)?(?:e\+[0-9][0-9])?)[,}]',

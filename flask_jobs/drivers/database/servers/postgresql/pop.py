@@ -11,7 +11,7 @@ from .dialect import text_statement
 
 
 class PostgresqlJobReserver(JobReserver):
-    """Skips empty queues when there are many."""
+    """Skips empty queues when popping from a large number of queues."""
 
     def __init__(self, compile_: Compiler, *, retry_after: float) -> None:
         super().__init__(compile_, retry_after=retry_after)

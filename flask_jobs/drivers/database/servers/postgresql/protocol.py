@@ -53,10 +53,10 @@ _TOO_MANY = "too many connections"
 _DENIED = re.compile("no such (user|database)|authentication failed|no password supplied|SSL was required")
 
 NAME_TAKEN = "42P05"
-"""The session already has a prepared statement of this name."""
+"""The SQLSTATE for a prepared statement name that the session already uses."""
 
 PREPARED_INVALID = {"26000", "0A000"}
-"""The session has no prepared statement of this name, or the table has changed since it was prepared."""
+"""The SQLSTATEs for a prepared statement that is unknown, or whose table has changed since it was prepared."""
 
 _ADVICE = {
     "57014": "a statement timed out. Check for long-held locks or an overloaded server",
@@ -75,7 +75,7 @@ _ERROR_CODES = ErrorCodes(
 
 
 def translate(error: BaseException, engine: sa.Engine, stored: Stored) -> JobsError | None:
-    """Return the library's error, or None if the statement itself is wrong."""
+    """Translate a database error into a library error. Return None if the statement itself is invalid."""
     where = mask_password(engine.url)
     timeout = pool_timeout(error, where)
     if timeout is not None:
@@ -150,7 +150,7 @@ _CONVERTER = "flask_jobs.converter"
 
 
 def _send_text(connection: PoolProxiedConnection, text: str, parameters: Parameters, module: Any) -> StatementResult:
-    """Send the statements and return the last result. Raises the errors of `module`, the DBAPI."""
+    """Send the statements and return the last result. Errors are raised as exceptions of the DBAPI `module`."""
     raw, converter = _connection_parts(connection, module)
     if converter is None:
         return _send_by_cursor(raw, text, parameters, module)
@@ -223,8 +223,8 @@ _PARAMETER = re.compile(r"%\((\w+)\)s")
 class PreparedStatements:
     """Prepares each statement once per session, then executes it by name with the same plan.
 
-    Only the driver's own connections are used. A pooler may give each transaction a different session, in which the
-    name is unknown. Once that has caused an error, all statements are sent as text.
+    Statements are only prepared on the driver's own connections. A pooler may give each transaction a different
+    session, in which the name is unknown. After the first such error, all statements are sent as text.
     """
 
     def __init__(self) -> None:

@@ -1,4 +1,4 @@
-"""Stores jobs on PostgreSQL, up to `PORTION` in one statement."""
+"""Stores jobs on PostgreSQL, with up to `PORTION` jobs per statement."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _STRIPES = 64
 
 
 class PostgresqlJobInserter(JobInserter):
-    """Stores a chunk of jobs in one round trip. Finding the holder of a conflicting unique key takes a second one."""
+    """Stores a chunk of jobs in one round trip. A unique key conflict takes a second round trip to find the holder."""
 
     def __init__(self, database: DatabaseBase, ended_jobs: EndedJobs) -> None:
         super().__init__(database, ended_jobs)
@@ -97,7 +97,7 @@ class PostgresqlJobInserter(JobInserter):
     def _resolve_conflicts(
         self, transaction: Transaction, results: Sequence[Pushed], rows: Sequence[Parameters]
     ) -> list[Pushed]:
-        """Add the unique key holders to the results, and store skipped jobs whose id and key are free."""
+        """Add the unique key holders to the results, and retry skipped jobs whose id and key are now free."""
         return [
             result if result.stored else self.explain_conflict(transaction, row) or self.store_single(transaction, row)
             for result, row in zip(results, rows, strict=True)
@@ -127,7 +127,7 @@ def _keys(pushes: Sequence[Push]) -> dict[str, object]:
 
 
 def _stripes(pushes: Sequence[Push]) -> dict[str, object]:
-    """Return the unique keys' sorted lock stripes. A single key cannot deadlock, so it needs no stripe."""
+    """Return the sorted lock stripes for the jobs' unique keys. A single key cannot deadlock, so it needs no lock."""
     digests = key_digests(pushes)
     if len(digests) < 2:
         return {}

@@ -40,7 +40,7 @@ QUERY_SETTINGS: Mapping[str, str] = {
 _SETTINGS: Mapping[str, str] = {
     "statement_timeout": "{milliseconds:.0f}",
     **QUERY_SETTINGS,
-    # The plan does not depend on the values. By default the server would plan five more times to find that out.
+    # The plan does not depend on the values. By default, the server would try five custom plans first.
     "plan_cache_mode": "force_generic_plan",
 }
 
@@ -152,7 +152,7 @@ def configuration(backend_pid: object, session: Session) -> str:
 
 
 def transaction_settings(session: Session | None, *, durable: bool) -> str:
-    """Return the statements that start each transaction. They override the server's defaults."""
+    """Return the statements that override the server's default settings at the start of each transaction."""
     settings = []
     if session is None or not session.is_configured:
         settings.append(_FOR_A_TRANSACTION.format(milliseconds=(session or Session()).milliseconds))

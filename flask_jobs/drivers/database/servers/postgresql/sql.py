@@ -65,7 +65,7 @@ is taken, so the caller must find out why each row was skipped.
 """
 
 ZERO_IS_SIGNIFICANT = frozenset({"id", "name", "body", "retry_amount", "key_amount"})
-"""The columns for which 0 or an empty string must be sent to `STORE`. Other columns default to these values."""
+"""The columns whose 0 or empty values must be sent to `STORE`. For other columns, these values are the default."""
 
 STORE_ONE = """
 INSERT INTO flask_jobs AS j (
@@ -82,7 +82,7 @@ WHERE NOT EXISTS (SELECT FROM flask_jobs_ended e WHERE e.id = g.id AND e.until >
     AND NOT EXISTS (SELECT FROM flask_jobs k WHERE k.id = g.id OFFSET 0)
 ON CONFLICT {target} DO NOTHING
 RETURNING j.id"""
-"""Stores one job like `STORE`, and returns its id if it was stored. The server plans it in much less time."""
+"""Like `STORE` for a single job, but much faster to plan. Returns the job's id if it was stored."""
 
 STORE_NEW = """
 INSERT INTO flask_jobs (
@@ -149,7 +149,7 @@ noted AS (
 ACK = f"""
 WITH {_ACKNOWLEDGE}
 SELECT count(*), (SELECT set_config('synchronous_commit', 'off', true)) FROM noted"""
-"""Acknowledges jobs, and returns how many reservations were live. The commit does not wait for the disk."""
+"""Acknowledges jobs, and returns how many reservations were live. The commit skips the disk flush."""
 
 ACK_EACH = f"""
 WITH {_ACKNOWLEDGE}
@@ -207,7 +207,7 @@ _HAS_JOBS = """(
     )
 )"""
 
-# Like `_QUEUES`, but skips empty queues. The server evaluates `asked` only as far as it is read.
+# Like `_QUEUES`, but skips empty queues. The server evaluates the `asked` CTE lazily.
 _MANY_QUEUES = f"""{_OCCUPIED},
 asked AS MATERIALIZED (
     SELECT a.queue, strpos(%(due_first)s::text, ',' || a.queue || ',') > 0 AS due_first, a.place
@@ -265,7 +265,7 @@ found AS MATERIALIZED (
     ) THEN 2 * %(limit)s ELSE 1 END
 )"""
 
-# Puts the jobs into the order of `transitions.in_turn`, and chooses as many as `Room.fits` allows.
+# Sorts the jobs like `transitions.in_turn`, and chooses as many as `Room.fits` allows.
 _CHOOSE = """
 placed AS (
     SELECT f.*, row_number() OVER (PARTITION BY f.place, f.kind ORDER BY f.at, f.seq) AS turn,
@@ -309,11 +309,11 @@ FROM (VALUES (1)) AS one(line) LEFT JOIN taken t ON true ORDER BY t.nth"""
 def build_exchange(*, tied: bool = False, many_queues: bool = False, one_job: bool = False) -> str:
     """Return the statement that acknowledges jobs like `ACK`, and then pops.
 
-    Each row has the time, whether an expired lease prevented the pop, how many reservations were live, and the position
-    and columns of a popped job, if any.
+    Each row contains the current time, whether an expired lease prevented the pop, how many reservations were live, and
+    the position and columns of a popped job, if any.
 
-    With `tied`, `ACK_EACH` must precede it in the same transaction, and the commit waits for the disk. With `one_job`
-    it pops at most one job, which is faster to plan and run.
+    With `tied`, `ACK_EACH` must run first in the same transaction, and the commit is flushed to disk. With `one_job`,
+    the statement pops at most one job, which makes it faster to plan and run.
     """
     parts = (
         _COUNT_APPLIED if tied else _ACKNOWLEDGE,

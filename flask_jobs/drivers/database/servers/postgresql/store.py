@@ -1,7 +1,7 @@
 """Fast paths for PostgreSQL: acquire a free lock, or charge rate limits that have capacity, in one round trip.
 
-Anything else falls back to the transactions of `locks.py` and `rate_limits.py`. Both paths lock and write the same
-rows, so they exclude each other. As in those transactions, the commit does not wait for the disk.
+Other cases fall back to the transactions in `locks.py` and `rate_limits.py`. Both paths lock and write the same rows,
+so they cannot interfere with each other. Neither path flushes its commit to disk.
 """
 
 from __future__ import annotations
@@ -93,13 +93,11 @@ class PostgresqlLocks(Locks):
         self._release = text_statement(_RELEASE, local_clock=database.compile.local_clock)
 
     def acquire(self, key: str, holder: Holder, places: int, seconds: float) -> Held | Taken:
-        """Acquire one of the key's slots, or return the holder whose slot expires first."""
         row = {"lock_key": key, "places": places, **self._holder_parameters(holder, seconds)}
         return Held() if self._insert(row) else super().acquire(key, holder, places, seconds)
 
     @retry_on_conflict
     def release(self, key: str, holder_id: str) -> bool:
-        """Release the holder's slot. Return False if it holds none."""
         return bool(
             self._database.run_autocommit(self._release, {"lock_key": key, "lock_holder": holder_id}, durable=True)
         )
@@ -110,7 +108,7 @@ class PostgresqlLocks(Locks):
 
 
 class PostgresqlStore(DatabaseStore):
-    """Admits a job in one round trip if all quotas have capacity and no later turn is reserved."""
+    """Admits a job in one round trip if all quotas have capacity and no job has reserved a later start time."""
 
     locks_class = PostgresqlLocks
 

@@ -54,7 +54,7 @@ class NotificationWatch:
         return True
 
     def count(self, queues: Sequence[str]) -> int | None:
-        """Return a number that increases on notifications for these queues, on connection loss, and over time."""
+        """Return a counter that increases periodically, on connection loss, and on notifications for these queues."""
         with self._lock:
             self._listen()
             self._read_notifications()
@@ -69,7 +69,7 @@ class NotificationWatch:
         connection = self._connection
         limit = max(0.0, min(limit, self._recheck_at - clock.monotonic()))
         if connection is not None:
-            # If another thread has closed the connection, the next count opens a new one.
+            # If another thread has closed the connection, the next call to `count` opens a new one.
             with (
                 contextlib.suppress(OSError, ValueError, self._engine.dialect.loaded_dbapi.Error),
                 InterruptibleWait() as waiter,
