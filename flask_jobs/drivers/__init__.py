@@ -132,7 +132,7 @@ def factory(driver: str, extended: Mapping[str, DriverFactory]) -> DriverFactory
 
 
 def checked(driver: str, found: DriverFactory) -> DriverFactory:
-    """Return the factory, or raise `ConfigurationError` if it is invalid."""
+    """Validate and return a driver factory. Raises `ConfigurationError` if it is invalid."""
     if callable(found) and isinstance(getattr(found, "keys", None), Set):
         return found
     raise ConfigurationError(

@@ -16,10 +16,10 @@ READ_TIMEOUT = 2.0
 """The timeout of each dashboard query, in seconds."""
 
 Subject = str | Collection[type[Job]]
-"""What a driver is needed for: a collection of job classes, or the id of a stored job, chain or batch."""
+"""Identifies the jobs that a driver is requested for: either job classes, or the id of a job, chain or batch."""
 
 Replacement = Callable[[ConnectionSettings, Subject], Driver | None]
-"""Returns the driver that overrides the connection's driver for this subject, or None."""
+"""A callback that returns a driver to use instead of the connection's own, or None for no override."""
 
 
 class Connections:
@@ -28,7 +28,8 @@ class Connections:
     A forked process creates its own drivers, because two processes must not share a socket or file handle. The built-in
     drivers are closed when their app is garbage collected.
 
-    `make` creates a driver. It receives `Surroundings.answer_within` if `has_limit` is true for the connection.
+    `make` creates a driver from its settings and an optional read timeout (`Surroundings.answer_within`). `has_limit`
+    returns whether a connection supports read timeouts.
     """
 
     def __init__(
@@ -55,7 +56,7 @@ class Connections:
         return self.driver_of(self.settings(name), subject)
 
     def driver_of(self, settings: ConnectionSettings, subject: Subject = ()) -> Driver:
-        """Return the driver for these connection settings. A fake may override it, depending on `subject`."""
+        """Return the driver for these connection settings, or a fake if the jobs in `subject` are being faked."""
         if self._replacements and (replacement := self._replacement(settings, subject)) is not None:
             return replacement
         found = self._drivers.get(settings.name)
@@ -74,13 +75,13 @@ class Connections:
         return self._open(settings, READ_TIMEOUT)
 
     def stores(self, name: str | None, subject: Subject) -> bool:
-        """Whether the connection currently stores the jobs that `subject` describes. False for `sync` and fakes."""
+        """Whether this connection would store the jobs in `subject`. False for the `sync` driver and for fakes."""
         settings = self.settings(name)
         return settings.driver not in WITHOUT_STORE and self._replacement(settings, subject) is None
 
     @contextmanager
     def diverted(self, to: Replacement) -> Iterator[None]:
-        """Override drivers with the result of `to` inside the block. The innermost override takes precedence."""
+        """Temporarily let the callback `to` override drivers. If calls are nested, the innermost takes precedence."""
         self._replacements.append(to)
         try:
             yield
@@ -118,8 +119,7 @@ class Connections:
                 self._process = os.getpid()
             if key not in self._drivers:
                 self._drivers[key] = self._create_driver(settings, answer_within)
-                # Only built-in drivers get a finalizer. It keeps its driver alive, and other drivers may refer to the
-                # app.
+                # A finalizer keeps its driver alive. Third-party drivers get none, because they may refer to the app.
                 if self._supports_timeout(settings):
                     self._finalizers.append(weakref.finalize(self, _close, self._drivers[key], self._process))
                     self._finalizers[-1].atexit = False

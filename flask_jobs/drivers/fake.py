@@ -39,10 +39,10 @@ class Recording:
         self.cancelled_ids: list[str] = []
         self.seconds_ahead = 0.0
         self.memory = MemoryStore(now=self.now)
-        """The store for locks and limits that the application configures as in-memory."""
+        """Replaces the store for any locks and limits that are configured as in-memory."""
 
     def now(self) -> float:
-        """Return the current time, plus the seconds that `FakeQueue` has skipped."""
+        """Return the current time, including any time that `FakeQueue` has fast-forwarded."""
         return clock.now() + self.seconds_ahead
 
     def driver(self, settings: ConnectionSettings) -> FakeDriver:
@@ -52,7 +52,7 @@ class Recording:
         return self.drivers[settings.name]
 
     def store_of(self, settings: ConnectionSettings | None) -> MemoryStore:
-        """Return the fake lock store for a connection, or for the app's in-memory store if `settings` is None."""
+        """Return a connection's fake lock store. If `settings` is None, return the fake in-memory store."""
         return self.memory if settings is None else self.driver(settings).store
 
     def has(self, id_: str) -> bool:
@@ -124,7 +124,7 @@ class FakeDriver(MemoryDriver):
         return results
 
     def duplicate_dropped(self, push: Push, holder: str) -> None:
-        """Record the dropped job."""
+        """Record that a job was dropped as a duplicate."""
         self.recording.duplicates.append(Recorded(self._settings.name, push, self.now(), holder))
 
     def cancel(self, job_id: str) -> bool:

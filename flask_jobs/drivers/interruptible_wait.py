@@ -16,8 +16,8 @@ MAX_INTERRUPTIBLE_WAIT, MAX_FALLBACK_WAIT = 0.5, 0.1
 class InterruptibleWait:
     """A context manager for waiting on a socket until it has data or a signal arrives.
 
-    Signals interrupt the wait only in the main thread, and only if they have a handler. Each wait is limited to
-    `MAX_FALLBACK_WAIT` seconds in other threads, without `select.poll`, or if a wakeup fd is already set.
+    Signals interrupt the wait only in the main thread, and only if they have a handler. Waits are capped at
+    `MAX_FALLBACK_WAIT` seconds outside the main thread, if `select.poll` is missing, or if a wakeup fd is already set.
     """
 
     def __init__(self) -> None:

@@ -20,11 +20,11 @@ from .transitions import End
 # How long a finished batch stays readable, in seconds.
 _BATCH_RETENTION = 3_600.0
 
-# How many finished jobs, and how many records, are retained for `jobs.find_job`.
+# The maximum number of finished jobs, and of job records, to retain for `jobs.find_job`.
 _MAX_RECENT_JOBS = 1_000
 
 AttemptResult = tuple[Settled, Exception | None]
-"""The result of an attempt's settlement, and the error to raise from the dispatch."""
+"""The result of settling an attempt, and the error (if any) to propagate to the dispatching code."""
 
 
 class SyncDriver(RunsInline, HoldsKeys, RunsChains, RunsBatches, RunsPartitions):
@@ -42,24 +42,24 @@ class SyncDriver(RunsInline, HoldsKeys, RunsChains, RunsBatches, RunsPartitions)
 
     @property
     def inline_store(self) -> MemoryDriver:
-        """The running jobs, the most recently finished ones, and their records."""
+        """The in-memory store that holds running jobs, recently finished jobs and their records."""
         return self._jobs
 
     def push(self, pushes: Sequence[Push]) -> list[Pushed]:
-        """Store the jobs until `run` runs them."""
+        """Store the jobs for a later call to `run`."""
         return self._jobs.push(pushes)
 
     def push_chain(self, chain: ChainPush) -> Pushed:
-        """Store the chain until `run` runs it."""
+        """Store the chain for a later call to `run`."""
         return self._jobs.push_chain(chain)
 
     def push_batch(self, batch: BatchPush) -> list[Pushed]:
-        """Store the batch until `run` runs it."""
+        """Store the batch for a later call to `run`."""
         self._jobs.prune_batches(older_than=_BATCH_RETENTION)
         return self._jobs.push_batch(batch)
 
     def run(self, ids: Sequence[str]) -> Collection[str]:
-        """Run the jobs in order, followed by their follow-up jobs. If any failed, raise the first error at the end.
+        """Run the jobs in order, then any follow-up jobs. If a job fails, raise the first error after all have run.
 
         Returns the ids of released jobs. Those jobs are dropped, because nothing would run them again.
         """
@@ -100,19 +100,19 @@ class SyncDriver(RunsInline, HoldsKeys, RunsChains, RunsBatches, RunsPartitions)
         return self._jobs.give_back_key(reservation)
 
     def chain(self, chain_id: str) -> StoredChain | None:
-        """Return a chain that is running, or None."""
+        """Return the chain with this id if it is running, otherwise None."""
         return self._jobs.chain(chain_id)
 
     def add_to_batch(self, batch_id: str, members: Sequence[Push], *, by: str | None = None) -> list[Pushed] | None:
-        """Store more members until `run` runs them."""
+        """Add members to the batch for a later call to `run`."""
         return self._jobs.add_to_batch(batch_id, members, by=by)
 
     def batch(self, batch_id: str) -> StoredBatch | None:
-        """Return a batch that is running or finished within the last hour, or None."""
+        """Return the batch if it is still running or has finished within the last hour, otherwise None."""
         return self._jobs.batch(batch_id)
 
     def batches(self, *, before: str | None = None, limit: int = 50) -> list[StoredBatch]:
-        """Return the batches that are running or finished within the last hour."""
+        """Return the batches that are still running or have finished within the last hour."""
         return self._jobs.batches(before=before, limit=limit)
 
     def cancel_batch(self, batch_id: str) -> bool:
@@ -161,11 +161,11 @@ class _InlineStore(MemoryDriver):
         return self._recent.get(job_id, (None, None))[0]
 
     def find_failed(self, job_id: str) -> FailedJob | None:
-        """Return the recently failed job with this id, or None."""
+        """Return the job with this id if it failed recently, otherwise None."""
         return super().find_failed(job_id) or self._recent.get(job_id, (None, None))[1]
 
     def first_of_partition(self, envelope: Envelope) -> list[str]:
-        """Return the id of the next job in the finished job's partition, if there is one."""
+        """Return a list with the id of the next job in this job's partition, or an empty list if there is none."""
         with self.lock:
             partition = envelope.partition
             return [] if partition is None else [id_ for id_ in [self.first.get(partition.number)] if id_ is not None]
@@ -180,7 +180,7 @@ class _InlineStore(MemoryDriver):
             return self.reserve_alone(job, new_id()) if job is not None and is_free else None
 
     def delete(self, job_id: str) -> bool:
-        """Delete the job, even if it has failed. Returns whether it was waiting (released, or never run)."""
+        """Delete the job, even if it has failed. Returns true if the job was released or never ran."""
         with self.lock:
             job, failure = self.table.jobs.get(job_id), self.failures.pop(job_id, None)
             if job is not None:

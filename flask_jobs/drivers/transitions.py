@@ -19,7 +19,7 @@ RECLAIMED_AT_ONCE = 100
 
 
 class Placed(Protocol):
-    """A ready or delayed job. `at` is negative for a ready job at the front of the queue."""
+    """A ready or delayed job with its sort position. `at` is negative if the job is at the front of the queue."""
 
     @property
     def at(self) -> float: ...
@@ -52,8 +52,8 @@ def in_turn(ready: Iterator[R], due: Iterator[R], *, due_first: bool) -> Iterato
 def taken_in(counters: Counters, *, alone: bool, now: float) -> tuple[Counters, Entry]:
     """Return the updated counters and the history entry for a job whose lease has expired.
 
-    A job that was popped alone may have crashed its worker, so the attempt counts. A job that was popped with other
-    jobs may not have started, so the attempt does not count, but from now on the job is popped alone.
+    If the job was popped alone, it may have crashed its worker, so the attempt counts. If it was popped with other
+    jobs, it may never have started, so the attempt does not count. Such a job is popped alone from then on.
     """
     attempt = counters.attempts
     if alone:
@@ -78,7 +78,7 @@ def key_held(job: Envelope, holder: str) -> KeyHeld:
 
 
 def storable(error: ErrorRecord) -> ErrorRecord:
-    """Return a copy of the error, sanitized of characters that a store may reject."""
+    """Return a copy of the error without characters that a store may reject."""
     return ErrorRecord(
         type=history.storable(error.type),
         message=history.storable(error.message),
@@ -95,7 +95,7 @@ def moved_deadline(retry_until: float | None, *, pushed_at: float, now: float) -
 class End(Enum):
     """The outcome of a job, as reported to its chain and batch.
 
-    `REMOVED` means the job was cancelled, cleared or forgotten. `SKIPPED` means it never ran, or skipped itself.
+    `REMOVED` means the job was cancelled or deleted. `SKIPPED` means it never ran, or skipped itself.
     """
 
     DONE = "done"
@@ -117,7 +117,7 @@ def has_failed_before(member: Envelope) -> bool:
 
 
 def counted(batch: StoredBatch, end: End, *, again: bool, now: float) -> StoredBatch:
-    """Return the batch updated with a member's outcome. `again` means the member was already counted as failed."""
+    """Return a copy of the batch that counts a member's outcome. Set `again` if the member has failed before."""
     if again and end is End.FAILED:
         return batch
     moved = replace(batch, failed=batch.failed - 1) if again else replace(batch, pending=batch.pending - 1)

@@ -33,23 +33,23 @@ POLL_INTERVAL = 30.0
 """The maximum polling interval for stored schedules, in seconds."""
 
 CONSTRUCTOR_HANGS = "TimeoutError: the constructor has not returned"
-"""The problem that is stored when a scheduled job's constructor has run for `_HANGS_AFTER` seconds."""
+"""The error stored for a schedule once its job's constructor has been running for `_HANGS_AFTER` seconds."""
 
 _HANGS_AFTER = 10.0
 
-# Seconds between checks of a constructor that is still running.
+# How often to check whether a slow constructor has returned, in seconds.
 _CONSTRUCTOR_POLL_INTERVAL = 0.25
 
-# Note lifetimes in seconds. A note must outlast any downtime, unless its schedule was removed from the code.
+# How long a schedule's note is kept, in seconds. It must outlast any downtime, unless the schedule was removed.
 _LIFETIME, _LIFETIME_IF_REMOVED = 10 * 365 * 86_400.0, 7 * 86_400.0
 
-# If no supervisor claims the stored timing for this many seconds, a supervisor with a different timing replaces it.
+# A supervisor may replace a stored timing once no other supervisor has confirmed it for this many seconds.
 _UNCLAIMED = 3 * POLL_INTERVAL
 
 # Backoff limits after a constructor error, in seconds.
 _MIN_BACKOFF, _MAX_BACKOFF = 5.0, 300.0
 
-# Maximum attempts for an update that conflicts with a supervisor.
+# How many times to try a schedule update if supervisors keep modifying the schedule concurrently.
 _ATTEMPTS = 20
 
 # Maximum length of a stored error.
@@ -61,15 +61,15 @@ _AFTER_ERROR, _AFTER_CONFLICT = 1.0, 0.05
 # Timeouts in seconds for the first poll at startup, the last poll at shutdown, and signal receivers at shutdown.
 _FIRST_POLL_TIMEOUT, _LAST_POLL_TIMEOUT, _REPORTS_TIMEOUT = 5.0, 1.0, 1.0
 
-# Seconds by which a slow constructor may delay the other schedules.
+# How long to wait for a slow constructor before moving on to the other schedules, in seconds.
 _CONSTRUCTOR_WAIT = 0.25
 
 
 class ScheduleKeeper:
     """Fires the schedules of one connection, reloading their state every `read_every` seconds.
 
-    `build` runs application code to construct a tick's push with the given id. `report` receives each push and its
-    result. `zone` is the default time zone. `missed` overrides the schedules' catch-up policy.
+    `build` calls application code to create the job for a tick, using the given job id. `report` is called with each
+    push and its result. `zone` is the default time zone. `missed` overrides the schedules' catch-up policy.
     """
 
     def __init__(
@@ -95,13 +95,14 @@ class ScheduleKeeper:
 
     @property
     def is_building(self) -> bool:
-        """Whether a due tick is waiting for the constructor of its job."""
+        """Whether the job for a due tick is still being constructed."""
         return any(entry.build is not None for entry in self._entries)
 
     def fire(self, *, timeout: float | None = None) -> bool:
-        """Fire all due ticks. Return False after a conflict with a different process, in which case call this again.
+        """Fire all due ticks. Returns False if a concurrent update got in the way and the caller should try again.
 
-        With a `timeout`, constructors run in threads. If a constructor times out, a later call fires its tick.
+        If `timeout` is set, job constructors run in threads. A tick whose constructor times out is fired by a later
+        call.
         """
         is_done = False
         try:
@@ -182,7 +183,7 @@ class ScheduleKeeper:
 
 
 class _Build:
-    """Constructs the jobs for some ticks of a schedule. `pushes` and `error` are final once `ended` is set."""
+    """Constructs the jobs for a schedule's due ticks. `pushes` and `error` are final once `ended` is set."""
 
     def __init__(self, ticks: Sequence[int]) -> None:
         self.ticks = ticks
@@ -215,11 +216,11 @@ class _Build:
 
 @dataclass(slots=True)
 class _Entry:
-    """A declared schedule with its note, as last read or written.
+    """A declared schedule and a cached copy of its stored state.
 
-    `unclaimed` holds the note's `unclaimed_since`, and the monotonic time when this process first saw that value. No
-    job is constructed before the monotonic time `retry_at`. `pause` is the last backoff delay. There is at most one
-    `build`, so a hung constructor occupies only one thread.
+    `unclaimed` pairs the stored `unclaimed_since` with the monotonic time when this process first saw it. `retry_at` is
+    the earliest monotonic time for constructing the next job, and `pause` is the last backoff delay. Only one `build`
+    runs at a time, so a hung constructor occupies only one thread.
     """
 
     schedule: Schedule
@@ -234,7 +235,7 @@ class _Entry:
 
     @property
     def next_tick(self) -> float:
-        """The next tick that this process may fire."""
+        """The time of the next tick, or infinity if the stored timing differs from this process's timing."""
         is_own = self.stored is not None and self.stored.timing == str(self.timing)
         return self.stored.next if is_own and self.stored is not None else math.inf
 
@@ -263,7 +264,7 @@ class _Entry:
 
 @dataclass(frozen=True, slots=True)
 class _Step:
-    """The new state of a schedule, with the job for a tick, if any."""
+    """An update to a schedule: its new state and, optionally, a job to push."""
 
     entry: _Entry
     stored: StoredSchedule
@@ -271,7 +272,7 @@ class _Step:
 
 
 def _tick_steps(entry: _Entry, build: _Build, stored: StoredSchedule, ticks: Sequence[int]) -> Iterator[_Step]:
-    """Yield a step for each tick whose job is ready. If a constructor fails or hangs, record the problem instead."""
+    """Yield a step for each tick whose job was constructed, or a step that records a constructor error or hang."""
     if not build.ended.is_set():
         entry.retry_at = clock.monotonic() + _CONSTRUCTOR_POLL_INTERVAL
         if clock.monotonic() - build.began >= _HANGS_AFTER and stored.problem != CONSTRUCTOR_HANGS:
@@ -290,7 +291,7 @@ def _tick_steps(entry: _Entry, build: _Build, stored: StoredSchedule, ticks: Seq
 
 
 def _log_irregularities(step: _Step) -> None:
-    """Log a missed tick, a hanging constructor or a clock correction that this step has stored."""
+    """Log a warning or error if this step records a missed tick, a hung constructor or a clock correction."""
     before, after = step.entry.stored, step.stored
     if before is None:
         return
@@ -306,7 +307,7 @@ def _log_irregularities(step: _Step) -> None:
 
 
 def report_tick(events: JobEvents, push: Push, result: Pushed) -> None:
-    """Report a scheduled job in the same way as a dispatched job."""
+    """Emit the same events for a scheduled job as for a manually dispatched job."""
     if result.holder is not None:
         events.discarded_duplicate(push.envelope, holder=result.holder, is_expected=True)
     elif result.stored:
@@ -326,9 +327,9 @@ def read_notes(driver: KeepsSchedules, now: float | None = None) -> tuple[float,
 
 
 def expire_removed(driver: KeepsSchedules, declared: Collection[str]) -> None:
-    """Set the notes of overdue, undeclared schedules to expire in a week. Paused schedules are kept.
+    """Mark overdue schedules that are no longer declared to expire in a week. Paused schedules are kept.
 
-    If a supervisor declares the schedule within that week, the note is renewed.
+    If a supervisor declares the schedule again within that week, the expiry is cancelled.
     """
     now, notes = read_notes(driver)
     for name, note in notes.items():
@@ -365,7 +366,7 @@ def change_schedule(
 
 
 def _schedule_step(name: str, before: str | None, stored: StoredSchedule, push: Push | None = None) -> ScheduleStep:
-    """Return the step that replaces the note text `before` with the schedule's new state."""
+    """Build a compare-and-swap step that stores the schedule's new state if its note still contains `before`."""
     note = Note(KIND, name, stored.dump(), _LIFETIME, At(stored.next))
     if push is None:
         return ScheduleStep(note, before)
@@ -374,7 +375,7 @@ def _schedule_step(name: str, before: str | None, stored: StoredSchedule, push: 
 
 
 def _written_text(step: ScheduleStep, result: Pushed | bool) -> str:
-    """Return the note's text after the step."""
+    """Return the text that the step wrote to the note, which depends on whether its job was dropped."""
     is_dropped = isinstance(result, Pushed) and result.holder is not None
     return step.if_held if is_dropped else step.note.text
 
@@ -387,7 +388,7 @@ def _tick_id(name: str, tick: int) -> str:
 class Scheduler:
     """Runs a `ScheduleKeeper` in a thread, so that busy workers never delay a tick.
 
-    `make` takes a report callback and returns the keeper.
+    `make` creates the `ScheduleKeeper`, given a callback for reporting dispatched jobs.
     """
 
     def __init__(self, make: Callable[[Callable[[Push, Pushed], None]], ScheduleKeeper], events: JobEvents) -> None:
@@ -405,13 +406,13 @@ class Scheduler:
             problem="Schedules could not be fired",
             blocks_signals=False,
         )
-        # A receiver that never returns must not delay the next tick.
+        # Signal receivers run in a separate thread, so that a hung receiver cannot delay the next tick.
         self._reports = CallThread("schedule-reports")
 
     def __enter__(self) -> Scheduler:
         self._reports.start()
         self._thread.start()
-        # A worker that stops when the queue is empty must first see the jobs that are already due.
+        # Wait until overdue jobs are dispatched, or a worker that exits on an empty queue could miss them.
         self._has_polled.wait(_FIRST_POLL_TIMEOUT)
         return self
 

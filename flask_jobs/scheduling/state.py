@@ -1,7 +1,7 @@
 """The stored state of a schedule, and its transitions as pure functions.
 
-A note holds the schedule's next tick (scheduled time). Firing it advances the note and pushes the job in one
-compare-and-swap, so each tick yields one job however many supervisors compete.
+Each schedule has a note that holds its next tick (scheduled run time). Firing a tick updates the note and pushes the
+job in one compare-and-swap, so each tick produces one job even if several supervisors compete.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ MAX_CATCH_UP = 100
 """The maximum number of missed ticks to catch up on. If there are more, only the most recent are fired."""
 
 ON_TIME = 60.0
-"""Seconds that a tick may be late before it counts as missed."""
+"""How late a tick may be before it counts as missed, in seconds."""
 
 
 class TickResult(Enum):
@@ -39,7 +39,7 @@ _RESULTS = frozenset(result.value for result in TickResult)
 
 @dataclass(frozen=True, slots=True)
 class Tick:
-    """A past tick. `job_id` is None if no job was dispatched. `DROPPED` means that the unique key was already held."""
+    """A past tick. `job_id` is None if no job was dispatched. `DROPPED` means that the job was a duplicate."""
 
     at: int
     result: TickResult
@@ -50,11 +50,13 @@ class Tick:
 class StoredSchedule:
     """The stored state of a schedule.
 
-    `timing` is the active timing as text, and `declared_at` is the start time of the supervisor that declared it.
-    `replaced` holds the previous timing and its next tick until a tick passes, so that a rollback can resume there.
-    `unclaimed_since` is the time since which no supervisor has confirmed that its code uses this timing. `problem`
-    explains why the next tick's job cannot be constructed. `fired_early` lists ticks that fired before the clock was
-    set back, and must not fire again. `rest` holds the keys that a newer release has added.
+    - `timing` is the active timing as text.
+    - `declared_at` is the start time of the supervisor that declared the timing.
+    - `replaced` holds the previous timing and its next tick, for use after a rollback. The next tick clears it.
+    - `unclaimed_since` is when the timing was flagged as possibly unused. A supervisor that uses it clears the flag.
+    - `problem` explains why the next tick's job cannot be constructed.
+    - `fired_early` lists ticks that fired before the clock was set back, and must not fire again.
+    - `rest` preserves unknown keys written by a newer release.
     """
 
     timing: str
@@ -69,7 +71,7 @@ class StoredSchedule:
     rest: Mapping[str, Any] = field(default_factory=dict)
 
     def dump(self) -> str:
-        """Return the text of the note."""
+        """Serialize the state for storage in a note."""
         parts = {
             "timing": self.timing,
             "next": self.next,
@@ -97,7 +99,7 @@ class StoredSchedule:
                 unclaimed_since=parts.pop("unclaimed_since", None),
                 paused_since=parts.pop("paused_since", None),
                 problem=parts.pop("problem", ""),
-                # A newer release may store other results.
+                # A newer release may store tick results that this release does not know.
                 ticks=tuple(Tick(at, TickResult(result), job) for at, result, job in ticks if result in _RESULTS),
                 fired_early=tuple(map(int, parts.pop("fired_early", ()))),
                 rest=parts,
@@ -110,11 +112,11 @@ class StoredSchedule:
         return replace(self, ticks=(*self.ticks, tick)[-KEPT_TICKS:])
 
     def after(self, tick: Tick, *, next_tick: int) -> StoredSchedule:
-        """Return a copy advanced past this tick."""
+        """Return a copy that records `tick` in the history and moves on to `next_tick`."""
         return replace(self.with_tick(tick), next=next_tick, replaced=None, problem="")
 
     def next_unfired(self, timing: Timing, after: float) -> int:
-        """Return the first tick after this timestamp that did not fire early."""
+        """Return the first tick after this timestamp, skipping any ticks in `fired_early`."""
         return next(tick for tick in timing.ticks(after) if tick not in self.fired_early)
 
     def restarted(self, timing: Timing, after: float) -> StoredSchedule:
@@ -124,9 +126,8 @@ class StoredSchedule:
         return replace(stored, next=stored.next_unfired(timing, after))
 
     def is_ahead(self, timing: Timing, now: float) -> bool:
-        """Whether waiting for the next tick would skip earlier ones, because the clock was set back."""
-        # Different time zone data on another host can also cause an unexpected tick, but it would not match this
-        # timing.
+        """Whether the stored next tick is too far in the future because the clock was set back."""
+        # A host with different time zone data can also store an unexpected tick. The second condition rules that out.
         return self.restarted(timing, now + ON_TIME).next < self.next and timing.after(self.next - 1) == self.next
 
     def has_history_since(self, timestamp: float) -> bool:
@@ -148,14 +149,16 @@ def next_state(
 ) -> tuple[StoredSchedule, Sequence[int]]:
     """Return the schedule's updated state and the ticks to fire, given the timing declared in the code.
 
-    `started_at` is when the declaring supervisor started. The newest declaration wins. `is_unclaimed` means that no
-    live supervisor declares the stored timing. `begun` lists ticks whose jobs are already being constructed. Newer
-    ticks do not supersede them, because a constructor slower than the interval would then never dispatch a job.
+    `started_at` is this supervisor's start time. If supervisors disagree on the timing, the newest one wins.
+    `is_unclaimed` means that no live supervisor declares the stored timing.
+
+    `begun` lists ticks whose jobs are already being constructed. They take precedence over newer ticks. Otherwise, a
+    schedule whose constructor takes longer than its interval would never dispatch a job.
     """
     if stored is None:
         return StoredSchedule(str(timing), timing.after(now), started_at), ()
     if stored.timing != str(timing):
-        # A declaration from the future was made before the clock was set back.
+        # Ignore a `declared_at` in the future, because it was written before the clock was set back.
         if started_at <= stored.declared_at <= now + ON_TIME and not is_unclaimed:
             return replace(stored, unclaimed_since=stored.unclaimed_since or now), ()
         stored = _redeclared(stored, timing, now=now, started_at=started_at)
@@ -173,7 +176,7 @@ def next_state(
 
 
 def _corrected(stored: StoredSchedule, timing: Timing, now: float) -> StoredSchedule:
-    """Adjust to a clock that was set back, unless a tick could fire twice. `status` reports that case."""
+    """Rewind the schedule if the clock was set back. If a tick could then fire twice, `status` reports it instead."""
     if stored.next in stored.fired_early:  # written by an earlier release, which does not skip these ticks
         return replace(stored, next=stored.next_unfired(timing, stored.next))
     if stored.next > now and stored.has_history_since(now) and stored.is_ahead(timing, now):
@@ -182,9 +185,9 @@ def _corrected(stored: StoredSchedule, timing: Timing, now: float) -> StoredSche
 
 
 def _redeclared(stored: StoredSchedule, timing: Timing, *, now: float, started_at: float) -> StoredSchedule:
-    """Return the schedule with a new timing that starts now, or at an overdue tick of the old timing.
+    """Switch the schedule to a new timing, starting from now or from the old timing's overdue tick.
 
-    After a rollback, the restored timing resumes at its pending tick, unless the other timing has fired meanwhile.
+    If the change rolls back to the previous timing and no tick has passed since, that timing resumes where it left off.
     """
     earlier, next_tick = stored.replaced or ("", 0)
     since = next_tick - 1 if earlier == str(timing) else min(now, stored.next - 1)
@@ -202,12 +205,15 @@ def _redeclared(stored: StoredSchedule, timing: Timing, *, now: float, started_a
 
 
 def _tick_lost_by_change(old: StoredSchedule, timing: Timing, now: float) -> int | None:
-    """Return the old timing's overdue tick, falling back to the new timing's latest tick since the last run."""
+    """Return the tick that was missed because the timing changed, or None.
+
+    This is the old timing's overdue tick if there is one, otherwise the new timing's latest tick since the last run.
+    """
     if old.next <= now:
         return old.next
     last_run = old.ticks[-1].at if old.ticks else int(old.declared_at)
     passed = next(iter(timing.newest(last_run + 1, now, 1)), None)
-    # A tick that is closer to the last run than to the pending tick is treated as that same run, rescheduled.
+    # Ignore a tick that is closer to the last run than to the pending tick, because the last run already covered it.
     return passed if passed is not None and (not old.ticks or old.next - passed < passed - last_run) else None
 
 

@@ -19,7 +19,7 @@ from .transport import Transport
 
 @dataclass(frozen=True, slots=True)
 class QueueNames:
-    """Maps job queue names to broker queue names. A queue that is not listed in `names` gets `prefix` prepended."""
+    """Maps job queue names to broker queue names. Names that are not listed in `names` are prefixed with `prefix`."""
 
     prefix: str
     names: Mapping[str, str]

@@ -53,7 +53,7 @@ class Address:
 
     @classmethod
     def of(cls, url: object, where: str) -> Address:
-        """Parse a URL like ``amqp://user:password@host:5672/virtual-host``. `where` is the setting name for errors."""
+        """Parse a URL like ``amqp://user:password@host:5672/virtual-host``. `where` names the setting in errors."""
         if isinstance(url, str) and has_unescaped_password(url):
             raise ConfigurationError(f"{where} is not a valid URL: {ENCODE_PASSWORD}.")
         try:
@@ -137,7 +137,7 @@ class AmqpConnection:
         self.channel: Any = None
 
     def open(self) -> bool:
-        """Ensure that the connection is open. Return whether it was newly opened. Raises `Blocked`."""
+        """Open the connection if necessary, and return whether it is new. Raises `Blocked` during a resource alarm."""
         if self._is_blocked:
             if self._is_still_blocked():
                 raise Blocked
@@ -161,7 +161,7 @@ class AmqpConnection:
         self._is_blocked = False
 
     def _is_still_blocked(self) -> bool:
-        """Read pending frames to see if the block has been lifted. It never will be once heartbeats have stopped."""
+        """Read pending frames, and return whether the broker still blocks the connection and still sends heartbeats."""
         before = self.connection.bytes_recv
         try:
             while self.read(0):
@@ -173,7 +173,7 @@ class AmqpConnection:
         return self._is_blocked and clock.monotonic() - self._used_at < 2 * HEARTBEAT
 
     def channel_for(self, queue: str) -> Any:
-        """Return the queue's own consumer channel, so that a channel error does not requeue other queues' messages."""
+        """Return the queue's dedicated channel. This way, a channel error does not requeue other queues' messages."""
         if queue not in self._consuming:
             self._consuming[queue] = self.connection.channel()
         return self._consuming[queue]
@@ -205,7 +205,7 @@ class AmqpConnection:
             return None
 
     def require(self, queues: Collection[str]) -> None:
-        """Create any missing queues. An existing queue of any type can be used without permission to create queues."""
+        """Create any missing queues. Existing queues are used whatever their type, and need no configure permission."""
         for queue in queues:
             if queue not in self._known_queues and self.depth(queue) is None:
                 with suppress(PreconditionFailed):  # another process just created it with different arguments
@@ -215,7 +215,7 @@ class AmqpConnection:
     def may_limit_deliveries(self, queue: str) -> bool:
         """Whether the queue exists and may be a quorum queue that was declared without `DELIVERY_LIMIT`.
 
-        AMQP cannot read a queue's arguments, so this redeclares the queue, which only reports the first mismatch.
+        AMQP cannot read a queue's arguments, so this redeclares the queue. The broker reports only the first mismatch.
         """
         if self.depth(queue) is None:
             return False
@@ -234,7 +234,7 @@ class AmqpConnection:
         )
 
     def forget(self, queue: str) -> None:
-        """Forget that the queue exists, so that it is checked again before its next use."""
+        """Remove the queue from the cache of existing queues, so that it is checked again before its next use."""
         self._known_queues.discard(queue)
 
     def close(self) -> None:

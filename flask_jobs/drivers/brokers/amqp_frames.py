@@ -63,7 +63,7 @@ def _publish_frame(channel: int, queue: str) -> bytes:
 
 
 def publishing(channel: int, queue: str, message_id: str, body: bytes, *, frame_max: int) -> bytes:
-    """Return the frames for publishing a persistent message. The broker bounces it if the queue is missing."""
+    """Return the frames for publishing a persistent message. The broker returns the message if the queue is missing."""
     properties = b"%b%c%b" % (_PERSISTENT_JSON, len(message_id), message_id.encode())
     header = _framed(_HEADER, channel, _header.pack(60, 0, len(body), _PROPERTIES) + properties)
     max_body_size = frame_max - _frame.size - 1
@@ -79,7 +79,7 @@ def _framed(kind: int, channel: int, payload: bytes) -> bytes:
 
 @dataclass(slots=True)
 class Delivery:
-    """A received message. `tag` acknowledges it on its channel."""
+    """A received message. `tag` is the delivery tag used to acknowledge it."""
 
     subscription: str
     tag: int

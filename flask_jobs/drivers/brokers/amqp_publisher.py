@@ -17,7 +17,7 @@ from .transport import BrokerMessage, BrokerUnavailable, NotSent, SendUnconfirme
 T = TypeVar("T")
 
 RoutedMessage = tuple[str, BrokerMessage]
-"""The name of a RabbitMQ queue, and a message for it."""
+"""A RabbitMQ queue name and a message to publish to that queue."""
 
 # The number of messages per write, and how many may be unconfirmed before writing pauses.
 _CHUNK_SIZE, _WINDOW = 50, 500
@@ -49,8 +49,8 @@ class _Dispatch:
 class Publisher:
     """Publishes on a channel in confirm mode. Any error closes the connection.
 
-    Thread-safe. Confirming many messages takes about as long as confirming one. While one thread waits for its confirm,
-    messages from other threads are therefore collected, and sent together in the next round.
+    Thread-safe. Confirming many messages takes about as long as confirming one, so messages are batched. While one
+    thread waits for confirmation, messages from other threads accumulate and are sent together in the next round.
     """
 
     def __init__(self, connection: AmqpConnection, spare: AmqpConnection) -> None:
@@ -97,13 +97,13 @@ class Publisher:
             self._connection.require(queues)
 
     def _gather(self) -> Sequence[_Dispatch]:
-        """Take the pending dispatches, after waiting briefly for as many threads to join as in the last round."""
+        """Wait briefly until as many dispatches are pending as in the last round, then remove and return them."""
         self._is_sending = True
         if self._last_size > 1:
             timeout = min(_MAX_LINGER, self._last_duration / 5)
             try:
                 self._changed.wait_for(lambda: len(self._waiting) >= self._last_size, timeout=timeout)
-            except BaseException:  # a job may be interrupted anywhere
+            except BaseException:  # the calling job can be interrupted at any point
                 self._is_sending = False
                 raise
         dispatches, self._waiting = self._waiting, []
@@ -154,7 +154,7 @@ class Publisher:
                 raise OSError("RabbitMQ has no queue for the messages")
 
     def inspect(self, query: Callable[[AmqpConnection], T]) -> T:
-        """Run a query about queues. Uses the spare connection while the publishing connection is blocked."""
+        """Run a function that inspects queues. Uses the spare connection if the publishing connection is blocked."""
         with self._connection_lock:
             with suppress(Blocked), self._connection.closing_after_errors():
                 self.open(())

@@ -1,6 +1,6 @@
 """Puts a broker in front of a store. Jobs are sent to the broker, and stored before their messages are acknowledged.
 
-`through_broker` mixes this into a store's driver class. The store handles everything about running jobs.
+`through_broker` mixes `BrokerDriver` into a store's driver class. Once a job is stored, the store alone manages it.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from .receiver import MIN_CHUNK_SIZE, Receiver
 from .transport import BrokerMessage, BrokerUnavailable, NotAccepted, NotSent, SendUnconfirmed, Transport
 
 if TYPE_CHECKING:
-    # At runtime, any driver with these capabilities is next in the MRO. The type checker needs a concrete class.
+    # At runtime the base can be any driver with the required capabilities, but the type checker needs a concrete class.
     from ..redis.driver import RedisDriver as StoreDriver
 else:
     StoreDriver = Driver
@@ -52,14 +52,14 @@ _MAX_SEND_BACKOFF = 30.0
 # The delay of a probe job, in seconds. Long enough that it never becomes due.
 _NEVER = 365 * 86_400.0
 
-# The minimum size of a probe job, and the largest job that a healthy store is expected to accept, in characters. A full
-# database often still has room for a small row.
+# Size limits for a probe job, in characters. The minimum is large because a full database often still has room for a
+# small row. The maximum is the largest job that a healthy store is expected to accept.
 _PROBE_SIZE, _MAX_PROBE_SIZE = 262_144, 1_048_576
 
 _PROBE_QUEUE = "flask_jobs.probe"
 
 SENT_AND_STORED = "sent-and-stored"
-"""The note kind that marks a job as having been stored directly, although the broker may also have a copy."""
+"""The kind of note that marks a job as stored directly after an unconfirmed send. The broker may also have a copy."""
 
 
 class BrokerDriver(StoreDriver):
@@ -82,8 +82,8 @@ class BrokerDriver(StoreDriver):
     ) -> None:
         """Attach the broker. Called once, before any other method.
 
-        `queues` returns the queues that may have jobs, for admin queries. The store remembers the id of a finished job
-        for `remember_ids` seconds. For `consumer` and `used_queues`, see `Surroundings`.
+        `queues` returns the queues that admin queries should check. `remember_ids` is the store's deduplication window
+        in seconds. For `consumer` and `used_queues`, see `Surroundings`.
         """
         self._transport = transport
         self._declared_queues = queues
@@ -121,9 +121,9 @@ class BrokerDriver(StoreDriver):
         return [Pushed(push.envelope.id) for push in pushes]
 
     def _is_eligible(self, push: Push) -> bool:
-        """Whether the job is standalone and due now, and needs no queue position or duplicate check from the store.
+        """Whether the job can be sent through the broker. The class docstring lists the jobs that cannot.
 
-        Queues with a consumer are excluded, because the job would be mistaken for an external message.
+        Queues with a consumer are also excluded, because the job would be mistaken for an external message.
         """
         is_due = isinstance(push.due, After) and push.due.seconds <= 0
         is_plain = is_due and push.envelope.ties is None and not push.front and not push.is_named
@@ -144,7 +144,7 @@ class BrokerDriver(StoreDriver):
     def _store_sent(self, pushes: Sequence[Push]) -> list[Pushed]:
         """Store jobs that the broker may also have, and mark them as stored for the broker's retention period.
 
-        The store forgets a finished job's id sooner, so without the mark the broker's copy would run as a new job.
+        Without the mark, a copy that arrives after the store's deduplication window would run as a new job.
         """
         results: list[Pushed] = []
         steps = [
@@ -157,7 +157,7 @@ class BrokerDriver(StoreDriver):
                     result if isinstance(result, Pushed) else Pushed(push.envelope.id, stored=False)
                     for push, result in zip(pushes[start:], self.advance(steps[start : start + PORTION]), strict=False)
                 ]
-        except SchemaMissing:  # an older schema has no notes table; the ids are still remembered as usual
+        except SchemaMissing:  # an older schema has no notes table; normal deduplication still applies
             return super().push(pushes)
         except StoreError as error:
             raise ConnectionLost(
@@ -285,8 +285,8 @@ class BrokerDriver(StoreDriver):
             return unreadable(message), clock.now()
 
     def _was_stored(self, push: Push, sent: float) -> bool:
-        """Whether the job was already stored at dispatch, so long ago that the store may have forgotten its id."""
-        # Halved to allow for clock skew.
+        """Whether the message is a late copy of a job that was stored directly, too old for normal deduplication."""
+        # Use half the deduplication window, to allow for clock skew.
         if clock.now() - sent <= self._remember_ids / 2:
             return False
         with suppress(SchemaMissing):  # without the table, there is no such note
@@ -325,7 +325,7 @@ class BrokerDriver(StoreDriver):
     def jobs(
         self, queue: str, *, state: State | None = None, after: str | None = None, limit: int = 50
     ) -> list[StoredJob]:
-        """Return a page of the queue's stored jobs, prefetching first if only a few are stored."""
+        """Return a page of the queue's stored jobs. Prefetches from the broker first if the store has only a few."""
         if after is None:
             self._prefetch_for_listing([queue])
         return super().jobs(queue, state=state, after=after, limit=limit)
@@ -345,7 +345,7 @@ class BrokerDriver(StoreDriver):
         limit: int = 50,
         backwards: bool = False,
     ) -> list[tuple[str, StoredJob]]:
-        """Return a page of stored jobs in queue order, prefetching first if only a few are stored."""
+        """Return a page of stored jobs in queue order. Prefetches from the broker first if the store has only a few."""
         if not after:
             self._prefetch_for_listing(self.queues() if queue is None else [queue])
         listing = cast("ListsInOrder", super())
@@ -388,7 +388,7 @@ class BrokerDriver(StoreDriver):
         return super().clear(queue, limit=limit)
 
     def _clear_full_store(self, queue: str, limit: int) -> int:
-        """Clear the stored jobs first, which may make room for the jobs still in the broker."""
+        """Clear a queue while the store is full. Deleting stored jobs may make room for those still in the broker."""
         if removed := super().clear(queue, limit=limit):
             self._probing.reset()
             return removed
@@ -401,7 +401,7 @@ class BrokerDriver(StoreDriver):
         )
 
     def _prefetch_for_listing(self, queues: Collection[str]) -> bool:
-        """Prefetch jobs for queues that have only a few in the store. Returns whether any jobs were fetched.
+        """Prefetch jobs for queues that are running low in the store. Returns whether any jobs were fetched.
 
         This lets operators see the next jobs without each page reload draining the broker.
         """

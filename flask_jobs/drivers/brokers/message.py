@@ -46,7 +46,7 @@ def pack(push: Push) -> BrokerMessage:
 def unpack(message: BrokerMessage) -> tuple[Push, float]:
     """Return the job in a received message and the time it was sent. The job takes its queue from the message.
 
-    An unreadable message becomes a job that fails, so that its text is preserved and it blocks no other message.
+    An unreadable message becomes a job that fails. This preserves its text and keeps it from blocking other messages.
     """
     try:
         text = json.loads(message.text)
@@ -63,7 +63,7 @@ def unpack(message: BrokerMessage) -> tuple[Push, float]:
 
 
 def unreadable(message: BrokerMessage) -> Push:
-    """Return a job that will fail. Its body is the message text, JSON-encoded if a store might reject it."""
+    """Wrap an unreadable message in a job that will fail. The text is JSON-encoded if a store might reject it."""
     body = json.dumps(message.text) if _REJECTED_CHARACTERS.search(message.text) else message.text
     return Push(Envelope(id_of(message), UNREADABLE, message.queue, body))
 

@@ -15,7 +15,7 @@ MAX_CHUNK_SIZE = 500
 # take longer than `_SHRINK_ABOVE`.
 _GROW_BELOW, _SHRINK_ABOVE = 0.5, 2.0
 
-# Chunks of this size are consumed so quickly that the next one is prefetched before the store is empty.
+# From this chunk size up, workers are fast enough that the next chunk is prefetched before the store runs empty.
 _REFILL_THRESHOLD = 4 * MIN_CHUNK_SIZE
 
 # How often to poll queues with a higher priority than the one being worked on, in seconds.
@@ -40,9 +40,9 @@ class Prefetcher:
         self._higher_priority: Sequence[str] = ()
 
     def next_poll(self, queues: Sequence[str], limit: int) -> tuple[Sequence[str], int]:
-        """Return the queues to poll before popping up to `limit` jobs, and how many jobs to request.
+        """Return the broker queues to poll before a pop of up to `limit` jobs, and how many jobs to request.
 
-        Returns no queues if the store has enough.
+        Returns no queues if the store already has enough jobs.
         """
         now = clock.monotonic()
         if self._left < limit and now >= self._poll_at:

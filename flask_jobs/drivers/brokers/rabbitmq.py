@@ -45,7 +45,7 @@ def create(settings: ConnectionSettings, surroundings: Surroundings) -> Driver:
 
 
 class RabbitMq(Transport):
-    """Uses separate connections to send and receive. Missing queues are created as durable, with `queue_type`."""
+    """Sends and receives on separate connections. Missing queues are created as durable queues of `queue_type`."""
 
     name = "RabbitMQ"
     max_retention = 30 * 86_400.0
@@ -98,11 +98,11 @@ class RabbitMq(Transport):
     def receive(self, queues: Sequence[str], limit: int) -> list[BrokerMessage]:
         """Subscribe to receive the available messages, and cancel the subscription once they have arrived."""
         with self._receiving():
-            # Count the messages first, so that a queue that breaks the connection does so before any delivery.
+            # Count the messages first. If a queue breaks the connection, no messages will have been delivered yet.
             depths: dict[str, int] = {}
             for queue in self._open_queues(queues):
                 with self._isolating(queue):
-                    # Only a subscription shows that a queue has recovered, so try one even if the queue is empty.
+                    # After an outage, subscribe even to an empty queue, because only that shows it has recovered.
                     depths[queue] = self._receiver.depth(self._names.of(queue)) or int(
                         self.outages.of(queue).is_ongoing
                     )
@@ -117,13 +117,13 @@ class RabbitMq(Transport):
             return self._take_received(queues)
 
     def listen(self, queues: Sequence[str], limit: int, stopping: Callable[[], bool]) -> list[BrokerMessage]:
-        """Subscribe to all queues until a message arrives. Heartbeats keep the connection alive meanwhile."""
+        """Consume from all queues until a message arrives. Heartbeats keep the connection alive in the meantime."""
         with self._receiving(), self._waking() as waker:
             # With one queue, prefetch a single message. Nothing else is then in flight, so cancelling need not block.
             is_single = len(queues) == 1
             for queue in self._open_queues(queues):
                 self._subscribe(queue, 1 if is_single else limit)
-            # Also exits when a queue without a subscription is due for another attempt.
+            # Also stop waiting when it is time to retry a queue whose subscription failed.
             while not (self._received or stopping() or self.outages.due(queues) - self._subscriptions.keys()):
                 if not self._receiver.read(0):
                     wait_readable([self._receiver.connection.sock.fileno(), waker.fileno()], HEARTBEAT / 4)
@@ -147,7 +147,7 @@ class RabbitMq(Transport):
                 waker.send(b"!")
 
     def done(self, messages: Sequence[BrokerMessage]) -> None:
-        """Acknowledge the messages. A single frame covers a whole queue if none of its messages are still held."""
+        """Acknowledge the messages. If a queue has no other unacknowledged messages, one ack covers them all."""
         with _translating(), self._receiver.closing_after_errors():
             for queue in {message.queue for message in messages}:
                 tags = {each.receipt for each in messages if each.queue == queue and isinstance(each.receipt, int)}
@@ -203,7 +203,7 @@ class RabbitMq(Transport):
     def _subscribe(self, queue: str, limit: int) -> None:
         """Subscribe to the queue. Messages may start arriving with the reply."""
         channel, subscription = self._receiver.channel_for(queue), f"{queue}/{next(self._numbers)}"
-        channel.send_method(spec.Basic.Qos, "lBb", (0, limit, False))  # for the next subscription, not for the channel
+        channel.send_method(spec.Basic.Qos, "lBb", (0, limit, False))  # applies to the next consumer, not the channel
         with self._isolating(queue):
             channel.basic_consume(
                 self._names.of(queue), consumer_tag=subscription, on_cancel=lambda _: self._on_deleted(queue)
@@ -229,7 +229,7 @@ class RabbitMq(Transport):
             channel.cancel_callbacks.pop(subscription, None)
 
     def _read_until(self, amount: int) -> None:
-        """Read until `amount` messages have arrived. Stops at a timeout, since other consumers may have taken them."""
+        """Read until `amount` messages arrive or a read times out. Other consumers may have taken the rest."""
         while len(self._received) < amount and self._receiver.read(_READ_TIMEOUT):
             pass
 

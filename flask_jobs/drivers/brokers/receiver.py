@@ -26,8 +26,9 @@ MIN_CHUNK_SIZE = 10
 # The delay before listening again, in seconds, unless the broker's backoff applies.
 _LISTEN_DELAY = 1.0
 
-# How long to hold messages that cannot be stored, in seconds. A full store affects every worker, so the hold lasts
-# almost until RabbitMQ's acknowledgement timeout. After other errors, a different worker may succeed.
+# How long to hold messages that cannot be stored, in seconds. A full store affects every worker, so messages are held
+# until just before RabbitMQ's acknowledgement timeout. For other errors the hold is short, because a different worker
+# may succeed.
 _HOLD_WHILE_FULL, _HOLD = 1_500.0, 30.0
 
 # How long `close` waits for the thread, in seconds.
@@ -35,7 +36,7 @@ _CLOSE_TIMEOUT = 5.0
 
 
 class _Mode(Enum):
-    """The transport method that serves a request."""
+    """Selects the transport method that handles a request."""
 
     RECEIVE = auto()
     RECHECK = auto()
@@ -65,8 +66,9 @@ class Receiver:
     `paused` queries the store for the paused queues. It is called before each receive, so that nothing is received
     while the store is unavailable. This matters because brokers count deliveries and eventually drop a message.
 
-    `store` stores the jobs and returns the stored messages. Its second argument is whether the request reached its
-    limit. If it raises, the messages are held and retried instead of requeued, because each redelivery would count.
+    `store` stores the jobs and returns the stored messages. Its second argument indicates whether the request reached
+    its limit. If it raises, the messages are held and retried, because requeuing them would add to their delivery
+    count.
 
     Only the receiver's thread blocks on the broker, so a worker that has found jobs in the store is never held up.
     """
@@ -102,7 +104,7 @@ class Receiver:
         return self._await(_Request(queues, limit, include_paused), timeout)
 
     def recheck(self, queues: Sequence[str], *, timeout: float, include_paused: bool = False) -> int | None:
-        """Ingest messages that an empty `take` may have missed. Has the same return value as `take`."""
+        """Ingest any messages that `take` may have missed. The return value has the same meaning as for `take`."""
         if not self._transport.may_miss_messages:
             return 0
         return self._await(_Request(queues, MIN_CHUNK_SIZE, include_paused, _Mode.RECHECK), timeout)
@@ -127,7 +129,7 @@ class Receiver:
 
     @contextmanager
     def listening(self, queues: Sequence[str]) -> Iterator[None]:
-        """Within the block, ingest messages as they arrive."""
+        """Ingest messages as they arrive, for the duration of the `with` block."""
         with self._changed:
             self._listeners.append(queues)
             self._wake()

@@ -28,7 +28,7 @@ from .transport import BrokerMessage, BrokerUnavailable, Transport, decode_lossl
 logger = logging.getLogger(__name__)
 
 MAX_POLL_SECONDS = 20
-"""The longest long poll that SQS allows, in seconds."""
+"""The maximum wait time that SQS allows for a long poll, in seconds."""
 
 # The visibility timeout in seconds. A received message is stored and deleted within this time.
 _VISIBILITY_TIMEOUT = 30
@@ -36,7 +36,7 @@ _VISIBILITY_TIMEOUT = 30
 # How many seconds `receive` waits for a long poll in progress. A long poll returns as soon as messages arrive.
 _FETCH_TIMEOUT = 0.1
 
-# The shortest long poll, in seconds. A short poll samples only some SQS servers.
+# The minimum wait time for a long poll, in seconds. A short poll would sample only some SQS servers.
 _MIN_POLL_SECONDS = 1
 
 
@@ -86,7 +86,8 @@ class Sqs(Transport):
         self._poll = poll
         self._client = SqsClient(names, region=region, endpoint=endpoint, read_timeout=poll + 10)
         self._changed = threading.Condition()
-        # Maps each queue being polled to a deadline. If the poll has not returned by then, the queue is empty.
+        # Maps each queue being polled to a deadline. If the poll has not returned by then, the queue is considered
+        # empty.
         self._polls: dict[str, float] = {}
         self._arrived: list[BrokerMessage] = []
         self._is_closed = False
@@ -109,7 +110,7 @@ class Sqs(Transport):
         return self._client.check_queues(queues)
 
     def receive(self, queues: Sequence[str], limit: int) -> list[BrokerMessage]:
-        """Request ten messages at a time. Stops early enough to store them within the visibility timeout."""
+        """Receive messages in batches of ten. Stops early enough to store them within the visibility timeout."""
         self._is_closed = False
         found: list[BrokerMessage] = []
         ends = clock.monotonic() + _VISIBILITY_TIMEOUT / 3
@@ -144,7 +145,7 @@ class Sqs(Transport):
         return _by_priority(queues, self.collect())
 
     def listen(self, queues: Sequence[str], limit: int, stopping: Callable[[], bool]) -> list[BrokerMessage]:
-        """Long-poll each queue, until one of the polls returns or a backoff expires."""
+        """Long-poll the queues until a poll returns or a failed queue is due to be retried."""
         polled = self._start_polls(queues, self._poll, conclusive_at=clock.monotonic() + _MIN_POLL_SECONDS)
         backoffs = [left for queue in queues if (left := self.outages.of(queue).seconds_left)]
         with self._changed:
@@ -255,7 +256,7 @@ def _by_priority(queues: Sequence[str], messages: Sequence[BrokerMessage]) -> li
 
 
 def _receipts(messages: Sequence[BrokerMessage]) -> Iterator[tuple[str, list[dict[str, str]]]]:
-    """Yield the queue URL and the entries of each batch request needed for these messages."""
+    """Group the messages into batch requests, and yield the queue URL and entries for each request."""
     by_url: dict[str, list[dict[str, str]]] = {}
     for number, message in enumerate(messages):
         url, handle = cast("tuple[str, str]", message.receipt)

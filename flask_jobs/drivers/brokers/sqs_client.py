@@ -47,7 +47,7 @@ ERRORS = (BotoCoreError, ClientError)
 # These errors occur before a request is sent.
 _NOT_CONNECTED = (ConnectTimeoutError, EndpointConnectionError, NoCredentialsError)
 
-# The maximum delay before each retry, in seconds. Quotas are per second.
+# The maximum delay before each retry, in seconds. SQS quotas are measured per second.
 _RETRY_PAUSES = (0.1, 0.3, 0.6, 1.0)
 
 
@@ -60,7 +60,7 @@ class _Queue:
 
 
 class SqsClient:
-    """Wraps the boto3 client `api`. Thread-safe."""
+    """A thread-safe wrapper around the boto3 client, which is available as `api`."""
 
     def __init__(self, names: QueueNames, *, region: str | None, endpoint: str | None, read_timeout: float) -> None:
         self._names = names

@@ -28,10 +28,10 @@ class SendUnconfirmed(BrokerUnavailable):
 
 @dataclass(frozen=True, slots=True)
 class BrokerMessage:
-    """One message. `queue` is the name that jobs and workers use, which may differ from the broker's name.
+    """A broker message. `queue` is the name that jobs and workers use, which may differ from the broker's queue name.
 
-    `id` is the message id, or empty. `attributes` are headers added by other programs. `receipt` is private to the
-    receiving transport. `local_id` identifies a message without an id while it is held.
+    `id` is the message id, or an empty string. `attributes` are headers added by other programs. `receipt` is private
+    to the receiving transport. If there is no `id`, `local_id` identifies the message until it is acknowledged.
     """
 
     queue: str
@@ -43,7 +43,7 @@ class BrokerMessage:
 
 
 def decode_losslessly(data: bytes) -> str:
-    """Decode UTF-8. Invalid bytes become lone surrogates, from which they can be restored."""
+    """Decode UTF-8, mapping invalid bytes to lone surrogates so that the original bytes can be restored."""
     return data.decode(errors="surrogateescape")
 
 
@@ -96,7 +96,7 @@ class Transport(ABC):
         """Prevent redelivery of unacknowledged messages. Called every few seconds while they cannot be stored."""
 
     def interrupt(self) -> None:
-        """Make `listen` check `stopping` now. Called from other threads, even outside `listen`. Must not raise."""
+        """Wake `listen` so that it checks `stopping`. Any thread may call this at any time. Must not raise."""
 
     @abstractmethod
     def done(self, messages: Sequence[BrokerMessage]) -> None:

@@ -80,12 +80,12 @@ class MemoryAdminQueries(Workflows, MeasuresQueues, RemembersEnds, Promotable, C
             return True
 
     def ended_at(self, job_id: str) -> float | None:
-        """Return when the job finished, if its id is still remembered."""
+        """Return when the job finished, or None if its id is outside the deduplication window."""
         with self.lock:
             return self.end_times[job_id] if self.ended.get(job_id, 0.0) > self.now() else None
 
     def was_cancelled(self, job_id: str) -> bool:
-        """Whether the job was cancelled or cleared, provided that its id is still remembered."""
+        """Whether the job was cancelled or cleared. Only known while its id is in the deduplication window."""
         with self.lock:
             return job_id in self.cancelled and self.is_known(job_id, self.now())
 
@@ -159,7 +159,7 @@ class MemoryDriver(MemoryAdminQueries, FailedJobs, Notes, Renewable, TracksProgr
         self._due_first: dict[str, bool] = {}
 
     def push(self, pushes: Sequence[Push]) -> list[Pushed]:
-        """Store the jobs, skipping ids that are already known."""
+        """Store the jobs, skipping duplicate ids."""
         for push in pushes:
             queue_name(push.envelope.queue)
         with self.lock:
@@ -235,7 +235,7 @@ class MemoryDriver(MemoryAdminQueries, FailedJobs, Notes, Renewable, TracksProgr
             )
 
     def renew(self, reservations: Sequence[Reservation]) -> list[Reservation]:
-        """Extend live leases to `retry_after` seconds from now. Returns the reservations that were lost."""
+        """Extend unexpired leases to `retry_after` seconds from now. Returns the reservations that were lost."""
         with self.lock:
             now = self.now()
             return [reservation for reservation in reservations if not self._renew(reservation, now)]
@@ -249,7 +249,7 @@ class MemoryDriver(MemoryAdminQueries, FailedJobs, Notes, Renewable, TracksProgr
             return job is not None
 
     def _held_by(self, token: str) -> list[JobRecord]:
-        # The table is ordered by the time of the pop or renewal.
+        # The table is already ordered by when each job was popped or last renewed.
         return [job for job in self.table.jobs.values() if job.token == token and job.state is State.RESERVED]
 
     def _reclaim(self, queues: Sequence[str], now: float) -> list[Reclaimed]:
@@ -281,7 +281,7 @@ class MemoryDriver(MemoryAdminQueries, FailedJobs, Notes, Renewable, TracksProgr
         return taken
 
     def reserve_alone(self, job: JobRecord, token: str) -> Reservation:
-        """Reserve one job."""
+        """Reserve a single job with this token."""
         now = self.now()
         self._reserve(job, token, now, alone=True)
         return _reservation(job, now)

@@ -99,7 +99,7 @@ class FailedJobs(Records, GroupsFailedJobs, RetriesInPlace, SpreadsRetries, Find
         delay: float = 0.0,
         every: float = 0.0,
     ) -> list[tuple[str, str]]:
-        """Retry up to `limit` of the oldest failed jobs with a `position` of at most `upto`."""
+        """Retry up to `limit` failed jobs, oldest first. Jobs with a `position` above `upto` are ignored."""
         with self.lock:
             now = self.now()
             retried_ids: list[tuple[str, str]] = []
@@ -185,7 +185,7 @@ class FailedJobs(Records, GroupsFailedJobs, RetriesInPlace, SpreadsRetries, Find
     def _retry(
         self, failure: FailedRecord, new_id: str, due: float | None = None, *, body: str | None = None
     ) -> str | None:
-        """Retry the job now or at `due`. If a different job holds the unique key, return the holder's id instead."""
+        """Retry the job now or at `due`. If a different job holds its unique key, return the holder's id instead."""
         old, now = failure.job, self.now()
         envelope = replace(old.envelope, id=new_id, body=body or old.envelope.body, retried_from=old.envelope.id)
         holder = self.take_key(envelope, now)

@@ -19,7 +19,7 @@ class Notes(MemoryBase, KeepsSchedules):
     """Stores notes in memory."""
 
     def write_notes(self, notes: Sequence[Note], *, keep: int = 10_000) -> float:
-        """Write the notes, then delete those that have expired or exceed `keep`."""
+        """Write the notes, then delete expired notes and any in excess of the `keep` limit."""
         with self.lock:
             now = self.now()
             for note in notes:

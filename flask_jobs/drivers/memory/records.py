@@ -21,7 +21,7 @@ class Records(Workflows, KeepsRecords):
         self._records: dict[str, tuple[StoredRecord, float]] = {}
 
     def claim_record(self, reservation: Reservation, *, create: bool = True) -> StoredRecord | None:
-        """Claim the record with a new fencing token and return it. Returns None if the reservation is stale."""
+        """Claim and return the job's record, with a new fencing token. Returns None if the reservation is stale."""
         envelope = reservation.envelope
         with self.lock:
             if self.reserved_job(reservation) is None:
@@ -60,7 +60,7 @@ class Records(Workflows, KeepsRecords):
                 self._restamp(replace(record, job_id=new_id), until)
 
     def delete_old_records(self, limit: int = PORTION) -> int:
-        """Delete expired records, but extend any that are still in use. Returns the number that had expired."""
+        """Delete expired records, but renew any that are still in use. Returns the number deleted or renewed."""
         with self.lock:
             now = self.now()
             due = [record for record, until in self._records.values() if until <= now][: min(limit, PORTION)]

@@ -71,7 +71,7 @@ class MemoryBase(KeepsLocks, RunsPartitions):
         return job_id in self.table.jobs or job_id in self.failures or self.ended.get(job_id, now) > now
 
     def store_push(self, push: Push, front: float | None = None) -> Pushed:
-        """Store the job, unless its id is known or its unique key is held. `front` is the position for `push.front`."""
+        """Store the job unless its id or unique key is taken. If `push.front` is set, `front` is its sort position."""
         envelope, now = push.envelope, self.now()
         if self.is_known(envelope.id, now):
             return Pushed(envelope.id, stored=False)
@@ -91,7 +91,7 @@ class MemoryBase(KeepsLocks, RunsPartitions):
         return Pushed(envelope.id)
 
     def remove(self, job: JobRecord, now: float) -> None:
-        """Delete the job, release its unique key and its rate limit bookings, and remember its id."""
+        """Delete the job, and release its unique key and rate limit slots. Its id is retained for deduplication."""
         self.table.remove(job)
         self.release_key(job.envelope)
         self._store.give_back(job.envelope.id)
@@ -111,7 +111,7 @@ class MemoryBase(KeepsLocks, RunsPartitions):
         self.advance_partition(partition)
 
     def advance_partition(self, partition: Partition) -> None:
-        """Enqueue the partition's next job, unless the head job is still stored or has failed and blocks it."""
+        """Enqueue the partition's next job, unless the head job is unfinished or a failed head job blocks it."""
         first = self.first.get(partition.number, "")
         failure = self.failures.get(first)
         failed_in = None if failure is None else failure.job.envelope.partition
@@ -125,7 +125,7 @@ class MemoryBase(KeepsLocks, RunsPartitions):
             self.requeue(following, State.DELAYED, max(self.now(), following.due or 0.0))
 
     def replace_partition_head(self, partition: Partition, old_id: str, job: JobRecord) -> bool:
-        """Make `job` the partition's head if the failed job `old_id` is the head. Returns whether it was replaced."""
+        """Replace the failed job `old_id` with `job` as the partition's head. Returns false if it was not the head."""
         is_first = self.first.get(partition.number) == old_id
         if is_first:
             self.first[partition.number] = job.envelope.id
@@ -141,7 +141,7 @@ class MemoryBase(KeepsLocks, RunsPartitions):
         return PlaceInLine(first, before + 2, first in self.failures)
 
     def front(self, queue: str) -> float:
-        """Return a position ahead of every ready job in the queue."""
+        """Return a sort position that places a job ahead of all ready jobs in the queue."""
         return (self.table.first(queue, State.READY) or 0.0) - 1.0
 
     def key_holder(self, digest: str, now: float) -> str | None:
@@ -188,8 +188,8 @@ class MemoryBase(KeepsLocks, RunsPartitions):
 class Position(NamedTuple):
     """A job's position among the jobs with the same queue and state.
 
-    `at` is 0 for a ready job (negative at the front of the queue), the due time for a delayed job, the lease expiry for
-    a reserved job, and the partition number for a waiting job.
+    The meaning of `at` depends on the state. It is 0 for a ready job (negative at the front of the queue), the due time
+    for a delayed job, the lease expiry for a reserved job, and the partition number for a waiting job.
     """
 
     at: float
@@ -289,7 +289,7 @@ class JobTable:
             del positions[bisect_left(positions, job.position)]
 
     def in_state(self, queue: str, state: State, *, upto: float = float("inf")) -> Iterator[JobRecord]:
-        """Yield the queue's jobs in this state in order, up to `upto`. Do not modify the table while iterating."""
+        """Yield the queue's jobs in this state, up to position `upto`. Do not modify the table while iterating."""
         for position in self._positions.get((queue, state), ()):
             if position.at > upto:
                 return
@@ -301,7 +301,7 @@ class JobTable:
         return positions[0].at if positions else None
 
     def first_at(self, queue: str, state: State, at: float) -> JobRecord | None:
-        """Return the queue's first job in this state with exactly this `at`, or None."""
+        """Return the first job with this queue, state and `at` value, or None."""
         positions = self._positions.get((queue, state), [])
         index = bisect_left(positions, Position(at, 0, ""))
         return self.jobs[positions[index].id] if index < len(positions) and positions[index].at == at else None

@@ -35,8 +35,8 @@ def _no_lease(reservation: Reservation) -> float | None:
 class MemoryStore(InspectableStore):
     """Stores locks, rate limits and counters in memory. They apply to this process only.
 
-    `lease_of` returns when a reservation's lease expires, or None if the reservation is stale. A driver that passes
-    `lease_of` can also pass its `lock`.
+    The `lease_of` callback returns a reservation's lease expiry, or None if the reservation is stale. A driver that
+    provides this callback can also share its `lock` with the store.
     """
 
     def __init__(
@@ -83,7 +83,7 @@ class MemoryStore(InspectableStore):
         return self.free(Hold(stored_key(key), 0, holder.id, holder.job_id, 0.0))
 
     def book(self, quotas: Sequence[Quota], *, owner: str, name: str, ahead: bool = True) -> Granted | Turn:
-        """Charge one job start to every quota. If any quota is exhausted, nothing is charged."""
+        """Count one job start against every quota. If any quota is exhausted, none of them is changed."""
         with self._lock:
             self._sweep()
             now = self._now()
@@ -99,7 +99,7 @@ class MemoryStore(InspectableStore):
             return self._book_new_turn(quotas, now, owner=owner, name=name, ahead=ahead)
 
     def give_back(self, owner: str | None, places: Sequence[Place] = ()) -> bool:
-        """Refund the owner's reserved rate limit slots, and the unused slots listed in `places`."""
+        """Release the rate limit slots reserved by `owner`, and the unused slots listed in `places`."""
         with self._lock:
             booked = {} if owner is None else self._bookings.pop(owner, {})
             self._refund_starts(places)
@@ -139,7 +139,7 @@ class MemoryStore(InspectableStore):
             return sorted(found, key=lambda hold: (hold.key, hold.place))[:limit]
 
     def free(self, hold: Hold) -> bool:
-        """Release the slot on behalf of its holder. Returns false if the holder has no slot."""
+        """Force-release a lock slot. Returns false if its holder no longer holds a slot."""
         with self._lock:
             live = self._live(hold.key)
             kept = [held for held in live if held.holder.id != hold.holder]
@@ -224,7 +224,7 @@ class _Hold:
 
 @dataclass(slots=True)
 class _RateLimit:
-    """The job starts that have been charged to one quota."""
+    """Tracks the job starts that count against one quota."""
 
     quota: Quota | None = None
     frontier: int | None = None
@@ -232,7 +232,8 @@ class _RateLimit:
     taken: dict[int, int] = field(default_factory=dict)
 
     def line(self, quota: Quota, now: float) -> Line:
-        # The frontier is valid for one quota only, and the application may change the quota at any time.
+        # The cached `frontier` is only valid for the quota it was computed for, and the application may change the
+        # quota.
         frontier = self.frontier if self.quota == quota else None
         return Line(quota, now, self._read, frontier=frontier, last=self.last)
 
@@ -245,7 +246,7 @@ class _RateLimit:
             self.frontier = min(self.frontier, reopens(quota, number))
 
     def sweep(self, now: float) -> bool:
-        """Delete expired slices. Returns whether any remain."""
+        """Delete expired time slices. Returns whether any remain."""
         if self.quota is None:
             return False
         quota = self.quota

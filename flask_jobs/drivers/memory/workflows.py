@@ -38,7 +38,7 @@ class _Chain:
 
 @dataclass(slots=True)
 class _Batch:
-    """A batch and the callbacks that it has not pushed yet."""
+    """A batch and its pending callbacks."""
 
     stored: StoredBatch
     callbacks: dict[Role, Push]
@@ -130,7 +130,7 @@ class Workflows(MemoryBase, HoldsKeys, RunsChains, RunsBatches):
             return len(pruned)
 
     def job_ended(self, envelope: Envelope, end: End) -> list[Followed]:
-        """Update a finished job's partition, chain and batch. Returns the jobs that were pushed or dropped."""
+        """Update a finished job's partition, chain and batch. Returns the follow-up jobs, including dropped ones."""
         ties = envelope.ties
         if ties is None:
             return []
@@ -150,7 +150,7 @@ class Workflows(MemoryBase, HoldsKeys, RunsChains, RunsBatches):
             self._chains[ties.chain].job_id = job.envelope.id
 
     def delete_chain(self, envelope: Envelope) -> None:
-        """Delete the chain of a failed link that will not be retried."""
+        """Delete the chain that a failed job belongs to. Called when the job will not be retried."""
         ties = envelope.ties
         chain = None if ties is None or ties.chain is None else self._chains.get(ties.chain)
         if chain is not None and chain.job_id == envelope.id:

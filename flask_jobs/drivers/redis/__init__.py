@@ -30,7 +30,7 @@ def create_as(
     settings: ConnectionSettings,
     surroundings: Surroundings,
 ) -> RedisDriver:
-    """Create a driver of the class `extend(RedisDriver)`. Callers cannot import `RedisDriver` without redis-py."""
+    """Create a driver of the subclass returned by `extend(RedisDriver)`, so callers need not import redis-py."""
     try:
         module = importlib.import_module(".driver", __package__)
     except ModuleNotFoundError as error:

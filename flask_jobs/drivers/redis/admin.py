@@ -31,9 +31,9 @@ _RANGES = {
     State.DELAYED: "6",
     State.WAITING: "7",
 }
-"""The ranges of `list_jobs.lua` that contain the jobs in each state."""
+"""Maps each job state to the ranges that `list_jobs.lua` must read."""
 
-# Redis searches the queue's list for each job, which is slow in a long queue.
+# Kept small, because cancelling a job takes a linear search of the queue's list.
 _CANCEL_CHUNK_SIZE = 100
 
 
@@ -85,7 +85,7 @@ class RedisAdminQueries(
         return float(found) if found else None
 
     def was_cancelled(self, job_id: str) -> bool:
-        """Whether the job was cancelled or cleared, provided that its id is still remembered."""
+        """Whether the job was cancelled or cleared. Only known while its id is in the deduplication window."""
         return bool(self._scripts.run("was_cancelled", job_id))
 
     def jobs(
@@ -199,11 +199,11 @@ class RedisAdminQueries(
             for kind in WAITING_LISTS:
                 yield from self._listed_ids(self._keys.queue_key(kind, queue))
         if state is None:
-            # Read again, because a job may have been popped after the first read but before its list was read.
+            # Read the reserved jobs again, to catch any job that was popped during the scan.
             yield self._sorted_set_ids("reserved", queue, state, State.RESERVED, now)
 
     def _sorted_set_ids(self, kind: str, queue: str, state: State | None, before: State, now: float) -> list[str]:
-        """Return a sorted set's ids in `state`. A job is in state `before` until its score passes, then ready."""
+        """Return a sorted set's ids, filtered by `state`. Due jobs count as ready, and the rest have state `before`."""
         if state not in (before, State.READY, None):
             return []
         found = self._scan("ZSCAN", self._keys.queue_key(kind, queue))

@@ -38,8 +38,8 @@ from ...errors import ConfigurationError, ConnectionLost, Stored, StoreRefused
 from ..interruptible_wait import InterruptibleWait
 from .topology import ClusterTopology, PoolTopology, Topology, find_topology
 
-# The delay after each attempt during a Cluster slot migration, in seconds. The keys are then split between two nodes,
-# and no script may run until all are on one, so redirections are not followed.
+# The retry delays during a Cluster slot migration, in seconds. Following redirections would not help, because the keys
+# are split between two nodes and no script can run until the migration completes.
 _MIGRATION_DELAYS = (0.0, 0.01, 0.02, 0.05, 0.1, 0.2, 0.4, 0.7, 1.0)
 
 # redis-py before 5.3 requires the command name here. Later versions warn if it is passed.
@@ -76,13 +76,13 @@ _CODES = {
     TryAgainError: "TRYAGAIN",
 }
 
-# Servers before version 7 wrap the error of a command in a script, so the code may be anywhere in the message.
+# Before Redis 7, errors raised inside a script are wrapped, so the error code may be anywhere in the message.
 _CODE = re.compile(rf"\b({'|'.join([*_EXPLANATIONS, *_UNAVAILABLE, _WRONG_TYPE])})\b")
 
 
 _MOVED = (MovedError, AskError, TryAgainError)
 
-# Errors returned by the server, which mean that it did not execute the command.
+# Errors that come from the server itself, and therefore mean that the command was not executed.
 _RETURNED_BY_SERVER = (ResponseError, AuthenticationError, BusyLoadingError)
 
 
@@ -95,7 +95,7 @@ class UnknownScript(Exception):
 
 
 class _ReadOnly(StoreRefused):
-    """The server is a replica. Nothing was written."""
+    """The write was rejected because the server is a replica."""
 
 
 class Server:
@@ -106,11 +106,11 @@ class Server:
 
     @classmethod
     def at(cls, url: str, *, key: str) -> Server:
-        """Return the server at a URL. `key` can be any of the connection's keys."""
+        """Create a `Server` from a URL. `key` can be any of the connection's Redis keys."""
         try:
             return cls(find_topology(url, key))
         except (ValueError, TypeError) as error:
-            # urllib quotes an invalid port, which is the password if the "@" is missing.
+            # urllib's error includes the invalid port, which is really the password if the "@" is missing.
             reason = "the port is invalid, or no '@' follows the password" if str(error).startswith("Port") else error
             raise ConfigurationError(
                 f"Invalid Redis URL: {reason}. Write the URL like 'redis://127.0.0.1:6379/0', "
@@ -138,7 +138,7 @@ class Server:
     def run_blocking(self, *command: Part, seconds: float, stopping: Callable[[], bool]) -> Any:
         """Send a command that may block for `seconds`. Returns None soon after `stopping()` becomes true.
 
-        If the command pops an element at that very moment, the element is lost.
+        If the command pops an element just as it is being aborted, that element is lost.
         """
 
         def wait_for_reply(connection: Any) -> bool:

@@ -44,7 +44,7 @@ logger = logging.getLogger(__name__)
 
 
 WORK = b"work"
-"""The notify list element that signals work. Any other element signals that the next due time has changed."""
+"""The value pushed to a notify list when jobs are ready. Any other value means that the next due time has changed."""
 
 POLL_INTERVAL = 1.0
 """How often an idle worker polls for work in case it missed a notification, in seconds."""
@@ -54,7 +54,7 @@ PARTITION_SCAN_INTERVAL = 5.0
 """The interval between scans for stalled partitions, in seconds."""
 
 PARTITION_SCAN_CHUNK_DELAY = 0.1
-"""The delay between two chunks of such a scan, in seconds."""
+"""The delay between chunks of a scan for stalled partitions, in seconds."""
 
 
 class RedisDriver(
@@ -62,7 +62,7 @@ class RedisDriver(
 ):
     """Stores jobs in Redis or Valkey. `client` is either a URL or an existing client, which the caller must close.
 
-    All keys begin with `prefix` and `connection`, so drivers that agree on both share their jobs. `clock` selects the
+    All keys begin with `prefix` and `connection`, so drivers with the same values share their jobs. `clock` selects the
     server's clock ("store") or this host's clock ("local").
     """
 
@@ -152,7 +152,7 @@ class RedisDriver(
         return held
 
     def renew(self, reservations: Sequence[Reservation]) -> list[Reservation]:
-        """Extend live leases, with one script per chunk. Returns the reservations that were lost."""
+        """Extend unexpired leases, with one script per chunk. Returns the reservations that were lost."""
         lost: list[Reservation] = []
         for start in range(0, len(reservations), PORTION):
             chunk = reservations[start : start + PORTION]
@@ -161,7 +161,7 @@ class RedisDriver(
         return lost
 
     def note_progress(self, reservation: Reservation, progress: Progress) -> bool:
-        """Store the progress if the reservation is live."""
+        """Store the job's progress, unless the reservation is stale."""
         job = reservation.envelope
         name = member(reservation.receipt, job.id)
         return bool(self._scripts.run("note_progress", job.queue, name, job.id, progress_text(progress)))
@@ -194,7 +194,7 @@ class RedisDriver(
         info = _server_info(self._server)
         problems = [problem for problem in (_version_problem(info), _eviction_problem(info)) if problem]
         try:
-            # This write is rejected whenever a dispatch would be. It changes nothing, because the key never exists.
+            # Test whether the server accepts writes. This changes nothing, because the key never exists.
             self._server.run("SET", self._keys.key("none"), "", "XX")
         except StoreRefused as error:
             problems.insert(0, f"Jobs cannot be dispatched. {error}")
@@ -223,7 +223,7 @@ class RedisDriver(
         return answers
 
     def _reserved_by(self, queue: str, token: str) -> list[tuple[float, bytes, str]]:
-        """Return the lease expiry, sorted set member and job id of each of the token's reservations, in pop order."""
+        """Return (lease expiry, sorted set member, job id) for each job reserved with this token, in pop order."""
         pattern = member("[01]" + re.sub(r"([\\*?\[\]])", r"\\\1", token), "*")
         found = self._scan("ZSCAN", self._keys.queue_key("reserved", queue), "MATCH", pattern)
         held = sorted({(float(lease), name) for name, lease in zip(found[::2], found[1::2], strict=True)})
@@ -266,7 +266,7 @@ def open_driver(
     driver_class: type[RedisDriver] = RedisDriver,
     answer_within: float | None = None,
 ) -> RedisDriver:
-    """Return the driver of a connection, without connecting. `client` takes precedence over `url`.
+    """Create a connection's driver, without connecting yet. The `client` setting takes precedence over `url`.
 
     `answer_within` is the timeout for each reply in seconds. It overrides the timeouts in `url`.
     """
@@ -337,7 +337,7 @@ def _server_info(server: Server) -> dict[str, str]:
 
 
 def _evicted_data(policy: str) -> str:
-    """Describe what a server with this policy evicts. Jobs never expire, but the ids of finished jobs do."""
+    """Describe the data at risk under this eviction policy. Jobs have no TTL, but the ids of finished jobs do."""
     if policy.startswith("volatile-"):
         return "limits, locks and the ids of finished jobs (jobs are kept, but a repeated dispatch may run twice)"
     return "jobs"

@@ -17,7 +17,7 @@ from .client import Server
 from .scripts import KeyNames, Scripts
 from .values import decoded, failed_job
 
-# Smaller than other chunks, because each record contains a traceback.
+# Smaller than the usual chunk size, because each failed job includes a traceback.
 _GROUP_CHUNK_SIZE = 200
 
 
@@ -59,7 +59,7 @@ class RedisFailedJobs(GroupsFailedJobs, RetriesInPlace, SpreadsRetries):
         return int(self._server.run("ZCARD", self._index(queue, name)))
 
     def group_failed(self, *, limit: int = PORTION) -> int:
-        """Assign a cause to one chunk of failed jobs that do not have one yet. Returns the number of jobs updated."""
+        """Assign causes to a chunk of the failed jobs that have none yet. Returns the number of jobs updated."""
         grouped = self._server.run("GET", self._keys.key("failed:grouped")) or b"0"
         chunk_size = min(limit, _GROUP_CHUNK_SIZE)
         low = f"({decoded(grouped)}"
@@ -76,7 +76,7 @@ class RedisFailedJobs(GroupsFailedJobs, RetriesInPlace, SpreadsRetries):
 
     def newest_failed(self) -> int:
         """Return the `position` of the newest failed job, or 0 if there is none."""
-        # Uses a script, because the type of scores depends on the client's protocol.
+        # Use a script, because a direct command would return scores in a type that depends on the protocol version.
         newest, _ = self._scripts.run("failed", "", "", "", "", "-inf", "+inf", "1", 1, "")
         return int(newest or 0)
 
@@ -147,7 +147,7 @@ class RedisFailedJobs(GroupsFailedJobs, RetriesInPlace, SpreadsRetries):
         high: str = "+inf",
         until: float | None = None,
     ) -> Iterator[list[str]]:
-        """Yield chunks of up to `limit` ids, sorted by position."""
+        """Yield the ids of matching failed jobs, oldest first, in chunks of at most `limit`."""
         chunk_size = min(limit, PORTION)
         found = self._matching(queue, name, cause, high=high, until=until, limit=None, ascending=True)
         while chunk := [job_id.decode() for job_id, *_ in islice(found, chunk_size)]:

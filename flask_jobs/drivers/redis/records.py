@@ -13,12 +13,12 @@ from .values import decoded
 
 
 class RedisRecords(KeepsRecords):
-    """Stores job records. These writes succeed even if the server is out of memory, so that running jobs can finish."""
+    """Stores job records. Writes succeed even if the server is out of memory, so that running jobs can finish."""
 
     _scripts: Scripts
 
     def claim_record(self, reservation: Reservation, *, create: bool = True) -> StoredRecord | None:
-        """Claim the record with a new fencing token and return it. Returns None if the reservation is stale."""
+        """Claim and return the job's record, with a new fencing token. Returns None if the reservation is stale."""
         envelope = reservation.envelope
         new = StoredRecord.new(envelope, new_stamp())
         lease = envelope.queue, member(reservation.receipt, envelope.id)
@@ -46,7 +46,7 @@ class RedisRecords(KeepsRecords):
         self._scripts.run("move_record", old_id, new_id)
 
     def delete_old_records(self, limit: int = PORTION) -> int:
-        """Delete expired records, but extend any that are still in use. Returns the number that had expired."""
+        """Delete expired records, but renew any that are still in use. Returns the number deleted or renewed."""
         return int(self._scripts.run("delete_old_records", min(limit, PORTION), repr(POSTPONE_RECORD)))
 
 

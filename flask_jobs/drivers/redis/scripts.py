@@ -51,7 +51,7 @@ class Script:
 
 @cache
 def load(name: str) -> Script:
-    """Read a script and insert the parts that it uses between its description and its code."""
+    """Load a script, inserting the shared parts that it uses after its header comment."""
     description, *uses, code = _USES.split(_read(f"{name}.lua"))
     text = f"{description}{_joined_parts(' '.join(uses))}\n-- {name}.lua\n{code}"
     return Script(text, hashlib.sha1(text.encode(), usedforsecurity=False).hexdigest())
@@ -76,7 +76,7 @@ def _read(*path: str) -> str:
 
 
 class Scripts:
-    """Runs scripts for one connection, with its key prefix and its clock."""
+    """Runs scripts with one connection's key prefix and clock."""
 
     def __init__(
         self, server: Server, key_prefix: str, *, remember_ids: float, retry_after: float, clock: Clock
@@ -117,10 +117,10 @@ SEPARATOR = "\x1f"
 """Separates the fields of stored values. No name contains this character, and JSON escapes it."""
 
 WAITING_LISTS = ("head", "ready")
-"""The kinds of lists that hold waiting ids."""
+"""The kinds of Redis list that hold the ids of ready jobs."""
 
 WAITING_PREFIX = 17
-"""The length of the prefix before the id in a `waiting` member: a sequence number and a stop-on-failure flag."""
+"""The length of the prefix (sequence number and stop-on-failure flag) on each job id in a `waiting` sorted set."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -185,5 +185,5 @@ class KeyNames:
 
 
 def member(receipt: str, job_id: str) -> str:
-    """Return the member that represents a reservation in the sorted set `reserved`."""
+    """Return the value that represents a reservation in the `reserved` sorted set."""
     return f"{receipt}{SEPARATOR}{job_id}"

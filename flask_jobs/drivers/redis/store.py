@@ -48,7 +48,7 @@ class RedisStore(InspectableStore):
         return bool(self._scripts.run("release", stored_key(key), holder.id))
 
     def book(self, quotas: Sequence[Quota], *, owner: str, name: str, ahead: bool = True) -> Granted | Turn:
-        """Charge one job start to every quota. If any quota is exhausted, nothing is charged."""
+        """Count one job start against every quota. If any quota is exhausted, none of them is changed."""
         arguments: list[Argument] = [owner, stored_key(name), "1" if ahead else "", len(quotas)]
         for quota in quotas:
             arguments += [stored_key(quota.key), quota.amount, repr(quota.length), quota.span]
@@ -59,7 +59,7 @@ class RedisStore(InspectableStore):
         return Turn(float(at), float(wait), int(blocker))
 
     def give_back(self, owner: str | None, places: Sequence[Place] = ()) -> bool:
-        """Refund the owner's reserved rate limit slots, and the unused slots listed in `places`."""
+        """Release the rate limit slots reserved by `owner`, and the unused slots listed in `places`."""
         arguments: list[Argument] = [owner or "", len(places)]
         for place in places:
             arguments += [stored_key(place.quota.key), place.number, reopens(place.quota, place.number)]
@@ -79,7 +79,7 @@ class RedisStore(InspectableStore):
         return found[:limit]
 
     def free(self, hold: Hold) -> bool:
-        """Release the slot on behalf of its holder. Returns false if the holder has no slot."""
+        """Force-release a lock slot. Returns false if its holder no longer holds a slot."""
         return bool(self._scripts.run("release", hold.key, hold.holder))
 
     def turns(self, *, limit: int = 50) -> list[BookedTurn]:

@@ -39,11 +39,11 @@ class Topology(Protocol):
         """Force the server to be looked up again before the next command."""
 
     def close(self, *, in_use: bool = True) -> None:
-        """Close idle connections, and also busy ones if `in_use` is true. Does nothing if the caller owns them."""
+        """Close idle connections, and busy ones too if `in_use` is true. Caller-owned connections are left open."""
 
 
 class QuickPool(redis.ConnectionPool):
-    """Reuses the most recent connection, skipping redis-py's checks, which take as long as a command."""
+    """A pool that reuses its most recent connection without redis-py's checks, which take as long as a command."""
 
     def __init__(self, **options: Any) -> None:
         self._idle: list[Any] = []
@@ -89,10 +89,10 @@ class PoolTopology:
         return self._pool
 
     def rediscover(self) -> None:
-        """Close the idle connections, so that the next connection reaches whichever server now has the address.
+        """Close the idle connections, so that new connections reach whichever server now has the address.
 
-        Before redis-py 7, a `BlockingConnectionPool` cannot close idle connections without also closing the ones in use
-        by other threads. They are left open, so each connection to the old server fails once.
+        Before redis-py 7, a `BlockingConnectionPool` cannot close only its idle connections. In that case nothing is
+        closed, and each connection to the old server fails once.
         """
         if "inuse_connections" in inspect.signature(self._pool.disconnect).parameters:
             self._pool.disconnect(inuse_connections=False)
@@ -179,7 +179,7 @@ def _cluster_topology(url: str, key: str) -> ClusterTopology:
 
 def with_timeout(url: str, seconds: float) -> str:
     """Return the URL with its connect and reply timeouts replaced by `seconds`."""
-    if has_unescaped_password(url):  # re-encoding the query would hide that from `find_topology`
+    if has_unescaped_password(url):  # re-encoding the query would hide the mistake from `find_topology`
         return url
     address, _, query = url.partition("?")
     limits = dict.fromkeys(("socket_connect_timeout", "socket_timeout"), f"{seconds}")
@@ -208,7 +208,7 @@ def _default_options() -> dict[str, Any]:
 
 
 class _Sentinel(Sentinel):
-    """Finds the primary as redis-py does, but reports why each Sentinel failed to provide it.
+    """Finds the primary like redis-py does, but on failure reports what went wrong with each Sentinel.
 
     redis-py's own error either omits the reasons or exposes the Sentinels' passwords.
     """
@@ -243,7 +243,7 @@ def _sentinel_pool(url: str) -> redis.ConnectionPool:
     for_primary, for_sentinels = _options(parts.query)
     common = {**_default_options(), "ssl": parts.scheme.startswith("rediss"), **for_primary}
     own = {"username": unquote(username) or None, "password": unquote(password) or None, "db": int(database or 0)}
-    # The Sentinels share the connection and TLS options, but not the credentials or the database.
+    # Sentinels use the same connection and TLS options as the primary, but not its credentials or database.
     shared = {name: value for name, value in common.items() if name in _default_options() or name.startswith("ssl")}
     sentinel: Any = _Sentinel(  # type: ignore[no-untyped-call]  # redis-py leaves it untyped
         [(address.hostname, address.port or 26379) for address in addresses], sentinel_kwargs=shared | for_sentinels

@@ -2,7 +2,8 @@
 
 A stored job consists of its fields in a fixed order and then its body, joined by a separator. A script reads only the
 fields it needs. The `ties` field holds the unique key, chain and batch, joined by a different separator, and is empty
-if the job has none. A planned push is stored as the arguments of the script that will push it, joined the same way.
+if the job has none. A planned push (a job to be pushed later) is stored as a list of script arguments, joined in the
+same way.
 """
 
 from __future__ import annotations
@@ -54,7 +55,7 @@ _JobParts = tuple[Envelope, Counters, float, float | None, tuple[Entry, ...]]
 
 
 def decoded(value: bytes) -> str:
-    """Decode stored bytes. Invalid UTF-8 becomes escapes, so that damaged data stays readable."""
+    """Decode stored bytes. Invalid UTF-8 is escaped, so that corrupt data stays readable."""
     try:
         return value.decode("utf-8", "surrogatepass")
     except UnicodeDecodeError:
@@ -92,9 +93,9 @@ def _ties_text(ties: Ties | None) -> str:
 
 
 def _label_text(ties: Ties) -> str:
-    """Serialize the readable key, prefixed by the partition and a control character that no key begins with.
+    """Serialize the unique key's label. A partition, if any, is stored as a prefix marked by a control character.
 
-    Earlier releases treat the whole field as the readable key, so they preserve the partition unchanged.
+    No real label starts with that character. Earlier releases treat the whole field as the label, and so preserve it.
     """
     key, partition = ties.key, ties.partition
     if partition is None:
@@ -115,24 +116,24 @@ def reservation(job_id: bytes, value: bytes, receipt: str, now: float, due: byte
 
 
 def held_reservation(name: bytes, value: bytes, now: float) -> Reservation:
-    """Build a reservation from its member of `reserved` (see `member`) and the stored job."""
+    """Build a reservation from its entry in the `reserved` sorted set (see `member`) and the stored job."""
     receipt, _, job_id = name.rpartition(encoded(SEPARATOR))
     return reservation(job_id, value, decoded(receipt), now)
 
 
 def reclaimed(job_id: bytes, value: bytes, charged: bytes) -> Reclaimed:
-    """Build the report of an expired lease that a pop has reclaimed."""
+    """Describe a job whose expired lease was reclaimed by a pop."""
     envelope, counters, *_ = _job_parts(job_id, value, delivered=1)
     return Reclaimed(envelope, counters.attempts, charged == b"1")
 
 
 def followed(job_id: bytes, value: bytes, holder: bytes) -> Followed:
-    """Build the report of a follow-up job that a settlement pushed, or dropped because its unique key is held."""
+    """Describe a follow-up job that a settlement either pushed or dropped as a duplicate."""
     return Followed(_job_parts(job_id, value)[0], decoded(holder) or None)
 
 
 def stored_chain(chain_id: str, found: Mapping[bytes, bytes]) -> StoredChain | None:
-    """Build a chain from its stored fields. Returns None if the chain is missing or damaged."""
+    """Build a chain from its stored fields. Returns None if the chain is missing or corrupt."""
     try:
         total, link = int(found[b"total"]), int(found[b"link"])
         planned = [found[b"%d" % number] for number in range(link + 1, total + 1)]
@@ -150,7 +151,7 @@ def stored_chain(chain_id: str, found: Mapping[bytes, bytes]) -> StoredChain | N
 
 
 def stored_batch(batch_id: str, state: Sequence[bytes | None]) -> StoredBatch | None:
-    """Build a batch from the script's reply. Returns None if the batch is missing or damaged."""
+    """Build a batch from the script's reply. Returns None if the batch is missing or corrupt."""
     try:
         name, *texts = [decoded(part or b"") for part in state]
         total, pending, done, failed, skipped, allow, created, cancelled, finished, callbacks, pushing = texts
@@ -228,12 +229,12 @@ def _error_text(error: ErrorRecord) -> str:
 
 
 def progress_text(progress: Progress) -> str:
-    """Serialize progress."""
+    """Serialize a job's progress."""
     return json.dumps([progress.done, progress.total, progress.message])
 
 
 def _job_parts(job_id: bytes, value: bytes, *, delivered: int = 0) -> _JobParts:
-    """Split a stored job. `delivered` is 1 for a reserved job, whose current attempt is not yet counted."""
+    """Parse a stored job. Pass `delivered=1` for a reserved job, because its current attempt is not yet counted."""
     fields = decoded(value).split(SEPARATOR, 11)
     attempts, errors, releases, interruptions, name, queue, pushed_at, deadline, origin, ties, entries, body = fields
     if delivered and attempts == errors == releases == interruptions == "0":
@@ -257,13 +258,13 @@ def _progress(text: bytes) -> Progress | None:
 
 
 def _planned(push: bytes) -> Envelope:
-    """Build the job of a planned push. Raises `ValueError` if the push is damaged."""
+    """Parse a planned push into an envelope. Raises `ValueError` if the data is corrupt."""
     job_id, queue, _, _, _, name, origin, ties, _, body = decoded(push).split(SEPARATOR, 9)
     return Envelope(job_id, name, queue, body, origin or None, _ties(ties, queue) if ties else None)
 
 
 def _ties(text: str, queue: str) -> Ties | None:
-    # The scripts have validated the format. A job whose ties are unreadable runs without key, chain and batch.
+    # The scripts have validated the format. If parsing still fails, the job runs without its key, chain and batch.
     try:
         digest, label_text, until_processing, bound, chain, link, batch, callback = text.split(_TIE_SEPARATOR)
         said, partition = _parse_label(label_text, queue)
@@ -297,11 +298,11 @@ def _number(text: str) -> float | None:
 
 
 MAX_CHUNK_BYTES = 8_000_000
-"""The maximum total size of the bodies in a chunk, so that its script does not block other clients for long."""
+"""The maximum total size of the job bodies in a chunk. It keeps a script from blocking other clients for long."""
 
 
 def split_pushes(pushes: Sequence[Push]) -> Iterator[Sequence[Push]]:
-    """Yield chunks of at most `PORTION` jobs, and fewer if their bodies are large."""
+    """Split the pushes into chunks of at most `PORTION` jobs. Chunks are smaller if the job bodies are large."""
     start, size = 0, 0
     for end, push in enumerate(pushes):
         length = len(push.envelope.body)
@@ -314,7 +315,7 @@ def split_pushes(pushes: Sequence[Push]) -> Iterator[Sequence[Push]]:
 
 
 def push_arguments(pushes: Sequence[Push]) -> list[Argument]:
-    """Build the arguments that store a chunk. Fields that consecutive jobs share are sent once."""
+    """Build the script arguments for pushing a chunk of jobs. Fields shared by consecutive jobs are sent once."""
     arguments: list[Argument] = [len(pushes)]
     for (*shared, name), group in groupby(pushes, key=_shared_fields):
         own = [part for push in group for part in (push.envelope.id, encoded(_own_fields(push.envelope)))]
@@ -351,12 +352,12 @@ def _shared_fields(push: Push) -> tuple[str, str, str, str, str]:
 
 
 def _own_fields(envelope: Envelope) -> str:
-    """Return the part of a stored job that follows its deadline."""
+    """Serialize the job-specific fields, which are stored after the deadline."""
     return SEPARATOR.join([envelope.retried_from or "", _ties_text(envelope.ties), "", envelope.body])
 
 
 def pop_arguments(queues: Sequence[str], token: str, room: Room) -> list[Argument]:
-    """Build the arguments of a pop."""
+    """Build the pop script's arguments."""
     limit = min(room.limit, PORTION)
     means = json.dumps(dict(room.means)) if limit > 1 else "{}"
     return [token, limit, repr(room.box), means, len(queues), *checked_queues(queues)]
@@ -383,7 +384,7 @@ def settle_arguments(settlements: Sequence[Settlement]) -> tuple[list[Argument],
 
 
 def _end_text(ack: Ack) -> str:
-    """Return the outcome of a job that has a unique key, chain or batch. Otherwise, return an empty string."""
+    """Serialize the job's outcome. Returns an empty string if the job has no unique key, chain or batch."""
     if ack.reservation.envelope.ties is None:
         return ""
     return End.of(ack).value

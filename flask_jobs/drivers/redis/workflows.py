@@ -57,10 +57,10 @@ class RedisWorkflows(HoldsKeys, RunsChains, RunsBatches, RunsPartitions):
     def add_to_batch(self, batch_id: str, members: Sequence[Push], *, by: str | None = None) -> list[Pushed] | None:
         """Add members to the batch, unless it has finished. The batch stays open until the last chunk is stored.
 
-        If the last chunk never arrives, the batch stays open until the adding job finishes, for at most one lease.
+        If the last chunk never arrives, the batch stays open until the calling job finishes, but for one lease at most.
         """
-        # If no job is adding the members, the first member's id identifies a repeated push. The prefix `with:` keeps
-        # the push open when that member finishes.
+        # Outside a job, the first member's id identifies the push in case it is repeated. The `with:` prefix prevents
+        # the push from being closed when that member finishes.
         opener = by or f"with:{members[0].envelope.id if members else ''}"
         return push_all(members, partial(self._send_members, "add_to_batch", [batch_id], opener))
 
@@ -89,7 +89,7 @@ class RedisWorkflows(HoldsKeys, RunsChains, RunsBatches, RunsPartitions):
     def _send_members(
         self, script: str, head: Sequence[Argument], opener: str, chunk: list[Argument], is_last: bool
     ) -> PushResults | None:
-        """Push a chunk of members. `opener` identifies the push, which keeps the batch open until its last chunk."""
+        """Push a chunk of batch members. The batch stays open until the last chunk with this `opener` id arrives."""
         results: PushResults | None = self._scripts.run(script, *head, opener, "1" if is_last else "", *chunk)
         return results
 
@@ -114,7 +114,7 @@ PushResults = Sequence[int | bytes]
 """For each job: 1 if it was stored, 0 if its id was known, or the id of the job that holds its unique key."""
 
 Send = Callable[[list[Argument], bool], PushResults | None]
-"""Runs the script that stores a chunk. The second argument is whether the chunk is the last one."""
+"""A callback that stores a chunk of jobs. Its second argument indicates whether this is the last chunk."""
 
 
 def push_all(pushes: Sequence[Push], send: Send) -> list[Pushed] | None:
@@ -127,7 +127,7 @@ def push_all(pushes: Sequence[Push], send: Send) -> list[Pushed] | None:
     chunks = list(split_pushes(pushes)) or [()]
     pushed: list[Pushed] = []
     for number, chunk in enumerate(chunks, 1):
-        arguments = push_arguments(chunk)  # built per chunk, because the arguments contain the bodies
+        arguments = push_arguments(chunk)  # built per chunk, because the arguments include the job bodies
         try:
             results = send(arguments, number == len(chunks))
         except (ConnectionLost, StoreRefused) as error:
@@ -141,6 +141,6 @@ def push_all(pushes: Sequence[Push], send: Send) -> list[Pushed] | None:
 
 
 def pushed_as(push: Push, result: int | bytes) -> Pushed:
-    """Convert the script's result for one job."""
+    """Convert the push script's result for one job to a `Pushed`."""
     holder = None if isinstance(result, int) else decoded(result)
     return Pushed(push.envelope.id, result == 1, holder)
