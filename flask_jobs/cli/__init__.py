@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-# Captures the working directory and environment before the application can change them.
+# This import captures the working directory and environment before the application can change them.
 from ..supervisor.spawn import command as command
 from . import app_commands, group
 
@@ -13,7 +13,8 @@ if TYPE_CHECKING:
 else:
 
     def __getattr__(name: str) -> object:
-        # Flask reads this attribute just before it overwrites a script's own `jobs` command, and offers no other hook.
+        # Flask reads this attribute just before it overwrites a custom script's `jobs` command. This is the only
+        # opportunity to save that command.
         if name != "jobs_cli":
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         app_commands.remember_script_command(group.jobs_cli)

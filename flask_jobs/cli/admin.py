@@ -24,11 +24,11 @@ from .group import jobs_cli
 from .output import ERROR, OK, exit_with, format_job_count, json_option, print_error, progress, say, show_json
 from .target import CommandTarget, connection_option
 
-# Interval between progress messages while old failed jobs are grouped.
+# The interval between progress messages while existing failed jobs are being grouped by cause.
 _GROUP_SECONDS = 5.0
 
 
-@jobs_cli.command(context_settings={"allow_extra_args": True})  # rejected below, with a hint
+@jobs_cli.command(context_settings={"allow_extra_args": True})  # extra arguments are rejected below, with a hint
 @click.argument("name")
 @click.option("--field", "pairs", multiple=True, metavar="KEY=VALUE", help="Set one field: @model:key, JSON, or text.")
 @click.option("--json-fields", metavar="JSON", help="Set fields from one JSON object.")
@@ -102,7 +102,7 @@ def restart(*, connection: str | None, as_json: bool) -> None:
 
 
 def _request_restarts(names: Sequence[str]) -> dict[str, bool]:
-    """Request a restart on each connection, and return a map of connection names to whether the request was stored.
+    """Request a worker restart on each connection, and return whether each request succeeded, keyed by connection.
 
     With a single connection, errors are raised. With several, errors are printed and the remaining ones are tried.
     """
@@ -118,7 +118,8 @@ def _request_restarts(names: Sequence[str]) -> dict[str, bool]:
             if len(names) == 1:
                 raise
             print_error(f"The workers of connection {name} were not asked to restart: {error}")
-            # A connection that is unusable here, for example without its client package, does not fail the command.
+            # Only store errors fail the command. A connection may just be unusable on this host, for example because
+            # its client package is not installed.
             if isinstance(error, ConnectionLost | StoreRefused):
                 requested[name] = False
     return requested

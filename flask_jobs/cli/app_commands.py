@@ -12,11 +12,11 @@ from flask.cli import FlaskGroup, ScriptInfo
 NAME = "jobs"
 
 _replaced: WeakKeyDictionary[click.Command, click.Command] = WeakKeyDictionary()
-"""The `jobs` command that each custom script had before Flask replaced it with the plugin's command."""
+"""Maps each custom script to its original `jobs` command, which Flask replaced with this plugin's command."""
 
 
 def remember_script_command(plugin: click.Command) -> None:
-    """Save the `jobs` command of the running `FlaskGroup`, which is about to load its plugins."""
+    """Save the running `FlaskGroup`'s own `jobs` command before Flask replaces it with the plugin's command."""
     context = click.get_current_context(silent=True)
     script = context and context.command
     if isinstance(script, FlaskGroup) and (command := script.commands.get(NAME, plugin)) is not plugin:
@@ -38,7 +38,7 @@ def find_app_command(parent: click.Context, plugin: click.Command) -> click.Comm
     command = app.cli.get_command(parent, NAME)
     if command is None or command is plugin:
         return None
-    if not current_app or current_app != app:  # as Flask does for an app's commands
+    if not current_app or current_app != app:  # Flask also pushes a context for an app's commands
         parent.with_resource(app.app_context())
     return command
 
@@ -66,4 +66,4 @@ def _failed_script(error: BaseException) -> ScriptInfo:
 
 
 class HandOver(Exception):
-    """Raised to abort a library command and run the app's command instead. The only argument is the app's command."""
+    """Raised to abort a library command and run the app's own command, which is passed as the only argument."""

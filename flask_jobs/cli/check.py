@@ -68,7 +68,7 @@ def check(
 
 @runtime_checkable
 class _DetectsPooler(Protocol):
-    """Matches the database driver without importing it, because that import would load SQLAlchemy."""
+    """A protocol that identifies the database driver without importing it, which would load SQLAlchemy."""
 
     def pooler_warnings(self) -> list[str]: ...
 

@@ -64,7 +64,7 @@ class LazyCommands(MutableMapping[str, click.Command]):
     def _import(self, module: str) -> None:
         before = dict(self._commands)
         import_module(f".{module}", __package__)
-        # The app may have replaced or removed other commands of the module.
+        # The import registers all of the module's commands. Preserve any replacements or removals made by the app.
         self._commands = {
             name: self._commands[name] if isinstance(command, str) else command for name, command in before.items()
         }

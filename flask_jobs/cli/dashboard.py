@@ -36,7 +36,7 @@ _NO_KEY = "Open the full URL that `flask jobs dashboard` printed, with its ?key=
 
 
 def private_app(state: AppState, key: str) -> Flask:
-    """Create an app that serves the user's dashboard to anyone who has the key. The key is then kept in a cookie."""
+    """Create an app that serves the dashboard only to clients that have the access key, which it stores in a cookie."""
     app = Flask(__name__, static_folder=None)
     app.name = state.app.name
     app.secret_key = secrets.token_hex()
@@ -62,7 +62,7 @@ def private_app(state: AppState, key: str) -> Flask:
 
 
 class _SilentHandler(WSGIRequestHandler):
-    """Suppresses the request log, because the first URL contains the key."""
+    """Suppresses the request log, because the initial URL contains the access key."""
 
     def log_request(self, code: int | str = "-", size: int | str = "-") -> None:
-        """Do nothing."""
+        """Skip logging the request."""

@@ -265,7 +265,7 @@ def flush(
 
 
 def flush_failed(target: CommandTarget, selection: Selection, interruption: Interruption) -> int:
-    """Delete the selected failed jobs in chunks and return the count. Jobs that failed more recently are kept."""
+    """Delete the selected failed jobs in chunks and return the count. Jobs that fail in the meantime are kept."""
 
     def should_continue(done: int) -> bool:
         progress(f"{format_job_count(done, 'failed')} deleted")
@@ -282,8 +282,8 @@ def flush_failed(target: CommandTarget, selection: Selection, interruption: Inte
 
 
 def _report_kept(driver: FindsStoppedPartitions, queue: str | None, *, before: float) -> None:
-    """Report on stderr that old failed jobs were kept because other jobs wait behind them."""
-    with suppress(SchemaMissing):  # the tables predate partitions
+    """Report on stderr any old failed jobs that were kept because they block a partition with waiting jobs."""
+    with suppress(SchemaMissing):  # an older schema has no partition support
         old = (one for one in driver.stopped_partitions() if one.failed_at <= before)
         if waiting := [one.waiting for one in old if queue in (None, one.queue)]:
             blocked = f"{format_job_count(len(waiting), 'failed')} blocking {format_job_count(sum(waiting), 'waiting')}"
@@ -292,7 +292,7 @@ def _report_kept(driver: FindsStoppedPartitions, queue: str | None, *, before: f
 
 @dataclass(slots=True)
 class RetryRun:
-    """A single run of the `retry` command. Its iterators retry the jobs and yield each job's old and new id."""
+    """A single run of the `retry` command. The `retry_*` methods lazily retry jobs and yield their old and new ids."""
 
     target: CommandTarget
     store: StoresFailedJobs
@@ -310,7 +310,7 @@ class RetryRun:
             yield from zip(result.done, result.new_ids, strict=True)
 
     def retry_edited(self, raw_id: str, fields: Mapping[str, object]) -> Iterator[IdPair]:
-        """Retry the job with these fields changed."""
+        """Retry a job with new values for the given fields."""
         target, job_id = self.target, normalized_id(raw_id)
         job = None if job_id is None else self.store.find_failed(job_id)
         if job is None:

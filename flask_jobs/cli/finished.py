@@ -64,7 +64,7 @@ def explain_finished_job(target: CommandTarget, job: EndedJob, *, as_json: bool)
 
 
 def show_record(target: CommandTarget, job_id: str, *, as_json: bool) -> None:
-    """Print a job's steps and result when only its record remains."""
+    """Print the recorded steps and result of a job that is no longer stored."""
     record = summarize_record(target, job_id)
     if as_json:
         document = {"id": job_id, "name": record.name, "state": "ended", "explanation": record.explain_end()}

@@ -26,7 +26,7 @@ _CLIENTS = {
     "MySQLdb": "pip install mysqlclient",
     "redis": 'pip install "redis>=5"',
 }
-"""The install command for each store client. The app's own engine may import a client before the library does."""
+"""The install command for each client package. The app's own engine may hit a missing package before the library."""
 
 _DEFERRED, _APP_COMMAND = "flask_jobs.deferred_arguments", "flask_jobs.app_command"
 
@@ -34,7 +34,8 @@ _DEFERRED, _APP_COMMAND = "flask_jobs.deferred_arguments", "flask_jobs.app_comma
 class JobsGroup(AppGroup):
     """Runs commands in the app context, and prints library errors without a traceback.
 
-    If the app has its own `jobs` command, this group only handles the subcommands that the app does not accept.
+    If the app has its own `jobs` command, this group only handles the subcommands that the app's command does not
+    accept.
     """
 
     def make_context(
@@ -44,7 +45,7 @@ class JobsGroup(AppGroup):
         _escape_unencodable_characters()
         if info_name == NAME and parent is not None and isinstance(parent.command, FlaskGroup):
             if args[:1] == ["work"] and not {*args} & {*parent.help_option_names}:
-                parent.meta[_DEFERRED] = [*args]  # `work` forks and handles signals before the app is loaded
+                parent.meta[_DEFERRED] = [*args]  # `work` must fork and handle signals before loading the app
             elif (command := find_app_command(parent, self)) is not None:
                 if shows_help(command, parent, args):
                     parent.meta[_APP_COMMAND] = command
@@ -96,7 +97,7 @@ jobs_cli = JobsGroup(
 
 
 def defer_to_app_command(context: click.Context) -> None:
-    """Load the app, and raise `HandOver` if its own `jobs` command accepts the name of the running command."""
+    """Load the app, and raise `HandOver` if the app's own `jobs` command should handle the current subcommand."""
     if _DEFERRED in context.meta and context.parent is not None and (script := context.parent.parent) is not None:
         command = find_app_command(script, jobs_cli)
         context.obj = script.obj

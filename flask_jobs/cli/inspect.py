@@ -33,7 +33,7 @@ from .target import CommandTarget, connection_option
 
 
 class _StateChoice(click.Choice):  # type: ignore[type-arg]  # click 8.1 has no type argument here
-    """A choice of job states. For "failed", the error points to the `failed` command."""
+    """A choice of job states. It rejects "failed" with an error that suggests the `failed` command."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         """Validate the state and return its name."""
@@ -140,7 +140,7 @@ def _expand_id(target: CommandTarget, raw_id: str) -> str:
 
 
 def _retried_id(raw_id: str, job: AnyJob) -> str | None:
-    """Return the requested id if it belongs to a failed job that `job` replaced, otherwise None."""
+    """Return the original id if the user asked for a failed job that was retried as `job`. Otherwise return None."""
     id_ = normalized_id(raw_id)
     return None if id_ == job.envelope.id else id_
 
@@ -229,7 +229,7 @@ def _tie_facts(ties: Ties, chain: StoredChain | None) -> Iterator[tuple[str, obj
 
 
 def _result_facts(job: AnyJob) -> Iterator[tuple[str, object]]:
-    """Yield a failed job's `failed()` hook status and error causes, or a stored job's progress."""
+    """Yield the `failed()` hook status and error causes of a failed job, or the progress of a stored job."""
     if isinstance(job, FailedJob):
         if (hook := _hook(job.hook)) is not None:
             yield "failed()", hook

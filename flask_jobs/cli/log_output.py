@@ -55,7 +55,7 @@ class WorkerLogFormatter(logging.Formatter):
         self._is_for_terminal = is_for_terminal
 
     def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802  # overrides a logging method
-        """Return the line without a traceback."""
+        """Format the log line, excluding any traceback."""
         thread = record.threadName or ""
         # Background threads log under the worker's name.
         name = thread if thread.startswith(f"{self._name}-") else self._name
@@ -83,7 +83,7 @@ def json_events(app: Flask, name: str) -> Iterator[None]:
     """Within the block, write each event of the app's jobs to stdout as a line of JSON."""
     worker = {"worker": name, "pid": os.getpid()}
     with ExitStack() as stack:
-        # Readers rely on `worker-started` being a worker's first line.
+        # Consumers rely on `worker-started` being the first event from each worker.
         for signal in set(events.OWN_SIGNALS) - {events.worker_process_started}:
             stack.enter_context(signal.connected_to(_writer(signal, worker), app))
         yield

@@ -27,7 +27,7 @@ Found = AnyJob | StoredChain | StoredBatch | EndedJob | StoredRecord
 IdSource = Callable[[CommandTarget, str], Iterable[str]]
 
 _SEARCHED_FAILED_JOBS = 10_000
-"""The maximum number of failed jobs scanned for a shortened id. No store sorts failed jobs by id."""
+"""The maximum number of failed jobs to scan for a shortened id. A scan is needed because they are not sorted by id."""
 
 # Dropped jobs leave no trace in the store, so that dropping duplicates stays cheap.
 _DROPPED_HINT = (
@@ -39,7 +39,7 @@ _DROPPED_HINT = (
 def find(target: CommandTarget, raw_id: str) -> Found:
     """Return the job, chain or batch with this id. For a failed job that was retried, return the new job.
 
-    A finished job can be found as long as its details or its record are retained. If nothing is found, the command
+    A finished job can be found as long as its details, steps or result are retained. If nothing is found, the command
     fails.
     """
     id_ = normalized_id(raw_id)
@@ -65,7 +65,7 @@ def catch_of(target: CommandTarget, chain: StoredChain) -> AnyJob | None:
 
 
 def retry_hint(target: CommandTarget, id_: str | None) -> str:
-    """Return a suffix for the "no failed job" error that says what happened to the job, if known."""
+    """Explain what happened to the job, if known. The text is appended to the "no failed job" error."""
     if id_ is None:
         return ""
     driver = target.require(Inspectable)
@@ -112,7 +112,7 @@ def stored_ids(target: CommandTarget, prefix: str) -> Iterator[str]:
 
 
 def failed_ids(target: CommandTarget, prefix: str) -> Iterator[str]:
-    """Yield the ids of failed jobs. Raises a usage error after `_SEARCHED_FAILED_JOBS` jobs."""
+    """Yield the ids of failed jobs. Raise a usage error after scanning `_SEARCHED_FAILED_JOBS` jobs."""
     store = target.driver
     if not isinstance(store, StoresFailedJobs):
         return

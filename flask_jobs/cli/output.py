@@ -29,13 +29,13 @@ OK = 0
 """The command succeeded. A worker exits with this code if a signal stopped it or it ran out of work."""
 
 ERROR = 1
-"""Part of the work failed because of an unknown id, a rejected action or a library error. The rest was completed."""
+"""The command partly failed because of an unknown id, a rejected action or a library error. The rest was completed."""
 
 USAGE = 2
 """The command line is invalid; the command did nothing."""
 
 STORE_UNAVAILABLE = StopReason.STORE_UNAVAILABLE.exit_code
-"""A worker gave up, because the store was unavailable for too long."""
+"""A worker exited because the store was unavailable for too long."""
 
 INTERRUPTED = 130
 """A signal interrupted the command. Running it again completes the work."""
@@ -55,7 +55,7 @@ ID_WIDTH = 36
 """The length of a job id."""
 
 _MIN_LAST_CELL_WIDTH = 40
-"""The minimum width of a row's last cell. If less space is left, the job name is shown below the id."""
+"""The minimum width of a table's last column. To make room for it, the job name is moved below the id."""
 
 
 def say(text: str = "", *, err: bool = False) -> None:
@@ -96,7 +96,7 @@ def confirm(what: str, *, force: bool) -> bool:
 
 
 def confirm_deletion(jobs: str, *, force: bool) -> bool:
-    """Ask before deleting these jobs. The prompt mentions chains, because their later jobs are not counted."""
+    """Confirm the deletion of these jobs. The prompt warns that later jobs in their chains are deleted too."""
     return confirm(f"delete {jobs}, and the later jobs of any chain this ends", force=force)
 
 
@@ -106,7 +106,7 @@ def format_job_count(count: int, kind: str = "") -> str:
 
 
 def show_json(document: Row) -> None:
-    """Print the document as ASCII, which is safe in any terminal or pipe encoding."""
+    """Print the document as ASCII-only JSON, which is safe in any terminal or pipe encoding."""
     click.echo(json.dumps(document, indent=2))
 
 
@@ -171,7 +171,7 @@ def show_lines(lines: Iterable[str]) -> None:
 
 
 def is_terminal(stream: TextIO | None) -> bool:
-    """Whether the stream is a terminal. The stream may be missing if the process was started without it."""
+    """Whether the stream is a terminal. A standard stream may be None if the process was started without it."""
     return stream is not None and stream.isatty()
 
 
@@ -211,7 +211,7 @@ def _console() -> Console:
 
 @dataclass(slots=True)
 class RemovalReport:
-    """The removed, unknown and running jobs reported by a command that removes jobs by id."""
+    """Collects the results of a command that removes jobs by id, grouped into removed, unknown and running jobs."""
 
     done: list[str] = field(default_factory=list)
     unknown: list[str] = field(default_factory=list)
@@ -242,7 +242,7 @@ class RemovalReport:
 
 
 _STEP_PAUSE = 0.01
-"""The pause between steps, in seconds. Without it, processes polling for the SQLite file lock would rarely get it."""
+"""The pause between steps, in seconds. Without it, other processes could rarely acquire the SQLite file lock."""
 
 
 class Interruption:
@@ -257,7 +257,7 @@ class Interruption:
         self._handles_sigint = threading.current_thread() is threading.main_thread()
 
     def allows_next_step(self) -> bool:
-        """Whether to start another step. Pauses between steps, so that other processes can use the store."""
+        """Return whether to start another step. Sleep between steps to let other processes use the store."""
         if self._has_started and not self.requested:
             time.sleep(_STEP_PAUSE)
         self._has_started = True

@@ -20,7 +20,7 @@ LIMIT: click.IntRange = click.IntRange(min=1, max=1_000_000_000)
 """The number of entries to list."""
 
 POSITION = click.IntRange(min=1, max=2**63 - 1)
-"""The position of a failed job, up to the largest integer that a store supports."""
+"""A failed job's position in the list. The maximum is the largest integer that the stores support."""
 
 
 def is_given(option: str) -> bool:
@@ -62,18 +62,18 @@ def queue_shares(text: str) -> dict[str, int]:
 
 
 def job_id(text: str) -> str:
-    """Return a job id in its stored form."""
+    """Normalize a job id to its stored form."""
     return _validated(validation.job_id, text)
 
 
 def cause(text: str) -> str:
-    """Return a cause key, or a prefix of one, in its stored form."""
+    """Normalize a failure cause's key, or a prefix of the key, to its stored form."""
     return _validated(validation.cause, text)
 
 
 def seconds(text: str) -> float:
     """Parse a duration such as ``90``, ``10m`` or ``1h30m`` into a finite, non-negative number of seconds."""
-    duration = validation.parse_duration(str(text))  # defaults are numbers
+    duration = validation.parse_duration(str(text))  # option defaults are numbers, not strings
     if duration is None:
         raise click.BadParameter(f"{text!r} is not a number of seconds. Other units are written 10m, 2h or 1d.")
     return _time(duration)
@@ -140,7 +140,7 @@ def port_address(text: str) -> tuple[str, int]:
 
 
 def writable_file(text: str) -> Path:
-    """Return the path of a file that this process can create or touch."""
+    """Validate that this process can create or touch the file, and return its path."""
     path = Path(text).absolute()
     if path.is_dir() or not os.access(path if path.exists() else path.parent, os.W_OK):
         raise click.BadParameter(f"{text!r} cannot be written.")

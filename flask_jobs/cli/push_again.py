@@ -56,7 +56,7 @@ def push_again(*, logs: Sequence[str], connection: str | None, allow_repeats: bo
 
 @dataclass(slots=True)
 class _RecordGroup:
-    """The records of one job, chain, batch or cancellation, and the file and line of the first record."""
+    """The recovery records of one job, chain, batch or cancellation. `location` is the first record's file and line."""
 
     location: str
     records: list[Record]
@@ -78,7 +78,7 @@ class RecoveryRun:
     interrupted: bool = False
 
     def read(self, logs: Sequence[str]) -> None:
-        """Read the records from the logs at these paths. A job with several records counts once."""
+        """Read the recovery records from these log files. A job that was logged several times is only counted once."""
         for path in logs:
             try:
                 with _opened(path) as log:
@@ -181,16 +181,16 @@ class RecoveryRun:
 
 _GZIP = b"\x1f\x8b"
 
-# A record either follows its message or is alone on its line. The message may have any prefix, and any separators
-# between its words.
+# A recovery record either follows a known log message or is alone on its line. The message may have any prefix, and any
+# separators between its words.
 _MESSAGES = "|".join(r"\W+".join(message.split()) for message in (NOT_STORED, NOT_CANCELLED))
 _RECORD_START = re.compile(rf"(?:{_MESSAGES})\s*" + r'|^\W*(?=\{"connection")')
 
-# A CSV file doubles each quote.
+# CSV escapes quotes by doubling them.
 _IN_CSV = re.compile(r'\{\\*""')
 
 _JSON_LEVELS = 5
-"""The maximum nesting depth. Each tool in a log pipeline may wrap the line in another JSON string."""
+"""The maximum depth of JSON string nesting. Each tool in a log pipeline may wrap the line in another JSON string."""
 
 _decode = json.JSONDecoder().raw_decode
 
@@ -221,7 +221,7 @@ def _records_in(file: BinaryIO) -> Iterator[tuple[int, str]]:
 
 
 def _unquoted(text: str) -> str:
-    """Return the text as it was logged, without the quoting of a CSV file or of JSON strings."""
+    """Strip CSV quoting and JSON string escaping to recover the text that was logged."""
     if _IN_CSV.match(text):
         text = text.replace('""', '"')
     for _ in range(_JSON_LEVELS):

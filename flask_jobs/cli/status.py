@@ -78,7 +78,7 @@ def _show(status: StoreStatus) -> None:
 
 
 def _failed(count: int) -> str:
-    """Describe the stored failed jobs. The hourly count includes jobs that have since been retried or deleted."""
+    """Describe how many failed jobs are stored. Unlike the hourly count, this excludes retried and deleted jobs."""
     return f"{count:,} failed job{'s' * (count > 1)}: see `flask jobs failed`." if count else "No failed jobs."
 
 

@@ -28,7 +28,7 @@ class StoppableCommand(click.Command):
     """
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Parse the options. Invalid options may be meant for an app command with the same name."""
+        """Parse the options. If they are invalid, first check whether the app has its own command with this name."""
         try:
             return super().parse_args(ctx, args)
         except click.UsageError:
@@ -45,7 +45,7 @@ class StoppableCommand(click.Command):
     def _invoke(self, ctx: click.Context) -> Any:
         if VARIABLE in os.environ or threading.current_thread() is not threading.main_thread():
             return self._load_and_invoke(ctx)
-        # Python handles SIGINT by default.
+        # Skip SIGINT, for which Python already installs a handler.
         previous = {
             number: install_handler(number, _exit) for number in handled_stop_signals() if number != signal.SIGINT
         }

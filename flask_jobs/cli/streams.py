@@ -23,7 +23,7 @@ _FULL = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 
 
 class _Output(io.FileIO):
-    """A file that discards writes once its reader has disconnected, and while the disk is full."""
+    """A file that discards writes if its reader has disconnected or the disk is full."""
 
     def write(self, data: Any) -> int:
         try:
@@ -41,11 +41,11 @@ class _Output(io.FileIO):
 def resilient_streams() -> Iterator[Callable[[], None]]:
     """Within the block, discard writes to stdout and stderr once their readers have disconnected.
 
-    Otherwise every `print` in a job would raise, and its subprocesses would be killed. Streams that are not plain
+    Otherwise every `print` in a job would raise, and the job's subprocesses would be killed. Streams that are not plain
     files, such as a test runner's, are left unchanged.
 
-    Subprocesses write to the file descriptors directly. Call the yielded function to start a thread that protects them
-    too.
+    Subprocesses write to the file descriptors directly. To protect them too, call the yielded function, which starts a
+    watcher thread.
     """
     before = sys.stdout, sys.stderr
     now = _resilient(sys.stdout), _resilient(sys.stderr)
@@ -57,7 +57,7 @@ def resilient_streams() -> Iterator[Callable[[], None]]:
     finally:
         for stream, old in zip(now, before, strict=True):
             if stream is not old:
-                with contextlib.suppress(OSError, ValueError):  # a job may have closed it
+                with contextlib.suppress(OSError, ValueError):  # a job may have closed the stream
                     stream.flush()
         if (sys.stdout, sys.stderr) == now:  # otherwise the application has replaced the streams
             sys.stdout, sys.stderr = before
@@ -90,7 +90,7 @@ def _watching(outputs: Sequence[int]) -> Iterator[None]:
     try:
         yield
     finally:
-        with contextlib.suppress(OSError), ours, theirs:  # a job may have closed them
+        with contextlib.suppress(OSError), ours, theirs:  # a job may have closed the sockets
             if thread.is_alive():  # the thread is not alive in a process forked by a job
                 ours.shutdown(socket.SHUT_RDWR)
                 thread.join(1.0)

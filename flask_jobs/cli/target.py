@@ -39,12 +39,12 @@ class CommandTarget(BoundConnection):
         return f"{user}@{socket.gethostname()}"
 
     def warn_of_misspelling(self, *queues: str | None) -> None:
-        """Suggest the right name on stderr for each queue that is probably misspelt."""
+        """Print a suggested correction on stderr for each queue name that is probably misspelt."""
         for queue, suggestion in self.misspelt(*queues).items():
             say(queue_typo_hint(queue, suggestion), err=True)
 
     def misspelt(self, *queues: str | None) -> dict[str, str]:
-        """Map each queue that has no jobs or workers to a known queue with a similar name, if there is one."""
+        """Map likely misspelt queue names to suggestions. Only queues without jobs or workers are checked."""
         return misspelt_queues(self, [*filter(None, queues)])
 
     def _unsupported(self, message: str) -> CapabilityMissing:

@@ -321,7 +321,7 @@ def _reject_unavailable_options(options: Mapping[str, Any]) -> None:
 def _pool_rules(
     processes: tuple[int, int], clear_in: float | None, jobs_each: int | None, total: int | None, *, needs_worker: bool
 ) -> PoolRules | None:
-    """Return the autoscaling rules, or None for a fixed-size pool. `needs_worker` enforces at least one process."""
+    """Return the autoscaling rules, or None for a fixed-size pool. If `needs_worker`, the minimum is at least 1."""
     minimum, maximum = processes
     if minimum == maximum:
         if any(option is not None for option in (clear_in, jobs_each, total)):
@@ -336,7 +336,7 @@ def _pool_rules(
 
 
 def _check(target: CommandTarget, settings: WorkSettings) -> None:
-    """Raise if this connection's workers would get no jobs, or could run the same job concurrently."""
+    """Raise if the configuration would leave workers without jobs, or let them run the same job concurrently."""
     if target.driver.runs_inline:
         raise ConfigurationError(
             f"The connection {target.name!r} runs each job where it is dispatched, so it needs no worker. Choose "
@@ -367,7 +367,7 @@ def _own_command_line() -> Sequence[str] | None:
 
 
 def _process_name(settings: WorkSettings, handle: SupervisorHandle | None, *, is_supervisor: bool) -> str:
-    """Return the name of this process in the log."""
+    """Return the name that identifies this process in the log."""
     if handle is None:
         return settings.name or (SUPERVISOR_NAME if is_supervisor else WORKER_NAME)
     if settings.name and settings.processes == 1:
@@ -387,7 +387,7 @@ def _supervise(
 
     def on_ready() -> None:
         _announce(target, settings)
-        with suppress(ConnectionLost, StoreRefused):  # the workers log outages
+        with suppress(ConnectionLost, StoreRefused):  # the workers will log the outage
             target.warn_of_misspelling(*settings.worker.queues)
         main.log_findings(target, settings, grace=None if parameters.is_given("grace") else settings.grace)
         if not can_supervise():

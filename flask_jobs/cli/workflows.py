@@ -162,7 +162,7 @@ def show_chain(target: CommandTarget, chain: StoredChain, *, as_json: bool) -> N
 
 
 def show_batch(target: CommandTarget, batch: StoredBatch, *, as_json: bool) -> None:
-    """Print the state and the counts of a batch."""
+    """Print a batch's state and job counts."""
     if as_json:
         show_json({"connection": target.name, **documents.batch(batch)})
         return
@@ -217,7 +217,7 @@ def _link_rows(
     target: CommandTarget, chain: StoredChain, job: AnyJob | None, now: float
 ) -> Iterator[tuple[object, ...]]:
     for number in range(1, chain.link):
-        yield number, "", "", "done"  # the store keeps only the number of a finished link
+        yield number, "", "", "done"  # the store keeps no details of finished links
     yield chain.link, *_job_cells(job, chain.job_id, now)
     has_stopped = isinstance(job, FailedJob)
     for number, envelope in enumerate(chain.waiting, start=chain.link + 1):

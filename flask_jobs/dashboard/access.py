@@ -81,14 +81,14 @@ def form_token(browser: str) -> str:
 
 
 def has_bearer_token() -> bool:
-    """Whether the request has a bearer token. Verifying it is up to `authorize`."""
+    """Whether the request has a bearer token. The `authorize` callback is responsible for verifying the token."""
     return request.authorization is not None and request.authorization.type == "bearer"
 
 
 def is_forged() -> bool:
     """Whether the request may be a cross-site request forgery.
 
-    Only a bearer token can replace the CSRF token, because browsers never send one automatically.
+    Only requests with a bearer token may omit the CSRF token, because browsers never send bearer tokens automatically.
     """
     if request.headers.get("Sec-Fetch-Site") == "cross-site":
         return True

@@ -47,7 +47,7 @@ _MAX_LISTED_IDS = 20
 # The prefix of form inputs that set a job's field.
 _FIELD = "field."
 
-# The input prefix of the job page's form, which is prefilled with the old values. Edited values keep their types.
+# The prefix of the prefilled inputs in the job page's edit form. Values edited there keep their original types.
 _EDITED = "edited."
 
 _COMMAND_EFFECTS = {
@@ -75,7 +75,7 @@ def retry(current: DashboardRequest) -> Response:
 
 
 def retry_with_changes(current: DashboardRequest) -> Response:
-    """Retry a failed job with the submitted fields changed. Other fields keep their values."""
+    """Retry a failed job with new values for the submitted fields. Other fields keep their values."""
     store, job_id = current.bound.require(StoresFailedJobs), request.form.get("id", "")
     job = store.find_failed(validation.job_id(job_id))
     if job is None:
@@ -163,7 +163,7 @@ def promote(current: DashboardRequest) -> Response:
 
 
 def run_retries(current: DashboardRequest) -> Response:
-    """Immediately run the retries that match the submitted search and cause."""
+    """Immediately run the pending retries that match the submitted search query and failure cause."""
     if (selection := _selection()) is None:
         text, cause_key = _submitted_query() or "", request.form.get("cause")
         queue, cause = current.search(text).queue, validation.cause(cause_key) if cause_key else None
@@ -195,7 +195,7 @@ def resume(current: DashboardRequest) -> Response:
 
 
 def free_lock(current: DashboardRequest) -> Response:
-    """Release a lock on behalf of its holder. Asks for confirmation."""
+    """Forcibly release a lock. Asks for confirmation."""
     key = request.form.get("key", "")
     found = find_locks(current.bound, key)
     if found and _needs_confirmation():
@@ -225,7 +225,7 @@ def resume_workers(current: DashboardRequest) -> Response:
 
 
 def leave_workers(current: DashboardRequest) -> Response:
-    """Shut workers down after their current jobs. Asks for confirmation."""
+    """Shut down workers once their current jobs finish. Asks for confirmation."""
     return _send_command(current, ControlCommand.LEAVE)
 
 
@@ -298,7 +298,7 @@ def _ids() -> list[str]:
 
 
 def _selection() -> Selection | None:
-    """Return the submitted selection of a bulk action, or None for an action on individual jobs."""
+    """Return the jobs selected for a bulk action, or None if the action targets individual jobs."""
     if not {"all", "spread"} & {*request.form}:
         return None
     selection = Selection.parse(request.form.get("selection", ""))
@@ -313,7 +313,7 @@ def _fields(prefix: str) -> dict[str, str]:
 
 
 def _submitted_query() -> str | None:
-    """Return the search query of the submitting page, so that the redirect shows the same list."""
+    """Return the search query that was submitted with the form, so that the redirect can show the same list."""
     return request.form.get("q") or None
 
 
@@ -332,7 +332,7 @@ def _confirmation_page(current: DashboardRequest, selection: Selection | None, *
 
 
 def _chunk_response(current: DashboardRequest, rest: Selection, past: str, action: str, back: str) -> Response:
-    """Respond after one chunk of a bulk action, with either the result or a page that submits the next chunk."""
+    """Respond after one chunk of a bulk action. If jobs remain, return a page that submits the next chunk."""
     document = {"done": rest.done, "total": rest.total, "selection": None if rest.is_over else str(rest)}
     when = f" Start times are spread over {duration(rest.spread)}." if rest.spread else ""
     message = f"{_jobs(rest.done)} {past}.{when}"
@@ -345,7 +345,7 @@ def _chunk_response(current: DashboardRequest, rest: Selection, past: str, actio
 def _redirect_after_action(
     current: DashboardRequest, document: Mapping[str, object], message: str, ids: Sequence[str]
 ) -> Response:
-    """Redirect to the job's page if the action was on a single known job, otherwise to the list."""
+    """Redirect to the job's page if the action targeted a single existing job, otherwise to the job list."""
     if len(ids) == 1 and document["unknown"] == []:
         return current.finish(document, message, "job", job_id=ids[0])
     return current.finish(document, message, "jobs", q=_submitted_query())

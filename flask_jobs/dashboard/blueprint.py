@@ -36,7 +36,7 @@ logger = logging.getLogger("flask_jobs.dashboard")
 _SAFE_METHODS = {"GET", "HEAD", "OPTIONS"}
 
 _ACCESS = "flask_jobs.access"
-"""The WSGI environment key of the granted `Access`."""
+"""The WSGI environment key under which the request's `Access` is stored."""
 
 View = Callable[..., Response]
 
@@ -116,15 +116,16 @@ def _wrap_view(view: View, find_state: Callable[[], AppState], last_known: LastK
 
 
 def _read(view: View, current: DashboardRequest, **parts: str) -> Response:
-    # Always render a job's page: it is cheap, and users watch it for the job to finish.
+    # Always render a job's page, because it is cheap and users keep it open to see the job finish.
     is_known = view is not job_views.job and is_unchanged(current)
     return Response(status=304) if is_known else view(current, **parts)
 
 
 def _exempt_from_flask_wtf(blueprint: Blueprint, endpoint: str | None, values: object) -> None:
-    """Exempt the views from Flask-WTF, which rejects bearer tokens and whose tokens expire in open tabs.
+    """Exempt the views from Flask-WTF's CSRF check. They are protected by `is_forged` instead.
 
-    `is_forged` protects the views instead. URL value preprocessors always run before Flask-WTF's check.
+    Flask-WTF rejects requests that use a bearer token, and its tokens expire while a tab is open. This function is a
+    URL value preprocessor, so it always runs before Flask-WTF's check.
     """
     if callable(exempt := getattr(current_app.extensions.get("csrf"), "exempt", None)):
         exempt(blueprint)
@@ -179,7 +180,7 @@ def _secure(response: Response) -> Response:
     """Add security headers, except to the application's own responses, such as a login page."""
     if _ACCESS not in request.environ:
         return response
-    response.headers["X-Jobs-Authorized"] = "true"  # its absence tells an open tab that the login has expired
+    response.headers["X-Jobs-Authorized"] = "true"  # without it, an open tab knows that the login has expired
     return add_security_headers(response)
 
 

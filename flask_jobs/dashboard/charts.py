@@ -20,7 +20,7 @@ _ABOVE, _BELOW, _SPARK = 48.0, 16.0, 16.0
 # Heights in pixels of the row of version labels and of the whole chart.
 _LABELS, _CHART = 16, 80
 
-# The minimum spacing of version labels in minutes, and their maximum length in characters.
+# The minimum spacing between version labels in minutes, and the maximum label length in characters.
 _LABEL_SPACING, _LABEL = 10, 12
 
 _ROWS = 12
@@ -54,7 +54,7 @@ class Hour:
 
     @property
     def rows(self) -> list[tuple[float, int, int, list[str]]]:
-        """Return a row per five minutes, with the start time, the done and failed counts, and the versions deployed."""
+        """Return a row for each five-minute interval: start time, done count, failed count and deployed versions."""
         step = _MINUTES // _ROWS
         return [
             (
@@ -68,7 +68,7 @@ class Hour:
 
     @property
     def peak(self) -> int:
-        """The highest per-minute count of done or of failed jobs."""
+        """The height of the tallest bar, which is the highest number of done or failed jobs in one minute."""
         return max(*self.done, *self.failed)
 
     def chart(self) -> Markup:
@@ -89,7 +89,7 @@ class Hour:
         )
 
     def sparkline(self) -> Markup:
-        """Draw a sparkline of the jobs done or failed per minute."""
+        """Draw a sparkline of the jobs processed per minute, whether done or failed."""
         return sparkline([done + failed for done, failed in zip(self.done, self.failed, strict=True)])
 
     def _marks(self) -> list[tuple[float, Deploy]]:

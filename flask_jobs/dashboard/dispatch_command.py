@@ -24,14 +24,15 @@ from ..serializer.codec import JSON
 
 _MAX_BODY = 4_000
 
-# Metadata that every dispatch recreates. The command cannot set options, context values or a scheduled time.
+# Metadata that is regenerated on every dispatch. The command cannot reproduce any other metadata, such as options,
+# context values or a scheduled time.
 _DERIVED = {"tags", "title", "trace"}
 
 _ASSIGNMENT = re.compile(r"self\.(\w+) = \1")
 
 
 def dispatch_command(bound: BoundConnection, envelope: Envelope) -> str | None:
-    """Return the command, or None if it is not guaranteed to create an identical job."""
+    """Return a shell command that dispatches an identical job, or None if that cannot be guaranteed."""
     serializer = bound.state.serializer
     if len(envelope.body) > _MAX_BODY or envelope.owner or serializer.metadata(envelope).keys() - _DERIVED:
         return None
@@ -82,7 +83,7 @@ def _to_json(value: object) -> object:
 
 
 def _stores_its_arguments(job: Job) -> bool:
-    """Whether the constructor stores its keyword arguments unchanged, rather than converting euros to cents, say."""
+    """Whether the constructor stores its keyword arguments unchanged, without conversions such as euros to cents."""
     cls, fields = type(job), fields_of(job)
     parameters = (job.signature if isinstance(job, TaskJob) else signature_of(cls)).parameters
     keywords = {name for name, one in parameters.items() if one.kind in (one.POSITIONAL_OR_KEYWORD, one.KEYWORD_ONLY)}

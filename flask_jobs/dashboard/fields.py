@@ -38,20 +38,20 @@ def as_field_text(text: str) -> str | None:
 
 
 def as_text(text: str) -> str:
-    """Format a value from `Serializer.describe` for display. Strings are only quoted if they resemble another type."""
+    """Format a value from `Serializer.describe` for display. Quote a string only if it looks like a different type."""
     if not text.startswith(("'", '"')):
         return text
     return as_field_text(text) or text
 
 
 def summary(fields: Mapping[str, str]) -> str:
-    """Format a job's fields as one line, to distinguish it from other jobs in a list."""
+    """Summarize a job's fields in one line, so that similar jobs in a list can be told apart."""
     text = ", ".join(f"{field}={as_text(text)}" for field, text in fields.items() if text != HIDDEN)
     return text if len(text) <= _MAX_SUMMARY_LENGTH else f"{text[:_MAX_SUMMARY_LENGTH]}…"
 
 
 def editable(stored: Mapping[str, JSON]) -> dict[str, str]:
-    """Return the text of each field that a form can show losslessly. `stored` comes from `Serializer.open_fields`."""
+    """Return the fields that can be edited losslessly, as form text. `stored` is from `Serializer.open_fields`."""
     texts = {field: raw if isinstance(raw, str) else as_field_text(readable(raw)) for field, raw in stored.items()}
     return {field: text for field, text in texts.items() if text is not None and plain(text, keep="\n\t") == text}
 

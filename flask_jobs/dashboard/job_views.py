@@ -42,7 +42,7 @@ from .responses import DashboardRequest, RequestError, wants_json
 
 _NEEDS_KEEP_FIELDS = "Searching finished jobs by argument or tag requires the keep_fields setting."
 
-# Operator actions that remove a job from the store, with their past tense.
+# Maps each operator action that removes a job from the store to its past tense.
 _REMOVING_ACTIONS = {"retry": "retried", "forget": "deleted", "cancel": "cancelled"}
 
 _STATES = {name: state for state, name in documents.STATES.items()}
@@ -153,7 +153,7 @@ def finished_rows(
     current: DashboardRequest, search: Search, *, after: EndedJob | None = None
 ) -> Iterator[dict[str, Any]]:
     """Like `queued_rows`, for finished jobs, newest first."""
-    # Without a search every job that is read is also shown.
+    # Without a search filter, every job that is read is displayed, so its body is needed.
     reads_bodies = current.settings.keep_fields and (search.reads_bodies or not search.reads_jobs)
     bodies = FinishedBodies(current.driver)
 
@@ -216,7 +216,7 @@ def _hide_partition_key(job: AnyJob) -> AnyJob:
 
 
 def _missing_job(current: DashboardRequest, driver: Inspectable, raw_id: str, id_: str | None) -> Response:
-    """Show what is known about a job that is no longer stored. A retried job redirects to the new job."""
+    """Show what is known about a job that is no longer stored. If it was retried, redirect to the new job."""
     unknown = f"Job {raw_id} was not found on connection {current.connection}. Its record may have expired."
     if id_ is None and split_short_id(raw_id) and not wants_json():
         return Response(status=303, headers={"Location": link("search", q=raw_id)})
@@ -294,7 +294,7 @@ def batch(current: DashboardRequest, batch_id: str) -> Response:
 
 
 def _format_history(history: Sequence[Entry]) -> list[tuple[float, str]]:
-    """Format the history as ``(timestamp, text)`` pairs, collapsing consecutive identical releases."""
+    """Format a job's history as ``(timestamp, text)`` pairs, merging consecutive identical release events."""
     lines = []
     for (event, reason), group in groupby(history, key=lambda entry: (entry.event, entry.reason)):
         entries = list(group)

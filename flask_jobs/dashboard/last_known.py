@@ -12,10 +12,10 @@ from ..errors import ConnectionLost, StoreError
 from ..operations.queues import QueueStatus
 
 RETRY_AFTER = 5
-"""Seconds until the client should retry."""
+"""The number of seconds that a client should wait before retrying."""
 
-# After a failed read, pages skip the store for this multiple of the read's duration. Otherwise they could starve the
-# application's other requests.
+# After a failed read, pages back off from the store for the read's duration times this factor. Otherwise slow dashboard
+# requests could starve the application's other requests.
 _BACKOFF_FACTOR = 2.0
 
 _MAX_QUEUES = 200
@@ -23,7 +23,7 @@ _MAX_QUEUES = 200
 
 @dataclass(slots=True)
 class LastKnown:
-    """The time of a store's last response, and the last queue sizes read. Timestamps are None until the first read."""
+    """Caches when a store last responded and its most recent queue sizes. Timestamps are None before the first read."""
 
     responded_at: float | None = None
     queues: Sequence[QueueStatus] = ()
@@ -37,7 +37,7 @@ class LastKnown:
         self.queues, self.queues_read = sorted(latest, key=lambda queue: queue.name), clock.now()
 
     def fetch(self, read: Callable[[], Response]) -> Response | StoreError:
-        """Return the response from `read`, or the store's error. Backs off after a lost connection."""
+        """Call `read` and return its response or the `StoreError` it raised. Back off after a lost connection."""
         began = clock.monotonic()
         if self._error is not None and began < self._backoff_until:
             return self._error

@@ -23,7 +23,7 @@ _DEPLOYS = 200
 # The width of a deploy's label, as a percentage of the chart's width.
 _LABEL_WIDTH = 28.0
 
-# Maps each period to the interval in seconds between its time axis labels, and to their format.
+# Maps each period to the spacing, in seconds, and the format of its time axis labels.
 _TIME_AXES = {"1h": (900, "%H:%M"), "1d": (6 * 3_600, "%H:%M"), "2w": (3 * 86_400, "%d %b")}
 
 
@@ -106,7 +106,7 @@ def _position(at: float, period: Period, start: float) -> float:
 
 
 def _label_times(key: str, start: float) -> list[tuple[float, str]]:
-    """Return the position and text of each label of the time axis, at round times in the browser's zone."""
+    """Return the position and text of each time axis label. Labels fall on round times in the browser's time zone."""
     (every, pattern), period = _TIME_AXES[key], PERIODS[key]
     midnight = clock.as_datetime(start).astimezone(browser_zone()).replace(hour=0, minute=0)
     times = (midnight + timedelta(seconds=after) for after in range(0, int(period.step * period.count) + 86_400, every))
@@ -115,7 +115,7 @@ def _label_times(key: str, start: float) -> list[tuple[float, str]]:
 
 
 def _place_deploys(deploys: Sequence[Deploy], period: Period, start: float) -> list[tuple[float, Deploy, bool]]:
-    """Return each deploy with its position and whether its label fits. Newer deploys take precedence."""
+    """Return a ``(position, deploy, has_label)`` tuple per deploy. If labels would overlap, the newer one is shown."""
     marks, free_until = [], math.inf
     for deploy in deploys:
         x = _position(deploy.at, period, start)

@@ -1,4 +1,4 @@
-"""Template rendering for the dashboard, with its links, timestamps and colour schemes."""
+"""Template rendering for the dashboard, including links, timestamps and colour schemes."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def asset(name: str) -> str:
 
 
 def here(**changes: str | None) -> str:
-    """Return the current page's URL with these query parameters changed. After a POST, use the overview's URL."""
+    """Return the current page's URL with updated query parameters. For a POST request, use the overview's URL."""
     if request.method == "POST":
         return link("overview", **changes)
     endpoint = (request.endpoint or "").rpartition(".")[2]
@@ -79,7 +79,7 @@ def here(**changes: str | None) -> str:
 
 
 def next_step(finding: Finding) -> tuple[str, str] | None:
-    """Return the label and URL of the page on which to investigate a finding."""
+    """Return the label and URL of a link to the page where the user can investigate a finding."""
     subject = finding.subject
     match finding.kind:
         case "unserved-queue" | "late-queue" | "paused-queue" if subject:
@@ -98,7 +98,7 @@ def next_step(finding: Finding) -> tuple[str, str] | None:
 
 
 def moment(at: float) -> Markup:
-    """Render a timestamp as a relative time. The exact time appears on focus."""
+    """Render a timestamp as a relative time. The exact time appears when the element has focus."""
     return Markup('<time datetime="{}" data-exact="{}">{}</time>').format(iso(at), exact(at), relative(at, clock.now()))
 
 

@@ -30,13 +30,13 @@ from .last_known import RETRY_AFTER, LastKnown
 from .rendering import COLOURS, COLOURS_COOKIE, browser_zone, here, link, render
 
 BACK_URL = "flask_jobs.back_url"
-"""The WSGI environment key of the link back to the app."""
+"""The WSGI environment key under which the URL of the link back to the app is stored."""
 
 _MESSAGE_COOKIE = "flask_jobs_message"
 
 _ONE_YEAR = 31_536_000
 
-# List pages do not parse bodies longer than this, because parsing fifty large bodies would be slow.
+# List pages skip parsing job bodies longer than this, because parsing fifty large bodies would be slow.
 _MAX_SUMMARIZED_BODY = 20_000
 
 _IGNORED_BY_ETAG = re.compile(r'(?<=">)[^<]*</time>|<input type="hidden"[^>]*>')
@@ -53,7 +53,7 @@ _HEADERS = {
 
 
 class RequestError(JobsError):
-    """Rejects a request with this message and HTTP `status`."""
+    """Raised to reject a request with an error message and an HTTP `status`."""
 
     def __init__(self, message: str, status: int) -> None:
         super().__init__(message)
@@ -76,7 +76,7 @@ class DashboardRequest:
 
     @classmethod
     def from_request(cls, access: Access, state: AppState, last_known: dict[str, LastKnown]) -> DashboardRequest:
-        """Use the connection specified in the URL, defaulting to the first connection that stores jobs."""
+        """Create an instance for the connection specified in the URL, defaulting to the first one that stores jobs."""
         name = request.args.get("connection") or next(iter(state.stored_connections()), None)
         try:
             settings = state.connections.settings(name)
@@ -91,13 +91,13 @@ class DashboardRequest:
 
     @property
     def driver(self) -> Driver:
-        """The connection's driver. Requests other than POST use the reader, whose queries have a short timeout."""
+        """The connection's driver. Non-POST requests get the reader driver, whose queries have a short timeout."""
         connections = self.state.connections
         return connections.driver(self.connection) if request.method == "POST" else connections.reader(self.connection)
 
     @property
     def bound(self) -> BoundConnection:
-        """The connection, bound to `driver`. A missing capability results in a 404 response."""
+        """The connection, using `driver`. Requiring a capability that the driver lacks results in a 404 response."""
         return _PageConnection(self.state, self.settings, self.driver)
 
     def search(self, text: str) -> Search:
@@ -126,13 +126,13 @@ class DashboardRequest:
         return {**document, **hidden}
 
     def summary(self, envelope: Envelope) -> str:
-        """Format a job's fields as one line. Return an empty string if they are hidden or the body is large."""
+        """Summarize a job's fields in one line. Return an empty string if they are hidden or the job body is large."""
         if not self.access.may_act or len(envelope.body) > _MAX_SUMMARIZED_BODY:
             return ""
         return summary(self.state.serializer.describe(envelope)["fields"])
 
     def show(self, template: str, document: Mapping[str, Any], **context: object) -> Response:
-        """Respond with the document if the client prefers JSON, otherwise with the page."""
+        """Respond with the document as JSON if the client prefers it. Otherwise render the template."""
         if wants_json():
             return json_response({"connection": self.connection, **document})
         return page(template, context, current=self)
@@ -179,9 +179,9 @@ def json_response(document: Mapping[str, Any], status: int = 200) -> Response:
 def page(
     template: str, context: Mapping[str, object], *, current: DashboardRequest | None = None, status: int = 200
 ) -> Response:
-    """Return an HTML response. It includes CSRF tokens if `current` has the ``act`` role.
+    """Return an HTML response. It includes CSRF tokens if the user has the ``act`` role.
 
-    Pass the result of `last_counted` as `counted` in the context if it is already loaded.
+    If the result of `last_counted` is already available, pass it as ``context["counted"]``.
     """
     may_act = current is not None and current.access.may_act
     browser = browser_id()
@@ -214,16 +214,16 @@ def page(
 
 
 def is_unchanged(current: DashboardRequest) -> bool:
-    """Whether the browser's cached page reflects the latest snapshot of queue sizes. This reads one row.
+    """Whether the browser's cached page reflects the latest snapshot of queue sizes. The check reads only one row.
 
-    Without a supervisor taking snapshots, a change can only be detected by rendering the page.
+    If no supervisor is taking snapshots, a change can only be detected by rendering the page.
     """
     counted = last_counted(current.driver) if request.if_none_match else None
     return counted is not None and _client_etag()[1] == str(counted)
 
 
 def save_colour_choice() -> Response | None:
-    """Save the colour scheme from the query string in a cookie, and redirect to the URL without it."""
+    """Save the colour scheme from the query string in a cookie, and redirect to the same URL without that parameter."""
     choice = request.args.get("colours")
     if choice is None or request.method != "GET":
         return None
@@ -234,9 +234,9 @@ def save_colour_choice() -> Response | None:
 
 
 def add_security_headers(response: Response) -> Response:
-    """Add caching headers, and security headers against clickjacking and injected markup."""
+    """Add caching headers and the security headers that prevent clickjacking and markup injection."""
     response.headers.update(_HEADERS)
-    # Pages contain application data. Static files have a content hash in their URLs.
+    # Only static files may be cached, because their URLs have a content hash. Pages contain application data.
     is_static = (request.endpoint or "").endswith(".static") and response.status_code == 200
     response.headers["Cache-Control"] = "private, max-age=31536000, immutable" if is_static else "no-store"
     return response
@@ -259,7 +259,7 @@ def _set_cookie(response: Response, name: str, value: str, *, seconds: int | Non
 
 
 def _message() -> str:
-    """Return the last action's flash message, if this app signed it."""
+    """Return the last action's flash message if its signature is valid."""
     found, cookie = signer("message"), request.cookies.get(_MESSAGE_COOKIE)
     if found is None or cookie is None:
         return ""

@@ -81,6 +81,6 @@ def counts(current: DashboardRequest) -> Response:
 
 
 def _queues_with_retries(driver: Inspectable) -> list[str]:
-    """Return the queues with recent retries. They are suggested if other delayed jobs use up the scan limit."""
+    """Return the queues with recent retries, to suggest as filters when the scan of delayed jobs hits its limit."""
     recent = sum_stats(read_stats(driver, since=clock.now() - HOUR).values())
     return sorted({queue for queue, _, stats in recent if stats.outcomes[RETRIED]})

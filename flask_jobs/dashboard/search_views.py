@@ -18,15 +18,16 @@ from .failure_views import failed_rows
 from .job_views import finished_rows, queued_rows, url_for_id
 from .responses import DashboardRequest
 
-# The row and time limits for each of the three sections. Together they cost about as much as one list search.
+# The row and time limits for each of the three result sections. In total, they cost about as much as searching a single
+# list.
 _ROWS, _SECONDS = 20, 0.05
 
-# Shorter text, such as "feed" or "4711", is more likely a word than an id.
+# The minimum length of an id prefix. Shorter text, such as "feed" or "4711", is more likely a search term.
 _ID_PREFIX = 8
 
 
 def search(current: DashboardRequest) -> Response:
-    """Show the first matches in each state. A full id opens its job, chain or batch."""
+    """Show the first matching jobs in each state. A search for a full id redirects to its job, chain or batch."""
     driver, text = current.bound.require(Inspectable), request.args.get("q", "").strip()
     address = url_for_id(current, driver, text)
     if address is not None and not _is_foreign_id(driver, text):
@@ -54,6 +55,6 @@ def search(current: DashboardRequest) -> Response:
 
 
 def _is_foreign_id(driver: Inspectable, text: str) -> bool:
-    """Whether a UUID belongs to the app, such as a partition key, rather than to a job. Generated ids are UUIDv7."""
+    """Whether a UUID is application data, such as a partition key, rather than a job id. Generated ids are UUIDv7."""
     parsed = uuid.UUID(text)
     return parsed.version != 7 and not (find_stored_job(driver, str(parsed)) or trace_job(driver, str(parsed)))

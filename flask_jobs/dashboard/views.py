@@ -43,7 +43,7 @@ _NEXT = 10
 """The number of upcoming jobs shown for a queue."""
 
 _LOCKS = 20
-"""The maximum number of locks and of rate-limited jobs to show. Each entry requires a job lookup."""
+"""The maximum number of entries in the lists of locks and rate-limited jobs. Each entry requires a job lookup."""
 
 _ACTIONS = 50
 """The page size of the audit log."""

@@ -108,7 +108,7 @@ def job_details(job: StoredJob | FailedJob, description: Description) -> dict[st
 
 
 def job_explanation(job: StoredJob | FailedJob, sentence: str) -> dict[str, Any]:
-    """Serialize a job, including the explanation of its state and its history."""
+    """Serialize a job, including its history and a sentence that explains its state."""
     return {
         "id": job.envelope.id,
         "name": job.envelope.name,
@@ -177,7 +177,7 @@ def queue(read: QueueStatus) -> dict[str, Any]:
 
 
 def rates(read: QueueRates) -> dict[str, Any]:
-    """Serialize the number of jobs that enter and leave a queue per minute."""
+    """Serialize the per-minute rates at which jobs enter and leave a queue."""
     return {
         "in_a_minute": None if read.added is None else round(read.added, 1),
         "out_a_minute": round(read.ended, 1),
@@ -207,7 +207,7 @@ def finding(found: Finding) -> dict[str, Any]:
 
 
 def stopping(stop: StopRequest | None) -> dict[str, str]:
-    """Return who asked to stop a running job. The result is empty if there is no stop request."""
+    """Serialize the operator who asked to stop a running job. Return an empty dict if there is no stop request."""
     return {} if stop is None else {"stopped_by": stop.by}
 
 
@@ -276,7 +276,7 @@ def timestamps(job: StoredJob | FailedJob) -> dict[str, float | None]:
 
 
 def state_text(job: StoredJob | FailedJob, now: float, stop: StopRequest | None = None) -> str:
-    """Describe a job's state with the most relevant time, such as ``due in 5 min``."""
+    """Describe a job's state and its most relevant time, for example ``due in 5 min``."""
     if isinstance(job, FailedJob):
         return f"failed {relative(job.failed_at, now)}"
     if stop is not None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-# Findings that mean jobs are lost, failing or not running. Root causes rank above their symptoms.
+# The kinds of findings that mean jobs are lost, failing or not running. Root causes rank above their symptoms.
 _URGENT = {
     "store": "The store needs attention",
     "unserved-queue": "A queue has no workers",
@@ -63,7 +63,10 @@ class Finding:
 
 
 def worst_first(findings: Iterable[Finding]) -> list[Finding]:
-    """Sort runtime findings with store problems first, then by urgency, number of affected jobs, and kind."""
+    """Sort runtime findings by severity.
+
+    Store problems come first. The rest are ordered by urgency, number of affected jobs, and kind.
+    """
     return sorted(
         findings, key=lambda one: (one.kind != "store", not one.is_urgent, -one.affected, KINDS.index(one.kind))
     )

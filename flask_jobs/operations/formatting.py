@@ -5,7 +5,7 @@ from __future__ import annotations
 from .. import clock
 
 _FIRST, _LAST = -62_135_596_800.0, 253_402_300_799.0
-"""The first second of the year 1 and the last second of the year 9999, the limits of `datetime`."""
+"""The range of timestamps that `datetime` supports, from year 1 to year 9999."""
 
 
 def short(seconds: float) -> str:

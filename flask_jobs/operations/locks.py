@@ -18,14 +18,17 @@ from ..middleware.rate_limited import RateLimited
 from .notes.audit_log import Action, record_action
 
 SUPERVISOR = "supervisor"
-"""The job id under which the leader holds its lock."""
+"""The placeholder job id that the leading supervisor uses to hold the leader election lock."""
 
 _PAGE = 1_000
 
 
 @dataclass(frozen=True, slots=True)
 class LockStatus:
-    """A held lock slot. `key` is in readable form if it can be recovered. `job` is None if the holder has finished."""
+    """An occupied slot of a lock.
+
+    `key` is the original, unhashed key if it can be recovered. `job` is None if the lock's holder has finished.
+    """
 
     key: str
     hold: Hold
@@ -34,7 +37,7 @@ class LockStatus:
 
 @dataclass(frozen=True, slots=True)
 class TurnStatus:
-    """A job that is waiting for a rate limit. `key` is in readable form if it can be recovered from the job."""
+    """A job that is waiting for a rate limit. `key` is the original, unhashed key if it can be recovered."""
 
     key: str
     turn: BookedTurn
@@ -48,7 +51,7 @@ def lock_connection(state: AppState) -> str:
 
 
 def inspectable_store(bound: BoundConnection) -> InspectableStore:
-    """Return the store of the driver, or raise `CapabilityMissing`."""
+    """Return the driver's lock store. Raise `CapabilityMissing` if the store cannot be inspected."""
     if isinstance(store := bound.require(KeepsLocks, "show locks and limits").store, InspectableStore):
         return store
     raise CapabilityMissing(f"The connection {bound.name!r} cannot show locks and limits.")
@@ -56,7 +59,7 @@ def inspectable_store(bound: BoundConnection) -> InspectableStore:
 
 def read_locks(bound: BoundConnection, *, after: tuple[str, int] = ("", -1), limit: int = 50) -> list[LockStatus]:
     """Return a page of held locks. `after` is the ``(key, place)`` of the last `hold` on the previous page."""
-    # Read one extra, because the leader election lock is filtered out.
+    # Read one extra row, because the leader election lock is filtered out.
     holds = inspectable_store(bound).holds(after=after, limit=limit + 1)
     held_by_jobs = [hold for hold in holds if hold.job_id != SUPERVISOR][:limit]
     found = [(hold, _find(bound, hold.job_id)) for hold in held_by_jobs]
@@ -71,12 +74,12 @@ def read_turns(bound: BoundConnection, *, limit: int = 50) -> list[TurnStatus]:
 
 
 def find_locks(bound: BoundConnection, key: str) -> list[LockStatus]:
-    """Return the held slots of the lock with this key, given in readable or stored form."""
+    """Return the occupied slots of a lock. `key` may be the displayed key or the stored key."""
     if HIDDEN in key:
         return list(_find_redacted(bound, key))
     slots: list[LockStatus] = []
     for stored in dict.fromkeys((key, stored_key(key))) if key else ():
-        # The slots of a key are listed consecutively.
+        # The store lists all slots of a lock consecutively.
         page = inspectable_store(bound).holds(after=(stored, -1), limit=_PAGE)
         holds = [hold for hold in page if hold.key == stored]
         jobs = [_find(bound, hold.job_id) for hold in holds]
@@ -89,9 +92,9 @@ def find_locks(bound: BoundConnection, key: str) -> list[LockStatus]:
 def free_locks(
     bound: BoundConnection, locks: Sequence[LockStatus], *, by: str | None = None, why: str = ""
 ) -> list[LockStatus]:
-    """Release these slots on behalf of their holders, and return the slots that were still held.
+    """Forcibly release these lock slots, and return the slots that had not already been released.
 
-    If a holder is still running, another job may then run concurrently with it.
+    If the job holding a slot is still running, another job may then run concurrently with it.
     """
     store = inspectable_store(bound)
     freed = [lock for lock in locks if store.free(lock.hold)]
@@ -111,7 +114,7 @@ def _find(bound: BoundConnection, job_id: str) -> StoredJob | None:
 
 
 def _find_redacted(bound: BoundConnection, key: str) -> Iterator[LockStatus]:
-    """Yield the locks that are displayed under this redacted key. The key ends with the holder's job id."""
+    """Yield the locks that match a redacted key. A redacted key ends with the id of the job holding the lock."""
     store, after = inspectable_store(bound), ("", -1)
     while page := store.holds(after=after, limit=_PAGE):
         for hold in page:
@@ -145,7 +148,7 @@ def _readable(state: AppState, key: str, job: StoredJob | None) -> str:
 
 
 def _keys_of(state: AppState, job: Job) -> Iterator[str]:
-    """Yield the keys of the locks and limits that the job needs."""
+    """Yield the keys of the job's concurrency limits and rate limits."""
     for each in job.middleware():
         if isinstance(each, ConcurrencyLimit):
             yield each.lock_key(state.registry.name_of(job))

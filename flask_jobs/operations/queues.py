@@ -20,7 +20,7 @@ from .notes.queue_sizes import QueueRates, measure_queues
 from .notes.stats import OTHERS, Stats
 
 UNSERVED_AFTER = 60.0
-"""The latency in seconds at which a queue without workers raises an alert. Allows time for a worker to restart."""
+"""The latency in seconds at which a queue without workers raises an alert. The delay gives workers time to restart."""
 
 DRAINING_AFTER = 3.0
 """The latency in seconds at which a queue raises an alert if all of its workers are shutting down."""
@@ -31,7 +31,7 @@ PAUSED_AFTER = 3_600.0
 # Minimum similarity of a suggested queue name, from 0 to 1. "hihg" and "high" score 0.75.
 _MIN_SIMILARITY = 0.7
 
-# How many ready jobs are read to find the oldest. They are sorted by id, so delayed jobs are not in due order.
+# How many ready jobs to read when looking for the oldest. Jobs are sorted by id, which may differ from due order.
 _READ_JOBS = 20
 
 
@@ -50,11 +50,11 @@ class Pause:
 class QueueStatus:
     """The state of one queue.
 
-    `waiting` is the latency in seconds since the oldest job became due, or 0. `is_served` indicates whether a live
+    `waiting` is the latency: the seconds since the oldest job became due, or 0. `is_served` indicates whether a live
     worker serves the queue, and is None if the driver cannot tell. `paused_until` is None for an indefinite pause.
-    `paused_by` says who paused the queue and why, if known. `has_paused_workers` means that all its workers are paused.
-    `has_draining_workers` means that some are finishing their last jobs. If the queue has no workers, `similar` is a
-    served queue with a similar name.
+    `paused_by` says who paused the queue and why, if known. `has_paused_workers` is true if all of the queue's workers
+    are paused, and `has_draining_workers` if some are finishing their last jobs. If the queue has no workers, `similar`
+    suggests a similarly named queue that does.
     """
 
     name: str
@@ -75,9 +75,9 @@ def read_queues(
     supervisors: Sequence[SupervisorReport] = (),
     levels: Mapping[float, Mapping[str, Sizes]] | None = None,
 ) -> list[QueueStatus]:
-    """Read every queue that has jobs or workers, is paused, or is listed in `also`, sorted by name.
+    """Read every queue that has jobs or workers, is paused, or is listed in `also`. The result is sorted by name.
 
-    Pass `recent_queue_sizes()` as `levels` if it is already loaded.
+    If the result of `recent_queue_sizes()` is already available, pass it as `levels`.
     """
     return _read(driver, sorted({*driver.queues(), *also, *served_queues(supervisors)}), supervisors, levels)
 
@@ -115,7 +115,7 @@ def _read(
 
 
 def read_pauses(driver: Driver) -> Mapping[str, Pause]:
-    """Return the paused queues, each with who paused it and why."""
+    """Return the paused queues, including who paused each queue and why."""
     paused = driver.paused() if isinstance(driver, Pausable) else {}
     actions = latest_pauses(driver) if paused else {}
     return {queue: Pause(until, _paused_by(actions.get(queue))) for queue, until in paused.items()}
@@ -186,17 +186,17 @@ def active_queues(minutes: Mapping[float, Stats]) -> set[str]:
 
 
 def served_queues(supervisors: Sequence[SupervisorReport]) -> set[str]:
-    """Return the queues that these supervisors serve, ignoring silent and draining supervisors."""
+    """Return the queues that these supervisors serve, ignoring unresponsive and draining supervisors."""
     return {queue for report in supervisors if not (report.is_silent or report.is_draining) for queue in report.queues}
 
 
 def similar_served_queue(driver: Driver, queue: str) -> str | None:
-    """Return the served queue whose name `queue` is probably a misspelling of."""
+    """Suggest a correction for a possibly misspelt queue name, choosing among the queues that have workers."""
     return similar_queue(queue, served_queues(read_heartbeats(driver)))
 
 
 def similar_queue(queue: str, known: Collection[str]) -> str | None:
-    """Return the known queue that was probably intended. Names that differ only in digits do not count as typos."""
+    """Return the closest match for a misspelt queue name. Names that differ only in digits do not count as typos."""
     others = [name for name in known if _without_digits(name) != _without_digits(queue)]
     return next(iter(difflib.get_close_matches(queue, others, n=1, cutoff=_MIN_SIMILARITY)), None)
 
@@ -226,7 +226,7 @@ def _longest_wait(driver: Inspectable, queue: str) -> float:
 
 
 def _due_since(job: StoredJob) -> float:
-    """Return when a ready job became due, which is when its lease or delay expired or when it was last queued."""
+    """Return when a ready job became due. This is the expiry of its lease or delay, or the time it was last queued."""
     if job.leased_until is not None:
         return job.leased_until
     if job.due is not None:

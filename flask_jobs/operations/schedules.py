@@ -59,7 +59,7 @@ class ScheduleStatus:
 
     @property
     def due_since(self) -> int | None:
-        """The tick that is due but has not fired yet, or None."""
+        """The time of the tick that is due but has not fired yet, or None."""
         is_due = self.stored is not None and self.stored.next <= self.now and not self.is_paused
         return self.stored.next if is_due and self.stored is not None else None
 
@@ -109,7 +109,10 @@ def _read_notes(driver: Driver, now: float | None) -> tuple[float, Mapping[str, 
 
 
 def check_schedules(statuses: Sequence[ScheduleStatus], *, has_workers: bool = False) -> Iterator[Finding]:
-    """Yield alerts for declared schedules that are not firing. `has_workers` includes workers that run older code."""
+    """Yield alerts for declared schedules that are not firing.
+
+    `has_workers` indicates whether any workers are running, even if they run older code.
+    """
     for status in statuses:
         stored, name, title = status.stored, status.name, f"Schedule {status.name} did not run"
         if status.schedule is None or status.is_paused:
@@ -130,7 +133,7 @@ def check_schedules(statuses: Sequence[ScheduleStatus], *, has_workers: bool = F
 
 
 def _find_recent_gap(ticks: Sequence[Tick], now: float) -> tuple[int, int] | None:
-    """Return the first missed tick and the tick at which runs resumed, unless the job was run manually since."""
+    """Return the start and end of a recent series of missed ticks, unless the job has since been run manually."""
     for later, tick in pairwise(reversed(ticks)):
         if later.result is TickResult.RUN_NOW or (later is not ticks[-1] and now - later.at > _REPORT_GAPS_FOR):
             break
@@ -177,14 +180,14 @@ def check_cron_steps(state: AppState) -> Iterator[Finding]:
 
 
 def read_outcomes(driver: Driver, statuses: Iterable[ScheduleStatus], *, last: int) -> Mapping[Tick, str]:
-    """Return a short description of the outcome of each schedule's `last` most recent ticks."""
+    """Describe the outcomes of recent ticks. `last` is the number of ticks to include per schedule."""
     ticks = [tick for status in statuses for tick in status.last[:last]]
     states = _read_states(driver, {tick.job_id for tick in ticks if tick.job_id and tick.result not in _WITHOUT_JOB})
     return {tick: _WITHOUT_JOB.get(tick.result) or states.get(tick.job_id or "", "ended") for tick in ticks}
 
 
 def record_failed_runs(driver: Driver, failed_ids: Collection[str]) -> None:
-    """Remember which of these failed jobs were scheduled runs, because the jobs themselves may be deleted."""
+    """Record which of these failed jobs were scheduled runs, so that the outcome is known after they are deleted."""
     _, notes = _read_notes(driver, clock.now())
     schedules = filter(None, (StoredSchedule.load(note.text) for note in notes.values()))
     runs = {tick.job_id for stored in schedules for tick in stored.ticks if tick.job_id}.intersection(failed_ids)
@@ -219,8 +222,8 @@ def run_schedule(bound: BoundConnection, name: str, *, by: str | None = None) ->
 def pause_schedule(bound: BoundConnection, name: str, *, paused: bool, by: str | None = None, why: str = "") -> bool:
     """Pause or resume a schedule, and return whether it changed. Ticks that fall due during a pause are skipped.
 
-    Resuming also restarts a schedule that is waiting because the clock was set back. `by` is the operator, for the
-    audit log.
+    If the schedule is stalled because the clock was set back, resuming restarts it. `by` is the operator, for the audit
+    log.
     """
     driver = bound.require(KeepsSchedules)
     has_changed = False
@@ -250,7 +253,7 @@ def pause_schedule(bound: BoundConnection, name: str, *, paused: bool, by: str |
 
 
 def _timing(schedule: Schedule | None, stored: StoredSchedule | None, zone: str) -> Timing | None:
-    """Return the effective timing. The stored timing may be unparsable if a newer release wrote it."""
+    """Return the stored timing, falling back to the declared timing. A newer release may store an unparsable timing."""
     if stored is not None:
         with suppress(InvalidArgument):
             return Timing.parse(stored.timing)
@@ -269,7 +272,7 @@ def _declared(state: AppState, connection: str, name: str) -> Schedule:
 
 
 def _read_states(driver: Driver, job_ids: Collection[str]) -> Mapping[str, str]:
-    """Return the state of each of these jobs that is still stored or has failed."""
+    """Map job ids to their states, omitting jobs that are neither stored nor known to have failed."""
     if not job_ids or not isinstance(driver, Inspectable):
         return dict.fromkeys(job_ids, "dispatched")
     states = {note.key: "failed" for note in NoteStore(driver).newest(FAILED_RUNS, limit=FAILED_RUNS.keep)}
