@@ -29,9 +29,9 @@ MAX_JOBS = 64
 """The maximum number of jobs that one thread can record at a time."""
 
 TIMER_STOPPED = -1.0
-"""The `limit` of a running job whose timer has stopped."""
+"""The value of `Running.limit` once the job's timer has stopped."""
 
-# The header, by offsets from the start of the memory.
+# Header fields, as offsets from the start of the memory.
 
 MAGIC = b"slate-1\0"
 
@@ -41,7 +41,7 @@ STATUS, STOP_REASON, FLAGS, DRAIN_REASON, HOOK_CALLS, HELD_BACK = 8, 9, 10, 11, 
 
 COUNT = struct.Struct("<I")
 
-# The section of a thread, by offsets from its start.
+# Fields of a thread's section, as offsets from the start of the section.
 
 SECTION_SIZE = 2 * 32_768 + 4_096
 
@@ -62,7 +62,7 @@ CHECKSUM = struct.Struct("<I")
 BACKENDS_SIZE = 1_024
 """The bytes reserved for one thread's database backends, stored as a checksum and null-terminated text."""
 
-# A record, by offsets from its start.
+# Record fields, as offsets from the start of the record.
 
 RECORD = struct.Struct("<IIHI")
 
@@ -84,7 +84,7 @@ def checksum(body: bytes | bytearray) -> int:
 
 
 def with_checksum(body: bytes) -> bytes:
-    """Return the field with its checksum in front."""
+    """Return the field prefixed with its checksum."""
     return CHECKSUM.pack(checksum(body)) + body
 
 
@@ -145,7 +145,7 @@ class HeldEntry:
 
 @dataclass(frozen=True, slots=True)
 class Running:
-    """The running attempt, with its job's position in the pop, start time, time limit and options.
+    """The running attempt: the job's index in its pop, and its start time, time limit and options.
 
     `limit` counts from `began`, on the monotonic clock that all processes of a host share. It is 0 if there is no
     limit, and `TIMER_STOPPED` once middleware and `handle()` have returned. `options` is the input for
@@ -189,7 +189,7 @@ class ThreadView:
 
     @property
     def running_job(self) -> HeldEntry | None:
-        """The job that `running` describes. It may have finished by now."""
+        """The job that the `running` attribute refers to, which may already have finished."""
         if self.running is None or self.running.position >= len(self.held):
             return None
         return self.held[self.running.position]

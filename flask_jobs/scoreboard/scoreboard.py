@@ -67,7 +67,7 @@ class Scoreboard:
         self._memory = memory
         self._threads = threads
         self.messages = MessageRing(memory, _size(threads)) if len(memory) > _size(threads) else None
-        """The worker's messages to its supervisor, or None if the other process's release does not support them."""
+        """The worker's messages to its supervisor, or None if either process runs a release without message support."""
         # The last consistent view of each thread, returned while the thread is writing.
         self._views: dict[int, ThreadView] = {}
         # The last pop of each thread by serial number, so that its JSON is parsed once.
@@ -112,7 +112,9 @@ class Scoreboard:
         self._memory[STATUS] = ProcessStatus.LEAVING
 
     def draining(self, reason: int) -> None:
-        """Record that one thread has stopped and the rest are finishing. `reason` is the `StopReason` index."""
+        """Record that one thread has stopped and the others are finishing their jobs. `reason` is a `StopReason`
+        index.
+        """
         self._memory[DRAIN_REASON] = reason + 1
 
     def is_held_back(self, number: int) -> bool:
@@ -120,7 +122,7 @@ class Scoreboard:
         return bool(number and number + COUNT.unpack_from(self._memory, HELD_BACK)[0] >= self._threads)
 
     def count_hook_call(self) -> None:
-        """Count one requested call of `failed()`."""
+        """Record that the worker has called a requested `failed()` hook."""
         self._memory[HOOK_CALLS : HOOK_CALLS + COUNT.size] = COUNT.pack(self.hook_calls + 1)
 
     def has_flag(self, flag: ControlFlag) -> bool:
@@ -143,7 +145,7 @@ class Scoreboard:
         self._memory[HELD_BACK : HELD_BACK + COUNT.size] = COUNT.pack(threads)
 
     def record_renewal(self, view: ThreadView, sent: float) -> None:
-        """Tell the worker that the store confirmed a renewal of this view's jobs, sent at time `sent`."""
+        """Tell the worker that this thread's leases were renewed. `sent` is the time when the renewal was sent."""
         at = HEADER_SIZE + view.number * SECTION_SIZE + RENEWED
         for copy in (0, 1):
             start = at + copy * RENEWAL.size
@@ -217,7 +219,7 @@ class Scoreboard:
         )
 
     def _pop(self, number: int, record: int) -> PopRecord | None:
-        """Read the jobs of the thread's last pop. Return None if the thread is writing them."""
+        """Read the jobs that the thread last popped. Return None if a write is in progress."""
         stored_sum, serial, _, length = RECORD.unpack_from(self._memory, record)
         known = self._pops.get(number)
         if known is not None and known[0] == serial:

@@ -61,7 +61,7 @@ class NullWriter:
         """Record that the worker has started running application code."""
 
     def job_entered(self, position: int) -> None:
-        """Record that the worker has started the job at this position in the pop."""
+        """Record that the worker has started the job at this index among the popped jobs."""
 
     def timer_started(self, limit: float, options: str) -> None:
         """Record that the current job's timer has started."""
@@ -70,7 +70,7 @@ class NullWriter:
         """Record that the worker is calling the current job's `handle()`."""
 
     def limit_changed(self, seconds: float) -> None:
-        """Record the time limit of a further call for the current job, such as `failed()`. 0 means no limit."""
+        """Record the time limit of a follow-up call for the current job, such as `failed()`. 0 means no limit."""
 
     def timer_stopped(self) -> None:
         """Record that the current job's time limit no longer applies."""
@@ -85,7 +85,7 @@ class NullWriter:
         """Record that the worker is no longer running application code."""
 
     def leases_renewed(self, sent: float) -> None:
-        """Record that the store confirmed the renewal that the worker sent at time `sent`."""
+        """Record a confirmed lease renewal. `sent` is the time when the worker sent the renewal."""
 
     def not_fetching(self) -> None:
         """Record that the worker skipped a fetch because it is paused or has reached its job limit."""
@@ -95,7 +95,7 @@ class NullWriter:
 
     @property
     def supervisor_renewed_at(self) -> float:
-        """When the supervisor sent its last confirmed renewal of all this thread's jobs, or `-inf` if it never did."""
+        """The time when the supervisor last renewed all of this thread's leases, or `-inf` if it never has."""
         return float("-inf")
 
 

@@ -31,8 +31,8 @@ SCALE_DOWN_AFTER = 60
 # Seconds between backlog checks while all threads are busy.
 _POLL_INTERVAL = 1.0
 
-# Seconds between heartbeat reads, and before the first read, when there is a process limit across all hosts. The
-# initial delay lets supervisors that started at the same time send their heartbeats.
+# The interval between heartbeat reads, and the initial delay, in seconds. They apply if processes are limited across
+# hosts. The delay gives supervisors that started together time to send their heartbeats.
 _READ_HEARTBEATS_EVERY, _READ_HEARTBEATS_AFTER = 5.0, 3.0
 
 
@@ -136,7 +136,7 @@ class Autoscaler:
             self._is_polling = False
 
     def _read_peers(self) -> Peers:
-        """Read the heartbeats. Unnamed pools are peers if they serve the same queues."""
+        """Find peers in the heartbeats. Unnamed pools are peers if they serve the same queues."""
         work, total = (self._settings.name, self._settings.worker.queues), self._rules.total
         others = [
             report
@@ -168,7 +168,7 @@ class Autoscaler:
         return peers.share(desired_processes(combined, backlogs, busy_threads, threads=self._settings.threads))
 
     def _backlogs(self, rules: PoolRules, held: Sequence[HeldEntry]) -> list[Backlog]:
-        """Count each queue's due jobs, up to the number that would require the whole pool."""
+        """Count each queue's due jobs, stopping at the number that would saturate the pool."""
         driver, names = self._driver, defaultdict[str, list[str]](list)
         for job in held:
             names[job.queue].append(job.name)

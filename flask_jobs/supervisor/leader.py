@@ -1,4 +1,4 @@
-"""Leader election, and the maintenance tasks that one supervisor per connection performs."""
+"""Leader election, and the maintenance tasks performed by each connection's leader."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from ..operations.notes.stats import roll_up
 from ..scheduling.scheduler import expire_removed
 
 ROUND_EVERY = 10.0
-"""Seconds between rounds. An alert must fire within 15 seconds, and its data may reach the store 3 seconds late."""
+"""Seconds between maintenance rounds. Alerts must fire within 15 seconds, and their data may be 3 seconds late."""
 
 
 # The name of the leader lock, and the seconds until a different supervisor can take it over.
@@ -57,10 +57,10 @@ _STATUS_VALID_FOR = 3 * ROUND_EVERY
 
 
 class LeaderElection(RunsPeriodically):
-    """Competes for the leader lock, and runs the tasks once per round while holding the lock.
+    """Competes for the leader lock, and runs the tasks periodically while holding it.
 
-    After an error, which is logged, the rest of the round is skipped. The leader calls `last` on exit, even if no round
-    has run yet.
+    If a task raises, the error is logged and the remaining tasks are skipped until the next round. The leader calls
+    `last` on exit, even if no round has run yet.
     """
 
     def __init__(
@@ -117,7 +117,7 @@ class LeaderTasks:
         return self._status if clock.monotonic() < self._status_expires else None
 
     def join_election(self) -> AbstractContextManager[object]:
-        """Within the block, run the tasks that the driver supports whenever this supervisor is the leader."""
+        """Join the leader election during the `with` block. While elected, run the tasks that the driver supports."""
         bound, driver = self._bound, self._bound.driver
         if not (isinstance(driver, KeepsNotes) and isinstance(driver, KeepsLocks)):
             return nullcontext()
@@ -153,7 +153,7 @@ class LeaderTasks:
 
 
 class FindingWatch:
-    """Sends a signal when an alert opens or closes. Open alerts are stored, so a new leader does not repeat them."""
+    """Sends a signal when an alert fires or resolves. Alerts are stored so that a new leader does not resend them."""
 
     def __init__(self, driver: KeepsNotes, events: ConnectionEvents, read: Callable[[], Sequence[Finding]]) -> None:
         self._driver = driver

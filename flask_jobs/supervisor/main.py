@@ -51,7 +51,7 @@ logger = logging.getLogger(__name__)
 # Seconds between checks for a restart request.
 _CHECK_RESTART_EVERY = 2.0
 
-# Seconds between checks for a restart request from an earlier release's `flask jobs restart`.
+# Seconds between checks for restart requests made by earlier releases of `flask jobs restart`.
 _CHECK_OLD_RESTART_EVERY = 10.0
 
 
@@ -191,7 +191,7 @@ def _run_standalone_worker(bound: BoundConnection, settings: WorkSettings) -> in
 def _queue_heartbeat(
     bound: BoundConnection, settings: WorkSettings, is_serving: Callable[[], bool]
 ) -> AbstractContextManager[object]:
-    """Mark the queues as served, if the driver supports it."""
+    """Return a heartbeat that marks the queues as having a worker, if the driver supports it."""
     driver = bound.driver
     return (
         QueueHeartbeat(driver.store, settings.worker.queues, is_serving)
@@ -211,7 +211,7 @@ def _recorder(bound: BoundConnection) -> Recorder | None:
 
 
 def _restart_request(bound: BoundConnection, every: float = _CHECK_RESTART_EVERY) -> Callable[[], StopReason | None]:
-    """Return a function that polls for restart requests made from now on, if the driver supports them."""
+    """Return a function that polls for new restart requests, if the driver supports them."""
     driver = bound.driver
     if not isinstance(driver, KeepsLocks):
         return lambda: None

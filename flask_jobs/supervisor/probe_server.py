@@ -28,7 +28,7 @@ _TOUCH_EVERY, _TOUCH_AGAIN_AFTER = 2.0, 30.0
 
 
 class ProbeServer:
-    """Within the block, serves the paths in `pages` over HTTP from a background thread.
+    """A context manager that serves the paths in `pages` over HTTP from a background thread.
 
     The pages are rendered in that thread, so they must not block.
     """
@@ -97,7 +97,7 @@ class ProbeServer:
 
 @contextmanager
 def serve_probes(probes: Probes, listener: socket.socket | None, heartbeat: Path | None) -> Iterator[None]:
-    """Within the block, serve probes on the socket. Touch the heartbeat file while workers fetch or run jobs."""
+    """Serve probes during the `with` block, and touch the heartbeat file while workers fetch or run jobs."""
     pages = {
         "/live": probes.live,
         "/ready": probes.ready,

@@ -21,7 +21,7 @@ STORE_WITHIN = 30.0
 """Seconds without a response from the store after which a supervisor is not ready."""
 
 FETCH_WITHIN = 10.0
-"""Seconds beyond `--sleep` by which a worker's next fetch may be late."""
+"""How long a worker's next fetch may be overdue, in seconds, in addition to `--sleep`."""
 
 # Seconds between reads of the scoreboards.
 _POLL_INTERVAL = 1.0
@@ -65,7 +65,7 @@ class Probes:
         self._responded_at = clock.monotonic()
 
     def record_round(self, slots: Sequence[ProcessSlot], rules: HealthRules, *, is_stopping: bool) -> None:
-        """Record an iteration of the supervisor's loop and, once a second, the state of the workers."""
+        """Record an iteration of the supervisor's loop. Also record the state of the workers once per second."""
         self._last_round_at = now = clock.monotonic()
         if now >= self._polled_at + _POLL_INTERVAL:
             self._polled_at = now
@@ -114,7 +114,7 @@ class Probes:
 
     def _poll_workers(self, slots: Sequence[ProcessSlot], rules: HealthRules, *, is_stopping: bool) -> None:
         self.desired_processes = sum(not (slot.is_closed or slot.is_inactive) for slot in slots)
-        # A worker that is due to start gets the same timeout as one that is due to fetch.
+        # A worker that has yet to start gets the same timeout as a worker that has yet to fetch.
         before, now = self._workers.active_at, clock.monotonic()
         active_at: dict[tuple[int, int], float] = {}
         pausing = []

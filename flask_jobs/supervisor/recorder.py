@@ -33,17 +33,17 @@ _MAX_FAILED_IDS = 10_000
 
 
 class Recorder(RunsPeriodically):
-    """Records attempts in a background thread.
+    """Records job attempts in a background thread.
 
-    Finished jobs are retained for `keep_finished` seconds, or not at all if it is 0. If `keep_fields` is set, their
-    bodies are retained too.
+    Finished jobs are retained for `keep_finished` seconds, and 0 disables retention. If `keep_fields` is set, their
+    serialized arguments are retained too.
     """
 
     def __init__(
         self, driver: KeepsNotes, *, host: str, keep_finished: float = 3_600.0, keep_fields: bool = False
     ) -> None:
         self.totals = Stats()
-        """The stats since the start of this supervisor."""
+        """The cumulative statistics since this supervisor started."""
         self._driver = driver
         # The pid would not be unique, because an earlier supervisor may have had the same one.
         self._source = new_id()
@@ -126,7 +126,7 @@ class Recorder(RunsPeriodically):
         self._minutes.clear()
 
     def _write(self) -> None:
-        """Write the pending notes. The write is idempotent, so it is retried after an error."""
+        """Write the pending notes to the store. The write is idempotent, so it is safe to retry after an error."""
         while self._unwritten:
             with suppress(SchemaMissing):  # already reported at startup
                 self._driver.write_notes(self._unwritten[:PORTION])

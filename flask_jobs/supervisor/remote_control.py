@@ -52,7 +52,7 @@ class RemoteControl:
         self._applied: set[tuple[str, float]] = set()
         # Per-worker overrides of `is_paused`, by pid.
         self._paused_workers: dict[int, bool] = {}
-        # Maps each receipt to the monotonic time when its job was told to stop.
+        # Maps a job's receipt to the monotonic time when the job was told to stop.
         self._stopped_at: dict[str, float] = {}
 
     def read(self) -> bool:
@@ -94,7 +94,9 @@ class RemoteControl:
         return self._paused_workers.get(process.pid, self.is_paused)
 
     def stop_jobs(self, process: WorkerProcess, *, grace: float) -> bool:
-        """Tell the worker to interrupt jobs that operators have stopped. Return True if a job has outlasted `grace`."""
+        """Tell the worker to interrupt jobs that operators have stopped. Return True if one still runs after
+        `grace`.
+        """
         stops, is_late = self._last_result[0].stops, False
         # A requeued prefetched job looks new, so workers would not otherwise check it for a stop request.
         process.announce_stops(stops)

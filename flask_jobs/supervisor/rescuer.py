@@ -45,7 +45,7 @@ logger = logging.getLogger(__name__)
 
 
 class Rescuer:
-    """Rescues the jobs of dead workers, one worker at a time, in a thread that waits out store outages.
+    """Rescues the jobs of dead workers, one worker at a time, in a thread that retries during store outages.
 
     `request_hook` receives the id of each permanently failed job, so that a live worker calls its `failed()`. This
     includes failures that the dead worker stored without calling `failed()`. `reports` sends the job signals, so that a
@@ -95,7 +95,7 @@ class Rescuer:
         return list(self._dead_workers)
 
     def give_up(self) -> None:
-        """Stop trying. Jobs that are not rescued become available when their leases expire."""
+        """Stop rescuing jobs. The remaining jobs become available when their leases expire."""
         self._has_given_up = True
 
     def _run(self) -> None:
@@ -111,7 +111,7 @@ class Rescuer:
             self._dead_workers.remove(dead_worker)
 
     def _next_dead_worker(self) -> DeadWorker | None:
-        """Wait for a dead worker. Return None when pops whose reply was lost are due for recovery."""
+        """Wait for the next dead worker. Return None instead if an unanswered pop is due for recovery."""
         due = self._unanswered_pops.next_due
         try:
             return self._queue.get(timeout=None if due is None else max(0.0, due - clock.monotonic()))
@@ -216,7 +216,7 @@ class Rescuer:
         return Attempt(outcome, options, None, seconds, started_at=started_at), settlement
 
     def _has_finished(self, reservation: Reservation) -> bool:
-        """Whether the worker stored the job's result before it died. Blocks while a commit is in flight."""
+        """Whether the worker stored the job's result before it died. Waits for any commit in progress."""
         if not isinstance(self._driver, KeepsRecords):
             return False
         record = self._driver.claim_record(reservation, create=False)
@@ -242,7 +242,7 @@ class Rescuer:
         self._request_hook(job_id)
 
     def _is_hook_pending(self, job: HeldEntry) -> bool:
-        """Whether this attempt failed permanently, and `failed()` has not been called."""
+        """Whether this attempt failed the job permanently and `failed()` has yet to be called."""
         if not isinstance(self._driver, StoresFailedJobs):
             return False
         failed_job = self._driver.find_failed(job.id)
@@ -276,7 +276,7 @@ class DeadWorker:
 
     @property
     def possibly_missed_hooks(self) -> Sequence[HeldEntry]:
-        """The jobs that the worker may have stored as failed without calling their `failed()`."""
+        """The jobs that the worker may have marked as failed without calling their `failed()` hooks."""
         return [job for view in self.threads for job in view.held if _may_miss_hook(view, job)]
 
     def outcome_of(self, view: ThreadView, job: HeldEntry) -> Outcome | None:
@@ -302,7 +302,7 @@ class DeadWorker:
                 return None
 
     def views(self) -> Sequence[ThreadView]:
-        """Return the final view of each thread. The jobs' leases are renewed until the jobs are settled."""
+        """Return the final snapshot of each thread, so that its leases are renewed until its jobs are settled."""
         return self.threads
 
     def record_renewal(self, view: ThreadView, sent: float, lost: Sequence[HeldEntry]) -> None:
@@ -321,7 +321,7 @@ _IDLE_WORKER_SECONDS = 1.0
 
 
 class HookQueue:
-    """The ids of failed jobs whose `failed()` a worker has yet to call. Any thread may add ids."""
+    """A thread-safe queue of the ids of failed jobs whose `failed()` hooks have yet to be called."""
 
     def __init__(self) -> None:
         self._job_ids: deque[str] = deque()

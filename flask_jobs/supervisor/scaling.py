@@ -20,7 +20,7 @@ _SMOOTHING = 0.05
 # The minimum fraction of a thread that a job is assumed to need.
 _MIN_THREAD_FRACTION = 1e-6
 
-# After this many further runs in the same queue, a run barely affects the average.
+# A run has almost no effect on the average once this many newer runs have been recorded for its queue.
 _FORGOTTEN_AFTER = 100
 
 
@@ -38,7 +38,7 @@ class Backlog:
 
     @property
     def max_concurrency(self) -> int:
-        """How many of the jobs can run concurrently. Each unblocked partition has one due or reserved job."""
+        """How many of the jobs can run concurrently. Each unblocked partition counts as one job."""
         return self.jobs + self.reserved
 
 
@@ -122,8 +122,8 @@ class Peers:
     def share_of_free(self, total: int, *, running: int) -> int:
         """Return how many more processes this supervisor may start, in addition to the `running` ones.
 
-        A worker that is finishing its last job still counts. Free capacity is divided between the supervisors that are
-        below their share, so that no two supervisors claim the same slot.
+        Draining workers count as running. Free capacity is divided between the supervisors that are below their share,
+        so that no two supervisors claim the same slot.
         """
         runs = {report.key: len(report.workers) for report in self.others} | {self.own: running}
         missing = {key: max(0, part - runs[key]) for key, part in share(total, self._limits).items()}
@@ -156,8 +156,8 @@ class MeanRunTimes:
     def of_queue(self, queue: str, names: Collection[str] = ()) -> float:
         """Return the expected run time of a job waiting in this queue, in seconds.
 
-        `names` are the jobs most recently fetched from the queue. If some have not run recently, the mean does not
-        reflect them. The same fraction of the waiting jobs is then assumed to be new, and to take one second each.
+        `names` lists the jobs most recently fetched from the queue. Some may have no recent runs, so the mean does not
+        cover them. An equal proportion of the waiting jobs is then assumed to take one second each.
         """
         mean = self._queues.get(queue, UNKNOWN_SECONDS)
         if not names or mean >= UNKNOWN_SECONDS:

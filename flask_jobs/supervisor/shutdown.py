@@ -20,13 +20,14 @@ logger = logging.getLogger(__name__)
 _INTERRUPT_SECONDS = 3.0
 
 LAST_RESCUE_SECONDS = 10.0
-"""How long an immediate stop waits for the rescuer, in seconds."""
+"""How long an immediate shutdown waits for dead workers' jobs to be rescued, in seconds."""
 
 
 class Shutdown:
     """The reason, progress and exit code of the command's shutdown.
 
-    `processes` returns the running workers. `grace` is how many seconds their jobs get after a stop signal.
+    `processes` returns the running workers. `grace` is the time, in seconds, that jobs get to finish after a stop
+    signal.
     """
 
     def __init__(

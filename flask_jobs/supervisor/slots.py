@@ -65,11 +65,11 @@ class ProcessSlot:
         return [process for process in (*self.draining, self.process) if process is not None]
 
     def draining_threads(self) -> list[ThreadView]:
-        """Read the busy threads of draining processes. For each, one thread of `process` is kept from fetching."""
+        """Return the busy threads of draining processes. Each one keeps a thread of `process` from fetching."""
         return [view for process in self.draining for view in process.views() if view.has_work]
 
     def views(self) -> list[ThreadView]:
-        """Read the threads that run or fetch jobs in this slot."""
+        """Return a snapshot of each thread that runs or fetches jobs in this slot."""
         current, draining = [] if self.process is None else self.process.views(), self.draining_threads()
         return current[: max(1, len(current) - len(draining))] + draining
 
@@ -86,7 +86,7 @@ class ProcessSlot:
 
 
 def next_restart(*, stop_reason: StopReason | None, was_ready: bool, lived: float, had_work: bool) -> Restart:
-    """Decide when to replace a process that ran for `lived` seconds. `stop_reason` is None if not recorded."""
+    """Decide when to replace a process that ran for `lived` seconds. `stop_reason` is None if it is unknown."""
     if stop_reason is None:
         is_likely_healthy = was_ready and (had_work or lived >= _MIN_UPTIME)
         return Restart.IMMEDIATELY if is_likely_healthy else Restart.LATER
@@ -158,9 +158,9 @@ class WorkerStarter:
                 slot.schedule(Restart.IMMEDIATELY, clock.monotonic())
 
     def count_failed_start(self, process: WorkerProcess, *, has_exited: bool) -> None:
-        """Count a failed start. Stop the command if the first worker exited by itself, or too many starts failed.
+        """Count a failed start, and stop the command if the first worker exited or too many starts have failed.
 
-        `has_exited` is false for a process that was killed by a signal, which may start successfully next time.
+        `has_exited` is false if the process was killed by a signal, in which case the next start may succeed.
         """
         # Processes that started at the same time and died together count once.
         if process.started_at < self._last_failed_start:
@@ -183,7 +183,7 @@ class WorkerStarter:
         self._shutdown.begin(StopReason.SIGNAL, grace=self._settings.grace)
 
     def _handle_spawn_error(self, slot: ProcessSlot, error: Exception) -> None:
-        """Log the first error of a series. Stop the command if no worker is left and retrying does not help."""
+        """Log the first of consecutive spawn errors. Stop the command if no workers remain and retrying is futile."""
         is_system_error = isinstance(
             error, OSError | MemoryError
         )  # out of memory, processes or files; may be temporary

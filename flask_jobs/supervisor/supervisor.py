@@ -60,7 +60,7 @@ STORE_POLL_INTERVAL = 2.0
 # How long the supervisor waits, in seconds, for rescued jobs and `failed()` hooks when no worker is left.
 RESCUE_SECONDS = 30.0
 
-# Seconds for the rescuer's final try after the wait for the store has timed out, in case the store has recovered.
+# How long the rescuer's final attempt may take, in seconds. It runs after a timeout, in case the store has recovered.
 _LAST_TRY_SECONDS = 1.0
 
 
@@ -234,7 +234,7 @@ class Supervisor:
             self._starter.start_if_due(slot)
 
     def _replace_if_draining(self, slot: ProcessSlot, process: WorkerProcess) -> None:
-        """Free the slot of a process that is finishing its last jobs, so that its idle threads are replaced now."""
+        """Free the slot of a draining process, so that a replacement can start without waiting for its last jobs."""
         reason = process.drain_reason
         if reason not in _REPLACED_WHILE_DRAINING or self._shutdown.reason is not None or slot.is_inactive:
             return
@@ -346,7 +346,7 @@ class Supervisor:
         self._starter.record_ready()
 
     def _stop_if_requested(self) -> None:
-        """Begin a shutdown on a signal, a stored request or a time limit. Advance a shutdown that is in progress."""
+        """Begin a shutdown if a signal, stop request or time limit calls for one, or advance the current shutdown."""
         now, max_time = clock.monotonic(), self._settings.worker.max_time
         # A signal also puts a deadline on a shutdown that was waiting indefinitely for running jobs.
         if self._signals.stops and self._shutdown.reason in _WITHOUT_GRACE:
@@ -388,7 +388,7 @@ class Supervisor:
             self._reports.call(lambda: self._connection_events.workers_resumed(queues))
 
     def _is_finished(self) -> bool:
-        """Whether no worker is running or due to start, and all rescues have finished or timed out."""
+        """Whether no worker is running or due to start, and all job recovery has finished or timed out."""
         if self._processes() or not (self._shutdown.reason is not None or self._needs_no_more_workers):
             return False
         self._without_workers_since = min(self._without_workers_since, clock.monotonic())
@@ -399,7 +399,7 @@ class Supervisor:
 
     @property
     def _needs_no_more_workers(self) -> bool:
-        """Whether none of the exited workers will be replaced."""
+        """Whether at least one slot is closed and no slot needs a worker."""
         is_any_closed = any(slot.is_closed for slot in self._slots)
         return is_any_closed and all(slot.is_closed or slot.is_inactive for slot in self._slots)
 
@@ -421,7 +421,7 @@ class Supervisor:
             _warn("failed() was not called for %d failed job(s): no workers remained.", len(self._hook_queue))
 
     def _lease_holders(self) -> list[LeaseHolder]:
-        """Return the live and dead workers whose leases must be renewed. Suspended processes lose their leases."""
+        """Return the workers, live or dead, whose leases must be renewed. Suspended processes are excluded."""
         return [*(process for process in self._processes() if not process.is_suspended), *self._rescuer.dead_workers]
 
 

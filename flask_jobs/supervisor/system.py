@@ -128,7 +128,7 @@ class OomKillCounter:
         self._count = self._read()
 
     def has_increased(self) -> bool:
-        """Whether the kernel has killed a process since the last call."""
+        """Whether the kernel's out-of-memory killer has killed a process since the last call."""
         before, self._count = self._count, self._read()
         return self._count > before
 

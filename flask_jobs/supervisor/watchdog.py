@@ -22,7 +22,7 @@ class KillReason(Enum):
     STOPPED_JOB = "a job did not end when an operator stopped it"
 
 
-# Extra seconds for code that runs around a job, so that the code's own timeouts expire first.
+# Extra seconds for the code that runs before and after a job, so that its own timeouts expire first.
 _EXTRA_SECONDS = 5.0
 
 
@@ -43,11 +43,11 @@ class HealthRules:
 
     @property
     def margin(self) -> float:
-        """How long before a lease expires the worker is killed, so that two attempts never overlap."""
+        """The safety margin between killing a worker and its lease expiring, so that attempts never overlap."""
         return safety_margin(self.retry_after)
 
     def limit_around(self, job: HeldEntry | None) -> float:
-        """Return the time limit for code around the job, such as loading it. This is longer than the job's limit."""
+        """Return the time limit for setup and cleanup, such as loading the job. It exceeds the job's own limit."""
         limits = [self.timeout, self.timeout if job is None else self.timeouts.get(job.name, self.timeout)]
         return max(limits) + _EXTRA_SECONDS if all(limits) else math.inf
 
@@ -72,7 +72,7 @@ class Observation:
 def reason_to_kill(seen: Observation, rules: HealthRules) -> KillReason | None:
     """Return the reason to kill this thread's process, or None if the thread is healthy."""
     view, now = seen.view, seen.now
-    # Unless it is suspended, a worker settles its finished jobs itself, and detects when a settlement is too late.
+    # Finished jobs need a lease only if the worker is suspended. Otherwise it settles them and detects expiry itself.
     needs_lease = bool(view.unsettled) if seen.is_suspended else view.is_busy and view.current_job is not None
     if needs_lease and (seen.has_lost_lease or now >= seen.lease_began + rules.retry_after - rules.margin):
         return KillReason.LEASE

@@ -119,7 +119,7 @@ class WorkerProcess:
 
     @property
     def stop_reason(self) -> StopReason | None:
-        """The stop reason that the worker recorded, or None if there is none or the supervisor killed the worker."""
+        """The stop reason that the worker recorded, if any. Always None if the supervisor killed the worker."""
         if self.kill_reason is not None or self.scoreboard.status is not ProcessStatus.LEAVING:
             return None
         return list(StopReason)[self.scoreboard.stop_reason]
@@ -225,7 +225,7 @@ class WorkerProcess:
         return True
 
     def stop_job(self, job: HeldEntry, by: str) -> None:
-        """Ask the worker to interrupt this job. If the pipe is full or closed, the process has to be killed instead."""
+        """Ask the worker to interrupt this job. If the pipe is full or closed, the worker must be killed instead."""
         self.stopped[job.receipt] = by
         with contextlib.suppress(OSError):
             os.write(self._pipe, stop_request(job.receipt, by))
@@ -239,7 +239,7 @@ class WorkerProcess:
 
     @property
     def pending_hooks(self) -> deque[str]:
-        """The ids of jobs whose `failed()` the worker was asked to call, and has not called yet."""
+        """The ids of jobs whose `failed()` hooks were requested from the worker but have not been called yet."""
         while self._requested_hooks and self._hook_calls < self.scoreboard.hook_calls:
             self._requested_hooks.popleft()
             self._hook_calls += 1

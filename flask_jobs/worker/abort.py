@@ -29,7 +29,7 @@ _BLOCKED_AFTER = 0.25
 class AbortingTimer:
     """Wraps the timer of a worker thread, and cleans up after each call that the timer interrupts.
 
-    The job's own `finally` blocks run first, unless the thread is blocked by the statement or subprocess itself.
+    The job's `finally` blocks run before the cleanup, unless the thread is blocked on an SQL statement or subprocess.
     """
 
     def __init__(self, timer: JobTimer, statements: StatementCanceller, scoreboard: NullWriter) -> None:
@@ -42,7 +42,7 @@ class AbortingTimer:
         timer.on_interrupt = self._on_interrupt
 
     def __call__(self, limit: float, body: Callable[[], None], *, grace: float = 0) -> None:
-        """Call `body` under the timer."""
+        """Call `body`, and interrupt it if it exceeds the time limit."""
         self._began = clock.monotonic()
         try:
             self._timer(limit, body, grace=grace)

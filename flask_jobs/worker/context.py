@@ -33,7 +33,7 @@ class JobBudget:
 
     @property
     def is_spent(self) -> bool:
-        """Whether the budget is exhausted. A worker may still return unused jobs to it."""
+        """Whether the budget is currently exhausted. Workers may still give back jobs that they did not run."""
         return self._left <= 0
 
     def take(self, count: int) -> int:
@@ -51,7 +51,7 @@ class JobBudget:
             self._left += unused
 
     def count_run(self) -> None:
-        """Count a job that was taken from the budget and has run."""
+        """Record that a job taken from the budget has run."""
         with self._lock:
             self.jobs += 1
 
@@ -63,8 +63,8 @@ class WorkerContext:
     memory use. The signal handler calls `on_stop_signal` for each stop signal.
 
     The worker records its jobs on `scoreboard`, and their outcomes in the optional `attempt_log`. `hook_requests` holds
-    the ids of failed jobs whose `failed()` the worker must call. `stop_requests` maps the receipt of each job to stop
-    to the operator who requested the stop.
+    the ids of failed jobs whose `failed()` the worker must call. `stop_requests` maps a job's receipt to the operator
+    who asked to stop it.
     """
 
     def __init__(

@@ -38,7 +38,7 @@ class FetchRequest:
     """One worker's request to store `settlements` and reserve up to `limit` jobs.
 
     `announce` is called with the pop's token before the pop is sent. `alone` keeps the request out of shared fetches.
-    It is set after a failed fetch, which this request may have caused.
+    It is set after a fetch fails, in case this request caused the failure.
     """
 
     settlements: Sequence[Settlement]
@@ -52,7 +52,7 @@ class FetchRequest:
 
 @dataclass(frozen=True, slots=True)
 class FetchResult:
-    """One worker's share of a fetch. `other_ids` are the jobs of the same pop that went to other workers."""
+    """One worker's share of a fetch. `other_ids` identifies the jobs that the same pop gave to other workers."""
 
     settled: Settled
     popped: Popped
@@ -161,7 +161,7 @@ class Fetcher:
         return results
 
     def _shares(self, requests: Sequence[FetchRequest], reservations: Sequence[Reservation]) -> list[list[Reservation]]:
-        """Give each job to the worker with the least expected run time."""
+        """Distribute the jobs, assigning each to the worker with the least expected work so far."""
         shares: list[list[Reservation]] = [[] for _ in requests]
         loads = [(0.0, number) for number in range(len(requests))]
         for reservation in reservations:
@@ -188,8 +188,8 @@ class _SharedFetch:
 class QueueOrder:
     """The order in which each fetch polls the queues.
 
-    With shares, the queues take turns being polled first, and the remaining queues keep their order. Each queue thus
-    gets its share of the fetches while all queues have jobs, and no fetch is wasted on an empty queue.
+    If the queues are weighted (`shares`), they take turns being polled first, and the remaining queues keep their
+    order. Busy queues thus get fetches in proportion to their weights, and no fetch is wasted on an empty queue.
     """
 
     def __init__(self, queues: Sequence[str], shares: Sequence[int] = ()) -> None:

@@ -78,7 +78,7 @@ class LeaseRenewer:
         self._thread.start()
 
     def hold(self, reservations: Sequence[Reservation], *, sent: float) -> list[HeldJob]:
-        """Renew these reservations from now on. `sent` is when their pop was sent, on the monotonic clock."""
+        """Start renewing these reservations. `sent` is the monotonic time when they were requested from the store."""
         ends, renewed_until = sent + self._retry_after, self._renewed_until
         held = [
             HeldJob(reservation, ends, position=position, renewed_until=renewed_until)
@@ -135,7 +135,7 @@ _STOP_TIMEOUT = 5.0
 
 
 def _renewal_thread(renew: Callable[[], None], *, lease: float, at_once: bool = False) -> PeriodicThread:
-    """Return a thread that calls `renew` three times every `lease` seconds, and sooner after an error."""
+    """Return a thread that calls `renew` three times per lease period, and retries sooner after an error."""
     every = lease / _RENEWALS
     return PeriodicThread(
         renew,
@@ -148,7 +148,7 @@ def _renewal_thread(renew: Callable[[], None], *, lease: float, at_once: bool = 
 
 
 class LeaseHolder(Protocol):
-    """A worker process that holds jobs. A dead process counts until its jobs are settled."""
+    """A worker process that holds jobs. A dead process remains a holder until its jobs are settled."""
 
     def views(self) -> Sequence[ThreadView]:
         """Return a snapshot of each thread's jobs."""
@@ -161,9 +161,9 @@ class LeaseHolder(Protocol):
 
 
 class ProcessLeaseRenewer(RunsPeriodically):
-    """Renews the leases of the holders' unsettled jobs from a background thread.
+    """Renews the leases of worker processes' unsettled jobs from a background thread.
 
-    `holders` is called before each renewal, and omits holders whose leases should expire.
+    `holders` is called before each renewal to list the processes. It omits any whose leases should expire.
     """
 
     _stop_timeout = _STOP_TIMEOUT
@@ -185,6 +185,6 @@ class ProcessLeaseRenewer(RunsPeriodically):
 
 
 def reservation_of(job: HeldEntry) -> Reservation:
-    """Return a reservation that identifies the job to a driver, without the job's body."""
+    """Build a reservation that identifies the job to a driver but omits the payload."""
     envelope = Envelope(job.id, job.name, job.queue, body="")
     return Reservation(envelope, Counters(attempts=job.attempt), job.receipt, now=0.0, pushed_at=0.0)

@@ -78,7 +78,7 @@ def create_statement_canceller(bound: BoundConnection) -> StatementCanceller:
 def create_threads(
     bound: BoundConnection, settings: WorkSettings, contexts: Sequence[WorkerContext], fetcher: Fetcher | None = None
 ) -> Iterator[WorkerThreads]:
-    """Set up this process for jobs, and yield its workers."""
+    """Prepare this process to run jobs, and yield its worker threads."""
     statements = create_statement_canceller(bound)
     events, executor = bound.events, bound.state.executor(bound.name)
     make = partial(

@@ -26,7 +26,7 @@ def over_memory_limit(megabytes: float) -> Callable[[], StopReason | None]:
 # A control group that uses more than this fraction of its limit may soon run out of memory.
 _NEARLY_FULL = 0.9
 
-# A process's minimum lifetime in seconds. Without it, a group that is always nearly full would keep restarting workers.
+# A process's minimum lifetime in seconds. It prevents constant restarts in a control group that is always nearly full.
 _MIN_LIFETIME = 60.0
 
 
@@ -42,7 +42,7 @@ def over_fair_share(processes: int) -> Callable[[], StopReason | None]:
         if clock.monotonic() - started_at < _MIN_LIFETIME:
             return None
         limit = _nearly_reached_limit()
-        # The supervisor has loaded the application as well.
+        # Add one for the supervisor, which has also loaded the application.
         is_too_large = limit is not None and memory_share() > _NEARLY_FULL * limit / (processes + 1)
         return StopReason.MEMORY if is_too_large else None
 
@@ -50,14 +50,14 @@ def over_fair_share(processes: int) -> Callable[[], StopReason | None]:
 
 
 def memory_used() -> int:
-    """Return this process's resident memory in bytes. Falls back to the peak if the system reports nothing else."""
+    """Return this process's resident memory in bytes, or its peak usage if the current value is unavailable."""
     if (resident := memory_of("self")) is not None:
         return resident
     return read_peak_memory() or 0
 
 
 def memory_of(pid: int | str) -> int | None:
-    """Return the resident memory of a process in bytes; None if it has exited, or the system does not report it."""
+    """Return a process's resident memory in bytes, or None if it has exited or the value is unavailable."""
     try:
         with open(f"/proc/{pid}/statm", "rb") as statm:
             return int(statm.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
@@ -77,7 +77,7 @@ def memory_share() -> int:
 
 
 def _nearly_reached_limit() -> int | None:
-    """Return the memory limit in bytes of a control group of this process that is nearly full. Requires cgroup v2."""
+    """Return the memory limit, in bytes, of an enclosing control group that is nearly full. Requires cgroup v2."""
     for group in _control_groups():
         limits = [int(text) for text in (_read(group, "memory.max"), _read(group, "memory.high")) if text.isdecimal()]
         if limits and _unreclaimable_memory(group) > _NEARLY_FULL * min(limits):
@@ -86,7 +86,7 @@ def _nearly_reached_limit() -> int | None:
 
 
 def _unreclaimable_memory(group: Path) -> int:
-    """Return the group's usage excluding the page cache, which the kernel drops under memory pressure."""
+    """Return the control group's memory usage, excluding the page cache, which the kernel can reclaim."""
     used = int(_read(group, "memory.current") or 0)
     lines = [line.split() for line in _read(group, "memory.stat").splitlines()]
     return used - sum(int(line[1]) for line in lines if line[0] in ("active_file", "inactive_file"))
@@ -97,7 +97,7 @@ CONTROL_GROUPS = Path("/sys/fs/cgroup")
 
 
 def read_control_group(name: str) -> str:
-    """Return the stripped contents of a file in this process's control group; empty if it does not exist."""
+    """Read and strip a file in this process's control group. Return an empty string if the file is missing."""
     return next((_read(group, name) for group in _control_groups()), "")
 
 

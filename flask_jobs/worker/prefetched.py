@@ -64,7 +64,7 @@ class PrefetchBuffer:
             return held_job
 
     def on_job_finished(self) -> None:
-        """Record that the job returned by `next` has finished. The worker settles it."""
+        """Record that the job returned by `next` has finished. Settling the job is left to the worker."""
         with self._watchdog.lock:
             self._is_job_running = False
 
@@ -74,11 +74,11 @@ class PrefetchBuffer:
         self._discard()
 
     def return_later(self, token: str, *, keep: Collection[str] | None = None) -> None:
-        """Mark this pop's jobs for requeueing, except those in `keep`. `keep` is None if the pop's reply was lost."""
+        """Mark this pop's jobs for requeueing, except the ids in `keep`. Pass None if the pop's reply was lost."""
         self._lost = token, None if keep is None else set(keep)
 
     def return_jobs(self) -> None:
-        """Return lost and discarded jobs to the queue. If the store is unavailable, the next call tries again."""
+        """Requeue discarded jobs and the jobs of failed pops. If the store is unavailable, the next call retries."""
         for token in self._unanswered.take_due():
             self._driver.recover(token)
         if self._lost is None:
@@ -196,9 +196,9 @@ _RECOVER_AGAIN = (1.0, 10.0)
 
 
 class UnansweredPops:
-    """Pops whose reply was lost.
+    """Tracks pops whose reply was lost.
 
-    The server may still reserve jobs for them, so those jobs are returned again 1 and 10 seconds later.
+    The server may still execute such a pop late, so its jobs are requeued again after 1 and 10 seconds.
     """
 
     def __init__(self) -> None:

@@ -95,8 +95,8 @@ def stop_request(receipt: str, by: str) -> bytes:
 class SupervisorPipe:
     """Reads the supervisor's requests, and detects when the supervisor has exited.
 
-    `hook_requests` holds the ids of jobs whose `failed()` must be called. `stop_requests` maps the receipt of each job
-    to stop to the requesting operator. Jobs that must not start are listed by id, with an empty operator name.
+    `hook_requests` holds the ids of jobs whose `failed()` must be called. `stop_requests` maps a job's receipt to the
+    operator who asked to stop it. Jobs that must not start are keyed by id instead, with an empty operator name.
     """
 
     def __init__(self, descriptor: int) -> None:
@@ -201,7 +201,7 @@ class SupervisedContext(WorkerContext):
 
 
 class SupervisedProcess:
-    """A supervised worker process. Reports its readiness and stop reason, and briefly outlives a dead supervisor.
+    """A supervised worker process. Reports its readiness and stop reason, and shuts down if its supervisor dies.
 
     `grace` is how many seconds a running job may continue after the supervisor exits.
     """
@@ -219,7 +219,9 @@ class SupervisedProcess:
         is_paused: Callable[[], bool],
         keep_fields: bool = False,
     ) -> Sequence[WorkerContext]:
-        """Return one context per thread. With `keep_fields`, finished jobs' bodies are sent to the supervisor."""
+        """Return one context per thread. If `keep_fields` is set, finished jobs' payloads are sent to the
+        supervisor.
+        """
         ring = self._scoreboard.messages
         attempt_log = None if ring is None else AttemptLog(ring.write, keep_fields=keep_fields)
         return [

@@ -42,7 +42,7 @@ _IDENTIFY = {
 
 
 class HeldConnections:
-    """The connections that one worker thread has checked out. `publish` receives their backends after each change."""
+    """The connections that a worker thread has checked out. Each change is reported to the `publish` callback."""
 
     def __init__(self, publish: Callable[[str], None]) -> None:
         self.backends: dict[ConnectionPoolEntry, str] = {}
@@ -63,9 +63,10 @@ class HeldConnections:
 
 
 class StatementCanceller:
-    """Tracks the connections of the app's engines by worker thread, and cancels their statements.
+    """Tracks which worker thread holds each of the app's database connections, and cancels their statements.
 
-    A *backend* is the server's side of a connection, as the text `engine:id:fingerprint`. It is empty if unknown.
+    A *backend* is the server's side of a connection. It is identified by the string `engine:id:fingerprint`, which is
+    empty if the backend is unknown.
     """
 
     def __init__(self, engines: Sequence[sa.Engine] = (), context: ContextFactory = nullcontext) -> None:
@@ -76,7 +77,7 @@ class StatementCanceller:
 
     @contextmanager
     def listening(self) -> Iterator[None]:
-        """Within the block, listen for the engines' pool events."""
+        """Listen for the engines' pool events during the `with` block."""
         with ExitStack() as stack:
             for key, engine in self._engines:
                 from sqlalchemy import event  # an app without engines does not load SQLAlchemy

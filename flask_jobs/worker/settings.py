@@ -1,4 +1,4 @@
-"""The settings of `flask jobs work` and its workers, and the validation of time limits against them."""
+"""The settings of `flask jobs work` and its workers, and checks for conflicting time limits."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ class WorkerSettings:
     - `give_up_after`: stop when the store has been continuously unavailable for this many seconds.
     - `renew`: renew the leases of running jobs.
     - `retry_after`: the lease duration in seconds, unless the driver specifies one.
-    - `prefetch`: how many short jobs one pop may reserve. None: automatic.
-    - `shares`: each queue's relative weight for being polled first. Empty: strict priority order.
+    - `prefetch`: how many short jobs one pop may reserve. None means automatic.
+    - `shares`: each queue's relative weight for being polled first. If empty, priority order is strict.
     """
 
     queues: tuple[str, ...]

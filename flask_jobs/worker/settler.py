@@ -50,7 +50,7 @@ class Settler:
         self._unreported: list[tuple[Sequence[AttemptAndSettlement], Settled]] = []
         self.was_cut_short = False
         self.report_seconds = 0.0
-        """The duration of the last report, in seconds per job."""
+        """How long the most recent outcomes took to report, in seconds per job."""
 
     @property
     def settlements(self) -> Sequence[Settlement]:
@@ -87,7 +87,7 @@ class Settler:
         self._report_unreported()
 
     def settle_once(self) -> None:
-        """Try once to settle all finished jobs. A store too full for new reservations may still accept settlements."""
+        """Try once to settle all finished jobs. This may succeed even if the store is too full to reserve jobs."""
         if self._finished:
             with suppress(ConnectionLost, StoreRefused):
                 self.mark_settled(self._driver.settle(self.settlements))
@@ -103,7 +103,7 @@ class Settler:
             self._finished = []
 
     def mark_settled(self, settled: Settled, *, is_recorded: bool = False) -> None:
-        """Report all finished jobs once the store has replied. Pass `is_recorded` if the scoreboard is up to date."""
+        """Report the outcomes that the store has confirmed. Set `is_recorded` if the scoreboard already shows them."""
         finished, self._finished = self._finished, []
         if finished and not is_recorded:
             self._record_settled(finished)

@@ -29,7 +29,7 @@ def handled_stop_signals() -> list[int]:
 
 
 def is_hangup(number: int) -> bool:
-    """Whether the signal is SIGHUP. A repeated SIGHUP interrupts no job, since both the shell and kernel send one."""
+    """Whether the signal is SIGHUP, which often arrives twice (shell and kernel) and so must not interrupt jobs."""
     return number == getattr(signal, "SIGHUP", None)
 
 
@@ -113,7 +113,7 @@ class PauseSignals:
 
 
 def stop_message(jobs: int, *, grace: float | None = None, why: str = "", again: bool = True) -> str:
-    """Return the log line for a shutdown that waits for `jobs` jobs. Set `again` if a second signal interrupts them."""
+    """Return the log line for a shutdown that is waiting for jobs. Set `again` if a second signal would abort them."""
     limit = "" if grace is None else f"up to {grace:g} s "
     what, them = ("1 running job", "it") if jobs == 1 else (f"{jobs} running jobs", "them")
     hint = f"; a second signal interrupts {them}" if again else ""
@@ -130,7 +130,7 @@ def pause_message(is_paused: bool) -> str:
 
 
 class BusyFlag(NullWriter):
-    """The scoreboard entry of a worker without a supervisor. Records only whether a job is running."""
+    """A minimal scoreboard writer for unsupervised workers. Records only whether a job is running."""
 
     is_busy = False
 
@@ -173,7 +173,7 @@ class SignalReporter:
         self._thread.call(partial(self._report_pause, is_paused))
 
     def close(self) -> None:
-        """Wait a limited time for pending reports, and stop the thread."""
+        """Wait briefly for pending reports, then stop the thread."""
         self._thread.stop(REPORT_SECONDS)
 
     def _report_stop(self, number: int, jobs: int) -> None:

@@ -41,7 +41,7 @@ class StopReason(Enum):
 
     @property
     def description(self) -> str:
-        """The description used in the log. Signal receivers get the enum's value instead, which they may compare."""
+        """The description for the log. Signal receivers get the enum's value instead, which is safe to compare."""
         return _DESCRIPTIONS[self]
 
     @property
@@ -124,7 +124,7 @@ def _is_reached(limit: float | None, value: float) -> bool:
 
 RESTART_KEY = "workers/restart"
 
-# How long a restart mark is kept, in seconds: ten years, longer than any worker runs.
+# How long a restart marker is kept, in seconds. Ten years is longer than any worker runs.
 _MARK_LIFETIME = 10 * 365 * 86_400.0
 
 _MAX_INCREMENT = 1 << 31
@@ -132,17 +132,17 @@ _MAX_INCREMENT = 1 << 31
 
 def request_restart(store: Store) -> None:
     """Ask all workers that are running now to restart. Workers that start later ignore the request."""
-    # The increment is random, so that a new mark differs from one that has expired.
+    # The increment is random, so that a new marker differs from an expired one.
     store.tally(RESTART_KEY, 1 + secrets.randbelow(_MAX_INCREMENT), seconds=_MARK_LIFETIME)
 
 
 def restart_mark(store: Store) -> int:
-    """Return the current restart mark, or 0 if there is none. Each restart request changes the mark."""
+    """Return the current restart marker, or 0 if there is none. Each restart request changes the marker."""
     return store.tally(RESTART_KEY, 0, seconds=_MARK_LIFETIME).count
 
 
 def is_restart_requested(store: Store, since: int) -> bool:
-    """Whether a restart was requested since the mark had the value `since`. An expired mark does not count."""
+    """Whether a restart was requested after the marker `since` was read. An expired marker is not a request."""
     return restart_mark(store) not in (0, since)
 
 
@@ -153,7 +153,7 @@ _POLL_INTERVAL = 1.0
 class ImportedFiles:
     """Tracks the modification times of the modules that this process has imported.
 
-    `with_neighbours` adds the application modules in the same directories, which other processes may have imported.
+    `with_neighbours` also tracks sibling modules of the application, since other processes may have imported them.
     """
 
     def __init__(self, *, with_neighbours: bool = False) -> None:
@@ -161,7 +161,7 @@ class ImportedFiles:
         self._with_neighbours = with_neighbours
 
     def find_change(self) -> str | None:
-        """Return a file that has changed since the last call, or since it was imported; None if there is none."""
+        """Return a file that has changed since the last call or since it was imported, or None if none has."""
         found, files = None, set(_module_files())
         if self._with_neighbours:
             files |= _neighbours(files)

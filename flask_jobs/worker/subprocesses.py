@@ -20,7 +20,7 @@ THIS_THREAD_ONLY = 0x2000_0000
 
 @dataclass(frozen=True, slots=True)
 class Process:
-    """An entry in the process table. `started`, in clock ticks since boot, distinguishes reused pids."""
+    """A process table entry. `started` is the start time in clock ticks since boot, used to detect pid reuse."""
 
     pid: int
     parent: int
@@ -33,7 +33,7 @@ def list_processes() -> list[Process]:
 
 
 def find_process_trees(parent: int, *, since: float) -> dict[int, list[Process]]:
-    """Return the process tree of each child that `parent` started after the monotonic time `since`, keyed by pid."""
+    """Return the process trees of the children of `parent` started after `since` (monotonic), keyed by pid."""
     processes = list_processes() if hasattr(time, "clock_gettime") and hasattr(time, "CLOCK_BOOTTIME") else []
     if not processes:
         return {}

@@ -63,7 +63,7 @@ class WorkerThreads:
         return self._result()
 
     def check_stop_requests(self) -> None:
-        """Stop the running job if there is a stop request for it. Safe to call from any thread."""
+        """Interrupt the running job if an operator has asked to stop it. Safe to call from any thread."""
         if self._single is not None:  # multiple threads are checked on every tick anyway
             signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGALRM)
 

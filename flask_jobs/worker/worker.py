@@ -120,7 +120,7 @@ class Worker:
         self._leases.take_over_leases()
 
     def run(self) -> StopReason:
-        """Fetch and run jobs until there is a reason to stop, and return the reason. A worker runs only once."""
+        """Fetch and run jobs until there is a reason to stop, and return the reason. Call this only once."""
         self._started_at = clock.monotonic()
         self._on_start()
         with self._timer, self._leases, self._signals, shared_event_loop():
@@ -222,7 +222,7 @@ class Worker:
             self._run_job(held_job)
 
     def _must_not_start(self) -> bool:
-        """Whether prefetched jobs must not start. Other stop reasons wait until the buffer is empty."""
+        """Whether prefetched jobs must not start. Less urgent stop reasons take effect once the buffer is empty."""
         return self.is_stopping or self._needs_new_process or self._context.must_not_start()
 
     def _run_job(self, held_job: HeldJob) -> None:
@@ -253,7 +253,7 @@ class Worker:
             self._settler.settle()
 
     def _stopped_by(self) -> str | None:
-        """Return who asked to stop the running job, if anyone."""
+        """Return the operator who asked to stop the running job, if any."""
         receipt = self._running_receipt
         return None if receipt is None else self._context.stop_requests.get(receipt)
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 
 def own_command_line(*words: str) -> Sequence[str] | None:
-    """Return the command that reruns this program, or None if it lacks `words`, as when invoked from code."""
+    """Return the command that reruns this program, or None if its arguments do not contain `words`."""
     arguments = sys.orig_argv[1:]
     if not arguments or arguments[0] == "-" or not _contains_in_order(sys.argv[1:], words):
         return None
@@ -24,13 +24,13 @@ def _contains_in_order(arguments: Sequence[str], words: Sequence[str]) -> bool:
 
 _directories: list[str] = []
 
-with contextlib.suppress(OSError):  # the directory was removed: a worker then starts where this process is
+with contextlib.suppress(OSError):  # if the directory was removed, workers start in the current one
     # Read when the commands are imported, before the application can change it.
     _directories.append(os.getcwd())
 
 
 def initial_directory() -> str | None:
-    """Return the directory in which this program was started; None if it does not exist any more."""
+    """Return the directory in which this program was started, or None if it no longer exists."""
     return next((directory for directory in _directories if os.path.isdir(directory)), None)
 
 
@@ -43,7 +43,7 @@ def _read_environment() -> Mapping[str, str]:
     return {**os.environ, **initial}
 
 
-# Read on import, because a program that sets its process title overwrites what the system has kept.
+# Read on import, because setting the process title overwrites the kernel's copy of the environment.
 _environment = _read_environment()
 
 

@@ -1,7 +1,7 @@
 """Forks the first worker before the application is loaded, to avoid importing the library twice.
 
-The child waits for its handle, then loads the application like any other worker. It exits silently if the supervisor
-fails first.
+The child waits for a `SupervisorHandle`, then loads the application like any other worker. It exits silently if the
+supervisor fails first.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ class EarlyWorker:
 
     def import_module(self, name: str) -> None:
         """Have the child import a module concurrently with the supervisor."""
-        with suppress(OSError):  # it is gone, which `begin` notices
+        with suppress(OSError):  # the child has exited, which `begin` detects
             self._connection.send(name.encode())
 
     def begin(self, handle: SupervisorHandle) -> ForkedProcess | None:
-        """Start the worker with this handle. Return None if the child has exited."""
+        """Start the worker by sending it its `SupervisorHandle`. Return None if the child has exited."""
         process = ForkedProcess(self._pid)
         with self._connection:
             try:
@@ -43,7 +43,7 @@ class EarlyWorker:
     def discard(self) -> None:
         """Kill the unused child."""
         self._connection.close()
-        with suppress(ChildProcessError):  # other code has waited for any child, and the number may be another's
+        with suppress(ChildProcessError):  # other code has reaped the child, and its pid may have been reused
             if os.waitpid(self._pid, os.WNOHANG) == (0, 0):
                 os.kill(self._pid, signal.SIGKILL)
                 os.waitpid(self._pid, 0)
@@ -70,19 +70,19 @@ def discard_early_worker() -> None:
 
 
 def fork_early_worker() -> None:
-    """Fork the worker. In the child, this returns once its handle is in the environment.
+    """Fork the first worker. In the child, this blocks until the `SupervisorHandle` is in the environment.
 
     The caller must ensure that there are no threads or open connections.
     """
     flush_streams()
-    # Signals to all processes of a service must not end the new one before its supervisor watches it.
+    # Block signals, so that a service-wide signal cannot kill the child before the supervisor is monitoring it.
     before = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
     try:
         connection, served = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         with served:
             pid = os.fork()
             if pid:
-                with suppress(OSError):  # it has done so itself
+                with suppress(OSError):  # the child has already done this
                     os.setpgid(pid, pid)
                 _waiting.append(EarlyWorker(pid, connection))
             else:
@@ -107,14 +107,14 @@ def _wait_for_handle(connection: socket.socket, served: socket.socket) -> None:
             os._exit(0)
         renew_random_state()
         os.environ[VARIABLE] = str(SupervisorHandle.parse(request.decode()).with_descriptors(descriptors))
-    except BaseException:  # never go on as a second supervisor
+    except BaseException:  # the child must never continue as a second supervisor
         os._exit(1)
 
 
 def _close_inherited_files() -> None:
     """Close descriptors inherited from the supervisor's parent, such as a lock file."""
     for descriptor in map(int, os.listdir("/proc/self/fd")):
-        with suppress(OSError):  # the one that has listed the folder is closed
+        with suppress(OSError):  # the descriptor used to list the directory is already closed
             # Files that Python itself opens are not inheritable.
             if descriptor > 2 and os.get_inheritable(descriptor):
                 os.close(descriptor)

@@ -1,4 +1,4 @@
-"""Keeps forked workers from sharing state: resets what it can, and reports the rest."""
+"""Keeps forked workers from sharing state. Resets inherited state where possible, and reports the rest."""
 
 from __future__ import annotations
 
@@ -19,20 +19,20 @@ _SQLITE = b"SQLite format 3\0"
 
 
 def close_idle_connections() -> None:
-    """Close the connections that SQLAlchemy keeps after a use, such as `create_all()`. They open again when needed."""
+    """Close SQLAlchemy's idle pooled connections, such as those left by `create_all()`. They reopen on demand."""
     if "sqlalchemy" not in sys.modules:
         return
     from sqlalchemy import Engine
     from sqlalchemy.pool import QueuePool
 
     for found in gc.get_objects():
-        # A pool of another class may hold a database in memory, which would end with its connection.
+        # Other pool classes may hold an in-memory database, which would be lost if its connection were closed.
         if issubclass(type(found), Engine) and isinstance(found.pool, QueuePool):
             found.dispose()
 
 
 def reopen_files() -> None:
-    """Give this forked process its own position in each file that is open for reading or appending."""
+    """Reopen files that are open for reading or appending, so that this forked process has its own offsets."""
     for descriptor in _list_descriptors():
         if _can_reopen(descriptor):
             copy = os.open(f"/proc/self/fd/{descriptor}", _read_flags(descriptor) & (os.O_ACCMODE | os.O_APPEND))
@@ -43,7 +43,7 @@ def reopen_files() -> None:
 
 
 def find_obstacles(own: Collection[int] = ()) -> Iterator[str]:
-    """Name the threads and connections that a fork would break. `own` are the library's file descriptors."""
+    """Describe the threads and connections that a fork would break, ignoring the file descriptors in `own`."""
     threads = [thread for thread in threading.enumerate() if thread is not threading.current_thread()]
     for thread in threads:
         yield f"the thread {thread.name!r}"
@@ -52,7 +52,7 @@ def find_obstacles(own: Collection[int] = ()) -> Iterator[str]:
     for descriptor, path in _list_opened_files(own):
         if path.startswith("socket:"):
             with socket.socket(fileno=os.dup(descriptor)) as connection:
-                # Datagrams, such as those of syslog and statsd, do not mix.
+                # Datagram sockets (syslog, statsd) are safe to share, because messages do not interleave.
                 if connection.type is not socket.SOCK_DGRAM:
                     yield _describe(connection)
         elif _is_sqlite(descriptor):
@@ -60,7 +60,7 @@ def find_obstacles(own: Collection[int] = ()) -> Iterator[str]:
 
 
 def find_shared_resources(own: Collection[int] = ()) -> Iterator[str]:
-    """Name the pipes, writable files and memory that forked processes would share, which the app may intend."""
+    """Describe the pipes, writable files and memory that forks would share. The sharing may be intentional."""
     for descriptor, path in _list_opened_files(own):
         mode = os.fstat(descriptor).st_mode
         if not (stat.S_ISSOCK(mode) or stat.S_ISCHR(mode) or _can_reopen(descriptor) or _is_log(descriptor)):
@@ -71,7 +71,7 @@ def find_shared_resources(own: Collection[int] = ()) -> Iterator[str]:
 
 
 def _list_opened_files(own: Collection[int]) -> list[tuple[int, str]]:
-    # Python closes on exec what it opens. The others are older than this program, such as a log of systemd.
+    # Python opens files with close-on-exec. Other descriptors were inherited, such as systemd's log.
     opened = [number for number in _list_descriptors() if number not in own and not os.get_inheritable(number)]
     return [(number, os.readlink(f"/proc/self/fd/{number}")) for number in opened]
 
@@ -96,7 +96,7 @@ def _can_reopen(descriptor: int) -> bool:
 
 
 def _is_log(descriptor: int) -> bool:
-    """Whether this is standard output, standard error or the file of a log handler, which workers may share."""
+    """Whether the descriptor is stdout, stderr or a log handler's file, all of which are safe to share."""
     handlers = [found for found in gc.get_objects() if issubclass(type(found), logging.StreamHandler)]
     for stream in (sys.stdout, sys.stderr, *(getattr(handler, "stream", None) for handler in handlers)):
         with suppress(OSError, ValueError, AttributeError):
@@ -106,10 +106,10 @@ def _is_log(descriptor: int) -> bool:
 
 
 def _native_threads() -> Iterator[str]:
-    """Yield the names of native threads that their libraries do not stop before a fork."""
+    """Yield the names of native threads that are not automatically stopped before a fork."""
     if len(os.listdir("/proc/self/task")) == 1:
         return
-    # Before a fork OpenBLAS, for one, ends its threads, and starts them when they are needed again.
+    # Some libraries, such as OpenBLAS, stop their threads before a fork and restart them on demand.
     pid = os.fork()
     if pid == 0:
         os._exit(0)
@@ -152,7 +152,7 @@ def flush_streams() -> None:
 
 
 def detach_from_parent() -> None:
-    """Give up stdin and systemd's environment variables, which belong to the supervisor."""
+    """Detach from stdin and unset systemd's environment variables, since both belong to the supervisor."""
     for name in SYSTEMD_VARIABLES:
         os.environ.pop(name, None)
     devnull = os.open(os.devnull, os.O_RDONLY)

@@ -25,15 +25,15 @@ from .fork_safety import detach_from_parent, flush_streams, renew_random_state, 
 logger = logging.getLogger(__name__)
 
 FORK_SERVER_VARIABLE = "_TEMPLATE_OF_FLASK_JOBS"
-"""The environment variable with the socket on which a new worker should spawn a fork server."""
+"""The environment variable that asks a new worker to spawn a fork server, and specifies the socket to use."""
 
-# How long the supervisor waits for a forked worker, in seconds. A fork takes some milliseconds.
+# How long the supervisor waits for a forked worker, in seconds. A fork takes a few milliseconds.
 _PATIENCE = 5.0
 
-# The longest message, in bytes, and the most files in one.
+# The maximum size of a message in bytes, and the maximum number of file descriptors per message.
 _LONGEST, _FILES = 1_024, 8
 
-# `PR_SET_CHILD_SUBREAPER` of Linux.
+# Linux's `PR_SET_CHILD_SUBREAPER`.
 _SET_SUBREAPER = 36
 
 
@@ -64,7 +64,7 @@ class ForkServer:
 
     def __init__(self) -> None:
         self.pid = 0
-        """The process; 0 before it is ready."""
+        """The server's process id, or 0 until the server is ready."""
         self._connection: socket.socket | None = None
 
     def connect(self) -> socket.socket:
@@ -75,7 +75,7 @@ class ForkServer:
 
     @property
     def is_awaited(self) -> bool:
-        """Whether a starting worker has yet to spawn the server."""
+        """Whether the supervisor is still waiting for a new worker to spawn the server."""
         return self._connection is not None and not self.is_ready
 
     @property
@@ -84,7 +84,7 @@ class ForkServer:
         if self._connection is not None and not self.pid:
             with suppress(BlockingIOError):
                 self.pid = _number(self._connection, socket.MSG_DONTWAIT)
-                if not self.pid:  # its process has ended early, or has opened something
+                if not self.pid:  # the worker exited early, or is not safe to fork
                     self.discard()
         return self.pid != 0
 
@@ -97,7 +97,7 @@ class ForkServer:
         """Fork a worker. Return None if the server has exited; raise `OSError` if the fork fails."""
         assert self._connection is not None
         pid = 0
-        with suppress(OSError):  # also if the time is up
+        with suppress(OSError):  # includes timeouts
             self._connection.settimeout(_PATIENCE)
             socket.send_fds(self._connection, [str(handle).encode()], handle.descriptors)
             pid = _number(self._connection)
@@ -123,13 +123,13 @@ def requested_connection(environment: MutableMapping[str, str] = os.environ) -> 
 
 
 def spawn_fork_server(connection: socket.socket, *, release: Callable[[], object]) -> SupervisorHandle | None:
-    """Fork a server for this connection. Returns None in the caller, and the handle in each worker forked later.
+    """Spawn a fork server. Returns None in the caller, and a `SupervisorHandle` in each worker forked later.
 
     `release` runs in the server to close the caller's private files.
     """
     with connection:
         flush_streams()
-        # The collector would write to each object, and the pages would no longer be shared.
+        # The garbage collector would write to every object, so memory pages would no longer be shared.
         gc.collect()
         gc.freeze()
         if _fork():
@@ -139,7 +139,7 @@ def spawn_fork_server(connection: socket.socket, *, release: Callable[[], object
 
 
 def _serve(connection: socket.socket) -> SupervisorHandle:
-    """Fork a worker for each request, and end with the connection. Returns in workers only."""
+    """Fork a worker for each request, and exit when the connection closes. Returns only in the forked workers."""
     # Service managers and terminals signal all processes, and a stopping supervisor may still need a worker.
     before = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
     try:
@@ -152,7 +152,7 @@ def _serve(connection: socket.socket) -> SupervisorHandle:
                 os._exit(0)
             try:
                 pid = _fork()
-            except OSError as error:  # out of memory or processes, which may pass
+            except OSError as error:  # out of memory or processes; may be temporary
                 pid = -(error.errno or errno.EAGAIN)
             if pid == 0:
                 reopen_files()
@@ -160,7 +160,7 @@ def _serve(connection: socket.socket) -> SupervisorHandle:
             for descriptor in descriptors:
                 os.close(descriptor)
             connection.send(str(pid).encode())
-    except BaseException:  # never return into the code of the process that was forked
+    except BaseException:  # never return into the parent's code
         traceback.print_exc()
         os._exit(1)
     signal.pthread_sigmask(signal.SIG_SETMASK, before)
@@ -169,7 +169,7 @@ def _serve(connection: socket.socket) -> SupervisorHandle:
 
 
 def receive_request(connection: socket.socket) -> tuple[bytes, list[int]]:
-    """Receive a serialized handle and its file descriptors. Both are empty if the peer has closed."""
+    """Receive a serialized `SupervisorHandle` and its file descriptors. Both are empty if the peer disconnected."""
     with suppress(ConnectionError):
         request, descriptors, _, _ = socket.recv_fds(connection, _LONGEST, _FILES, socket.MSG_CMSG_CLOEXEC)
         return request, descriptors
@@ -177,7 +177,7 @@ def receive_request(connection: socket.socket) -> tuple[bytes, list[int]]:
 
 
 def _fork() -> int:
-    """Double-fork a process group leader, which the supervisor adopts. Return its pid, or 0 in the new process."""
+    """Double-fork a process group leader for the supervisor to adopt. Return its pid, or 0 in the new process."""
     reading, writing = os.pipe()
     try:
         parent = os.fork()
@@ -189,7 +189,7 @@ def _fork() -> int:
         os.close(writing)
         writing = -1
         answer = os.read(reading, _LONGEST)
-        with suppress(ChildProcessError):  # other code of this process has waited for any child
+        with suppress(ChildProcessError):  # other code in this process has already reaped the child
             os.waitpid(parent, 0)
     finally:
         for descriptor in (reading, writing):
@@ -202,7 +202,7 @@ def _fork() -> int:
 
 
 def _fork_again(writing: int) -> int:
-    """Fork, and write the child's pid or the negated errno."""
+    """Fork, and write the child's pid to the pipe. On failure, write the negated errno instead."""
     try:
         pid = os.fork()
         if pid:
@@ -215,7 +215,7 @@ def _fork_again(writing: int) -> int:
 
 
 def _number(connection: socket.socket, flags: int = 0) -> int:
-    """Receive a number; 0 if the other end is closed."""
+    """Receive an integer, or return 0 if the peer has disconnected."""
     with suppress(ConnectionError):
         return int(connection.recv(_LONGEST, flags) or 0)
     return 0

@@ -14,7 +14,7 @@ logger = logging.getLogger(__name__)
 
 
 def start_fork_server() -> tuple[ForkServer, SupervisorHandle | None]:
-    """Start the fork server. The handle is None in the supervisor, and set in each worker forked later.
+    """Start the fork server. Each worker forked later gets a `SupervisorHandle`, and the supervisor gets None.
 
     Raises `ConfigurationError` if the application has started threads or opened connections.
     """
@@ -39,7 +39,7 @@ def start_fork_server() -> tuple[ForkServer, SupervisorHandle | None]:
 
 
 def renew_fork_server(handle: SupervisorHandle) -> SupervisorHandle:
-    """Spawn a replacement server if the supervisor asked for one. Each process gets its own handle back."""
+    """Spawn a new fork server if the supervisor requested one. Return the calling process's `SupervisorHandle`."""
     connection = requested_connection()
     if connection is None:
         return handle

@@ -24,7 +24,7 @@ def member(batch_id: str, *, key: Key | None = None, queue: str = "default") -> 
 
 
 def batch(size: int = 3, *, allow_failures: bool = False, key: Key | None = None) -> BatchPush:
-    """Build a batch with every callback, on the "callbacks" queue. `key` is the unique key of the first member."""
+    """Build a batch with all callbacks, which use the "callbacks" queue. `key` is the first member's unique key."""
     id_ = new_id()
     callbacks = {
         role: Push(envelope(queue="callbacks", name=name, ties=Ties(batch=id_, is_callback=True)))
@@ -65,7 +65,7 @@ class BatchFixtures(Contract):
 
 
 class PruningContract(BatchFixtures):
-    """Only finished batches that are no longer needed are pruned."""
+    """Tests of pruning, which deletes only finished batches that are no longer needed."""
 
     def test_pruning_keeps_batches_that_are_running_or_have_pending_callbacks(
         self, driver: Driver, batches: RunsBatches, advance: Advance
@@ -93,7 +93,7 @@ class PruningContract(BatchFixtures):
 
         assert [batches.prune_batches(older_than=0, limit=2) for _ in range(3)] == [2, 1, 0]
 
-    def test_a_failed_callback_keeps_its_batch_until_it_is_retried_or_forgotten(
+    def test_a_batch_is_kept_until_its_failed_callback_is_retried_or_deleted(
         self, driver: Driver, batches: RunsBatches
     ) -> None:
         assert isinstance(driver, StoresFailedJobs)
@@ -159,7 +159,7 @@ class PruningContract(BatchFixtures):
         assert self.counts(batches, plan) == (0, 0, 0, 1)
         assert batches.prune_batches(older_than=0) == 1
 
-    def test_after_a_flush_other_members_run_but_the_then_callback_does_not(
+    def test_flushing_a_failed_member_skips_the_then_callback_but_not_other_members(
         self, driver: Driver, batches: RunsBatches
     ) -> None:
         assert isinstance(driver, StoresFailedJobs)
@@ -203,7 +203,7 @@ class RunsBatchesContract(PruningContract):
         ids = [pop_one(driver).envelope.id for _ in range(3)]
         assert ids == [push.envelope.id for push in plan.members]
 
-    def test_acking_a_member_returned_by_held_updates_the_batch_counts(
+    def test_batch_counts_are_updated_when_a_held_reservation_is_acked(
         self, driver: Driver, batches: RunsBatches
     ) -> None:
         plan, token = batch(2), new_id()
@@ -282,7 +282,7 @@ class RunsBatchesContract(PruningContract):
         assert self.stored(batches, plan).cancelled_at is not None
         assert self.called_back(driver) == ["shop.finally"]
 
-    def test_an_allowed_failure_skips_the_then_callback_without_cancelling(
+    def test_an_allowed_failure_skips_the_then_callback_but_does_not_cancel_the_batch(
         self, driver: Driver, batches: RunsBatches
     ) -> None:
         plan = batch(2, allow_failures=True)
@@ -313,9 +313,7 @@ class RunsBatchesContract(PruningContract):
         assert self.counts(batches, plan) == (0, 1, 0, 0)
         assert self.called_back(driver) == ["shop.then"]
 
-    def test_cancelled_cleared_and_forgotten_members_count_as_skipped(
-        self, driver: Driver, batches: RunsBatches
-    ) -> None:
+    def test_cancelled_cleared_and_deleted_members_count_as_skipped(self, driver: Driver, batches: RunsBatches) -> None:
         assert isinstance(driver, StoresFailedJobs)
         plan = batch(4, allow_failures=True)
         batches.push_batch(plan)
@@ -384,7 +382,7 @@ class RunsBatchesContract(PruningContract):
 
         assert self.counts(batches, plan) == (2, 0, 0, 0)
 
-    def test_a_member_with_a_held_unique_key_is_skipped_once_even_if_added_twice(
+    def test_a_member_is_skipped_only_once_if_added_twice_while_its_key_is_held(
         self, driver: Driver, batches: RunsBatches
     ) -> None:
         key = Key("k" * 64, "invoice:7")
@@ -424,7 +422,7 @@ class RunsBatchesContract(PruningContract):
 
         assert [stored.id for stored in [*first, *rest]] == [plan.id for plan in reversed(plans)]
 
-    def test_concurrent_member_acks_push_each_callback_once(
+    def test_each_callback_is_pushed_once_when_members_are_acked_concurrently(
         self, driver: Driver, second: Driver, batches: RunsBatches
     ) -> None:
         for _ in range(5):

@@ -1,4 +1,4 @@
-"""Tests of chains: settling a link atomically pushes the next one."""
+"""Tests of job chains. Settling one job (a link) atomically pushes the next."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ class RunsChainsContract(Contract):
         assert plan.catch is not None
         assert stored.catch == plan.catch.envelope
 
-    def test_acking_a_link_returned_by_held_pushes_the_next_link(self, driver: Driver, chains: RunsChains) -> None:
+    def test_acking_a_held_reservation_pushes_the_next_link(self, driver: Driver, chains: RunsChains) -> None:
         plan, token = chain(2), new_id()
         chains.push_chain(plan)
         popped = pop(driver, token=token).reservations
@@ -108,7 +108,7 @@ class RunsChainsContract(Contract):
 
         assert queues == ["default", "mail", "default"]
 
-    def test_a_link_delay_starts_when_the_previous_link_finishes(
+    def test_the_delay_of_a_link_starts_when_the_previous_link_finishes(
         self, driver: Driver, chains: RunsChains, advance: Advance
     ) -> None:
         plan = chain(2)
@@ -219,7 +219,7 @@ class RunsChainsContract(Contract):
         assert pop(driver).reservations == ()
 
     @pytest.mark.parametrize("how", ["forget", "flush"])
-    def test_forgetting_the_failed_link_deletes_the_chain(self, driver: Driver, chains: RunsChains, how: str) -> None:
+    def test_deleting_the_failed_link_deletes_the_chain(self, driver: Driver, chains: RunsChains, how: str) -> None:
         assert isinstance(driver, StoresFailedJobs)
         plan = chain(2, catch=False)
         chains.push_chain(plan)
@@ -232,7 +232,7 @@ class RunsChainsContract(Contract):
 
         assert chains.chain(plan.id) is None
 
-    def test_a_chain_is_not_stored_if_its_first_links_unique_key_is_held(
+    def test_a_chain_is_not_stored_if_its_first_link_has_a_duplicate_unique_key(
         self, driver: Driver, chains: RunsChains
     ) -> None:
         key = Key("k" * 64, "invoice:7")
@@ -245,7 +245,7 @@ class RunsChainsContract(Contract):
         assert result == Pushed(plan.links[0].envelope.id, stored=False, holder=holder.envelope.id)
         assert chains.chain(plan.id) is None
 
-    def test_the_rest_of_a_chain_is_dropped_if_the_next_links_unique_key_is_held(
+    def test_a_chain_is_dropped_when_its_next_link_has_a_duplicate_unique_key(
         self, driver: Driver, chains: RunsChains
     ) -> None:
         key = Key("k" * 64, "invoice:7")

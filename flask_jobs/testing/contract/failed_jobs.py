@@ -138,7 +138,7 @@ class StoresFailedJobsContract(Contract):
         retried = pop(driver, room=room_for()).reservations
         assert [reservation.envelope.retried_from for reservation in retried] == old
 
-    def test_failed_job_positions_are_never_reused(self, driver: StoresFailedJobs) -> None:
+    def test_the_sequence_numbers_of_failed_jobs_are_never_reused(self, driver: StoresFailedJobs) -> None:
         failed_jobs(driver, 2)
         newest = driver.newest_failed()
         driver.retry_many(new_id, upto=newest)
@@ -157,7 +157,7 @@ class StoresFailedJobsContract(Contract):
         assert [old for old, _ in driver.retry_many(new_id, upto=upto, name="y")] == [of_y]
         assert driver.count_failed() == 1
 
-    def test_a_failed_job_can_be_forgotten(self, driver: StoresFailedJobs) -> None:
+    def test_a_failed_job_can_be_deleted(self, driver: StoresFailedJobs) -> None:
         first, second_ = failed_jobs(driver, 2)
 
         assert [driver.forget(first), driver.forget(first), driver.forget(new_id())] == [True, False, False]
@@ -192,7 +192,7 @@ class StoresFailedJobsContract(Contract):
 
         assert retried == [PORTION, 2, 0]
 
-    def test_flush_by_age_keeps_recent_failures(self, driver: StoresFailedJobs, advance: Advance) -> None:
+    def test_flushing_by_age_keeps_recent_failures(self, driver: StoresFailedJobs, advance: Advance) -> None:
         old = failed_jobs(driver, 2)
         advance(self.delay)
         began = clock.monotonic()
@@ -204,7 +204,7 @@ class StoresFailedJobsContract(Contract):
         assert {job.envelope.id for job in driver.failed()} == set(new)
         assert driver.flush(older_than=self.delay / 2) == 0
 
-    def test_pop_deletes_failed_jobs_older_than_keep_failed(
+    def test_pop_deletes_failed_jobs_after_the_retention_period(
         self, driver: StoresFailedJobs, second: StoresFailedJobs, advance: Advance, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         old = failed_jobs(driver, 2)
@@ -279,7 +279,7 @@ class GroupsFailedJobsContract(StoresFailedJobsContract):
 
     capability = GroupsFailedJobs
 
-    def test_failures_are_grouped_by_name_error_type_and_location_not_message(
+    def test_failures_are_grouped_by_name_error_type_and_location_but_not_by_message(
         self, driver: GroupsFailedJobs, second: GroupsFailedJobs
     ) -> None:
         for number in range(3):
@@ -345,7 +345,7 @@ def fail_with(
 
 
 def group_all(driver: GroupsFailedJobs) -> int:
-    """Assign a cause to every ungrouped failed job, and return how many there were."""
+    """Group all ungrouped failed jobs by cause, and return how many were grouped."""
     total = 0
     while grouped := driver.group_failed(limit=4):
         total += grouped

@@ -21,7 +21,7 @@ class _Tracked(TracksProgress, Inspectable):
 
 
 class TracksProgressContract(Contract):
-    """The progress of running jobs."""
+    """Tests of progress tracking for running jobs."""
 
     capability = TracksProgress
 
@@ -134,7 +134,9 @@ class InspectableContract(Contract):
         assert shown == expected
 
     @pytest.mark.parametrize("delayed", [False, True])
-    def test_a_waiting_job_can_be_cancelled_and_its_id_is_remembered(self, driver: Inspectable, delayed: bool) -> None:
+    def test_a_waiting_job_can_be_cancelled_and_its_id_stays_deduplicated(
+        self, driver: Inspectable, delayed: bool
+    ) -> None:
         sent = Push(envelope(), due=After(self.delay if delayed else 0.0))
         driver.push([sent])
 
@@ -209,7 +211,9 @@ class MeasuresQueuesContract(InspectableContract):
         }
         assert driver.levels_of([], upto=100) == {}
 
-    def test_queue_latency_counts_from_the_earliest_due_time(self, driver: MeasuresQueues, advance: Advance) -> None:
+    def test_queue_latency_is_measured_from_the_earliest_due_time(
+        self, driver: MeasuresQueues, advance: Advance
+    ) -> None:
         driver.push([Push(envelope(), due=After(self.delay))])
         assert driver.levels("default", upto=9).oldest == 0.0
         advance(3 * self.delay)
@@ -273,7 +277,7 @@ class ListsInOrderContract(InspectableContract):
         assert _in_order(driver, state=State.READY, limit=3) == [*jobs["a"], *jobs["b"], *jobs["c"]]
         assert _in_order(driver, queue="none") == []
 
-    def test_paging_continues_after_the_cursor_job_was_popped(self, driver: ListsInOrder) -> None:
+    def test_paging_continues_after_the_job_at_the_cursor_is_popped(self, driver: ListsInOrder) -> None:
         ids = push(driver, 9)
         first = driver.jobs_in_order(state=State.READY, limit=3)
         popped = [pop_one(driver).envelope.id for _ in range(5)]
@@ -325,7 +329,7 @@ class RemembersEndsContract(Contract):
 
         assert driver.ended_at(cancelled) is not None
 
-    def test_only_a_cancelled_job_is_remembered_as_cancelled(self, driver: RemembersEnds, advance: Advance) -> None:
+    def test_only_a_cancelled_job_is_reported_as_cancelled(self, driver: RemembersEnds, advance: Advance) -> None:
         if type(driver).was_cancelled is Inspectable.was_cancelled:
             pytest.skip("The driver does not remember cancellations.")
         done, failed, released, cancelled = push(driver, 4)

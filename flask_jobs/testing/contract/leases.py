@@ -37,7 +37,7 @@ class LeaseContract(Contract):
 
         assert second.size("default") == Sizes(ready=2)
 
-    def test_lease_expiry_costs_an_attempt_if_a_prefetch_found_only_one_job(
+    def test_an_expired_lease_uses_an_attempt_if_only_one_job_was_prefetched(
         self, driver: Driver, advance: Advance
     ) -> None:
         push(driver)
@@ -46,7 +46,7 @@ class LeaseContract(Contract):
 
         assert [reclaimed.charged for reclaimed in pop(driver).reclaimed] == [True]
 
-    def test_lease_expiry_costs_no_attempt_for_jobs_popped_together(
+    def test_an_expired_lease_uses_no_attempt_if_several_jobs_were_prefetched(
         self, driver: Driver, second: Driver, advance: Advance
     ) -> None:
         ids = push(driver, 3)
@@ -61,7 +61,7 @@ class LeaseContract(Contract):
         assert first.counters == Counters(attempts=1, interruptions=1)
         assert [entry.event for entry in first.history] == [Event.INTERRUPTED]
 
-    def test_an_interrupted_job_is_popped_alone_and_a_second_expiry_costs_an_attempt(
+    def test_an_interrupted_job_uses_an_attempt_if_its_lease_expires_again(
         self, driver: Driver, second: Driver, advance: Advance
     ) -> None:
         push(driver, 2)
@@ -89,7 +89,7 @@ class LeaseContract(Contract):
         assert sorted(id_ for chunk in chunks for id_ in chunk) == sorted(ids)
         assert driver.size("default") == Sizes()
 
-    def test_recover_requeues_jobs_at_the_front_in_order_and_refunds_attempts(
+    def test_recover_requeues_jobs_at_the_front_in_order_without_using_an_attempt(
         self, driver: Driver, second: Driver
     ) -> None:
         ids = push(driver, 3)
@@ -105,7 +105,7 @@ class LeaseContract(Contract):
         assert set(id_list(popped)[3:]) == set(later)
         assert {reservation.counters for reservation in popped} == {Counters(attempts=1)}
 
-    def test_a_job_pushed_to_the_front_is_still_first_after_recover(self, driver: Driver) -> None:
+    def test_a_job_pushed_to_the_front_is_still_first_after_recovery(self, driver: Driver) -> None:
         ids = push(driver, 2)
         front = push(driver, front=True)
         token = new_id()
@@ -137,7 +137,7 @@ class LeaseContract(Contract):
 
         assert (driver.recover(token), driver.recover(token), driver.recover(new_id())) == (1, 0, 0)
 
-    def test_a_settlement_after_recover_is_stale(self, driver: Driver) -> None:
+    def test_settling_a_recovered_job_is_reported_as_stale(self, driver: Driver) -> None:
         push(driver)
         token = new_id()
         (reservation,) = pop(driver, token=token).reservations
@@ -205,7 +205,7 @@ class RenewableContract(Contract):
         assert driver.renew([late]) == [late]
         assert second.renew([current]) == []
 
-    def test_renewal_does_not_change_the_reservations_returned_by_held(
+    def test_renewal_does_not_change_held_reservations(
         self, driver: Renewable, second: Driver, advance: Advance
     ) -> None:
         push(driver, 3)
@@ -219,7 +219,7 @@ class RenewableContract(Contract):
         assert len(popped) == 4
         assert without_now(second.held(token)) == without_now(popped)
 
-    def test_renewed_leases_expire_in_the_order_passed_to_renew(self, driver: Renewable) -> None:
+    def test_leases_expire_in_the_order_in_which_they_were_renewed(self, driver: Renewable) -> None:
         push(driver, 3)
         token = new_id()
         popped = pop(driver, room=room_for(), token=token).reservations

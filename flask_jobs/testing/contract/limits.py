@@ -13,9 +13,9 @@ from .support import OWNER, THREADS, Advance, StoreFixtures, book, in_parallel
 
 
 class LimitContract(StoreFixtures):
-    """No window admits more jobs than its limit. Each excess job reserves a slot (a `Turn`) in a later window."""
+    """Tests of rate limits. Jobs that exceed the limit reserve a slot (a `Turn`) in a later window."""
 
-    def test_jobs_over_the_limit_reserve_slots_in_later_windows(
+    def test_jobs_that_exceed_the_rate_limit_get_slots_in_later_windows(
         self, store: Store, other: Store, advance: Advance
     ) -> None:
         limit = self.limit(2)
@@ -59,9 +59,7 @@ class LimitContract(StoreFixtures):
         assert isinstance(book(other, limit), Turn)
         assert isinstance(book(store, limit, owner=OWNER), Granted)
 
-    def test_a_job_that_misses_its_slot_is_checked_against_the_limit_again(
-        self, store: Store, advance: Advance
-    ) -> None:
+    def test_a_job_that_misses_its_slot_is_rate_limited_again(self, store: Store, advance: Advance) -> None:
         limit = self.limit(1)
         self.wait_for_a_window(advance)
         book(store, limit)
@@ -74,7 +72,9 @@ class LimitContract(StoreFixtures):
         assert isinstance(late, Granted)
         assert isinstance(book(store, limit), Turn)
 
-    def test_all_limits_are_checked_before_any_is_consumed(self, store: Store, other: Store, advance: Advance) -> None:
+    def test_all_rate_limits_are_checked_before_any_slot_is_consumed(
+        self, store: Store, other: Store, advance: Advance
+    ) -> None:
         wide, narrow = self.limit(2, key="wide"), self.limit(1, key="narrow")
         self.wait_for_a_window(advance)
         book(store, narrow)
@@ -140,7 +140,7 @@ class LimitContract(StoreFixtures):
 
         assert all(isinstance(result, Granted) for result in results)
 
-    def test_raising_a_limit_takes_effect_immediately(self, store: Store, other: Store, advance: Advance) -> None:
+    def test_raising_a_rate_limit_takes_effect_immediately(self, store: Store, other: Store, advance: Advance) -> None:
         self.wait_for_a_window(advance)
         for _ in range(4):
             book(store, self.limit(1))
@@ -148,7 +148,9 @@ class LimitContract(StoreFixtures):
         assert isinstance(book(other, self.limit(2)), Granted)
         assert isinstance(book(other, self.limit(2)), Turn)
 
-    def test_a_rolling_limit_holds_in_every_sliding_window(self, store: Store, other: Store, advance: Advance) -> None:
+    def test_a_rolling_limit_is_enforced_in_every_sliding_window(
+        self, store: Store, other: Store, advance: Advance
+    ) -> None:
         amount, slices = 3, 4
         limit = self.limit(amount, length=self.window / slices, span=slices + 1)
         granted: list[float] = []

@@ -125,7 +125,7 @@ class LockContract(StoreFixtures):
             store.acquire("", holder(), seconds=self.hold)
 
     @pytest.mark.parametrize("places", [1, 3])
-    def test_concurrent_acquires_leave_exactly_one_holder_per_slot(
+    def test_each_slot_has_one_holder_when_a_lock_is_acquired_concurrently(
         self, store: Store, other: Store, places: int
     ) -> None:
         def acquire_all(one: Store) -> list[Held | Taken]:

@@ -20,7 +20,7 @@ BAD_NOTES = [
     ("a", "b", "ä"),
     ("a", "b", "x" * (LONGEST_NOTE + 1)),
 ]
-"""Invalid (kind, key, text) combinations, which some stores could not hold."""
+"""Invalid (kind, key, text) combinations, which some stores cannot represent."""
 
 
 def note(key: str, text: str = "{}", *, kind: str = "roster", at: When = NOW, seconds: float = 60.0) -> Note:
@@ -38,7 +38,7 @@ class KeepsNotesContract(Contract):
 
     capability = KeepsNotes
 
-    def test_notes_are_shared_between_processes_and_aged_by_the_store_clock(
+    def test_notes_are_shared_between_processes_and_timestamped_by_the_store(
         self, driver: KeepsNotes, second: KeepsNotes, advance: Advance
     ) -> None:
         text = '{"queues": ["\\u6f22"], "sep": "\\u001f", "percent": "100 % %s ? :a", "slash": "\\\\"}'
@@ -78,7 +78,7 @@ class KeepsNotesContract(Contract):
         assert {len(page) for page in pages[:-1]} == {3}
         assert [found.key[0] for found in driver.notes("roster", since=now + 2)] == ["3"] * 5 + ["2"] * 5
 
-    def test_newest_notes_reads_several_kinds_in_one_call(self, driver: KeepsNotes) -> None:
+    def test_the_newest_notes_of_several_kinds_are_read_in_one_call(self, driver: KeepsNotes) -> None:
         now = driver.write_notes([])
         written = [(number, kind) for number in range(4) for kind in ("roster", "levels")]
         driver.write_notes([note(f"{number}", kind=kind, at=At(now + number % 3)) for number, kind in written])
@@ -93,7 +93,7 @@ class KeepsNotesContract(Contract):
         assert {(each.kind, each.text) for each in found["levels"]} == {("levels", "{}")}
         assert driver.newest_notes({}) == {}
 
-    def test_the_ttl_of_a_note_counts_from_its_timestamp(
+    def test_the_ttl_of_a_note_is_measured_from_its_timestamp(
         self, driver: KeepsNotes, second: KeepsNotes, advance: Advance
     ) -> None:
         driver.write_notes([note("old", at=After(-59.5), seconds=60.0), note("young", seconds=60.0)])
@@ -170,7 +170,7 @@ class KeepsSchedulesContract(Contract):
         assert text(second) == "8:00"
         assert pop(second).reservations[0].envelope == job
 
-    def test_a_step_with_an_outdated_expected_state_changes_nothing(
+    def test_a_schedule_step_changes_nothing_if_its_expected_state_is_outdated(
         self, driver: KeepsSchedules, second: KeepsSchedules
     ) -> None:
         driver.advance([step(None, "7:00")])
@@ -199,7 +199,7 @@ class KeepsSchedulesContract(Contract):
         assert {text(driver, name) for name in names} == {"5"}
         assert driver.size("default").ready == pushed == 25
 
-    def test_a_repeated_step_stores_no_second_job(self, driver: KeepsSchedules) -> None:
+    def test_a_repeated_schedule_step_does_not_duplicate_its_job(self, driver: KeepsSchedules) -> None:
         job = envelope()
         driver.advance([step(None, "7:00", job)])
 

@@ -15,7 +15,7 @@ from .support import Advance, Contract, envelope, pop, pop_ids, pop_one, push, r
 
 
 class PromotableContract(Contract):
-    """Running delayed jobs immediately."""
+    """Tests of promotion, which makes a delayed job due immediately."""
 
     capability = Promotable
 
@@ -79,7 +79,7 @@ class ClearableContract(Contract):
 
         assert [driver.clear("default", limit=10 * PORTION) for _ in range(3)] == [PORTION, 7, 0]
 
-    def test_the_ids_of_cleared_jobs_are_remembered(self, driver: Clearable) -> None:
+    def test_the_ids_of_cleared_jobs_stay_deduplicated(self, driver: Clearable) -> None:
         sent = Push(envelope())
         driver.push([sent])
         driver.clear("default")
@@ -120,7 +120,7 @@ class PausableContract(Contract):
         assert (exchange.stale, exchange.popped.reservations) == ((), ())
         assert driver.size("default") == Sizes(ready=1)
 
-    def test_a_paused_queue_reclaims_no_lease_and_wakes_no_worker(self, driver: Pausable, advance: Advance) -> None:
+    def test_a_paused_queue_does_not_reclaim_leases_or_wake_workers(self, driver: Pausable, advance: Advance) -> None:
         push(driver)
         pop_one(driver)
         push(driver, due=After(self.delay))

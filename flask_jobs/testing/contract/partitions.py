@@ -84,7 +84,7 @@ class RunsPartitionsContract(Contract):
         assert while_it_runs == ()
         assert run_all(second) == ids_of(jobs[1:])
 
-    def test_a_blocked_partition_and_its_backlog_are_reported_until_the_job_is_retried(self, driver: Driver) -> None:
+    def test_a_blocked_partition_is_reported_until_its_failed_job_is_retried(self, driver: Driver) -> None:
         if not (isinstance(driver, FindsStoppedPartitions) and isinstance(driver, StoresFailedJobs)):
             pytest.skip("The driver does not find stopped partitions.")
         blocked = [partitioned(1, stops=True) for _ in range(4)]
@@ -101,7 +101,7 @@ class RunsPartitionsContract(Contract):
         assert behind == [3, 0, 0]
         assert driver.stopped_partitions() == []
 
-    def test_an_exchange_that_acks_a_job_can_pop_the_next_in_its_partition(self, driver: Driver) -> None:
+    def test_an_exchange_can_ack_a_job_and_pop_the_next_job_in_its_partition(self, driver: Driver) -> None:
         jobs = [partitioned() for _ in range(2)]
         driver.push(jobs)
 
@@ -109,7 +109,7 @@ class RunsPartitionsContract(Contract):
 
         assert id_list(exchange.popped.reservations) == ids_of(jobs[1:])
 
-    def test_reservations_returned_by_held_include_the_partition(self, driver: Driver) -> None:
+    def test_held_reservations_include_the_partition(self, driver: Driver) -> None:
         job, token = partitioned(stops=True), new_id()
         driver.push([job])
 
@@ -268,7 +268,7 @@ class RunsPartitionsContract(Contract):
         assert driver.retry(blocking.envelope.id, again := new_id())
         assert run_all(driver) == [again, waiting.envelope.id]
 
-    def test_the_keep_failed_setting_does_not_unblock_a_partition(
+    def test_the_retention_period_for_failed_jobs_does_not_unblock_a_partition(
         self, driver: Driver, advance: Advance, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         if not isinstance(driver, StoresFailedJobs):
@@ -282,7 +282,7 @@ class RunsPartitionsContract(Contract):
         assert run_all(driver) == []
         assert driver.count_failed() == 1
 
-    def test_a_job_whose_deadline_passes_while_waiting_in_a_partition_is_still_popped(
+    def test_a_job_is_still_popped_if_its_deadline_passes_while_it_waits_in_a_partition(
         self, driver: Driver, advance: Advance
     ) -> None:
         first, waiting = partitioned(), partitioned()
@@ -304,7 +304,7 @@ class RunsPartitionsContract(Contract):
 
         assert run_all(driver) == [jobs[1].envelope.id, jobs[3].envelope.id]
 
-    def test_clear_removes_a_partitions_waiting_jobs_but_not_its_running_job(self, driver: Driver) -> None:
+    def test_clearing_a_partition_removes_waiting_jobs_but_not_the_running_job(self, driver: Driver) -> None:
         if not isinstance(driver, Clearable):
             pytest.skip("The driver cannot clear queues.")
         driver.push([partitioned(customer) for customer in (7, 7, 7, 8, 8)])

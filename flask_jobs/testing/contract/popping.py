@@ -17,7 +17,7 @@ from .support import Advance, Contract, id_list, pop, pop_ids, pop_one, push, re
 class PopContract(Contract):
     """Reserving due jobs. `LeaseContract` covers lease expiry."""
 
-    def test_an_empty_queue_returns_no_jobs_and_no_next_due(self, driver: Driver) -> None:
+    def test_an_empty_queue_returns_no_jobs_and_no_next_due_time(self, driver: Driver) -> None:
         popped = pop(driver)
 
         assert (popped.reservations, popped.next_due, popped.reclaimed) == ((), None, ())
@@ -87,7 +87,7 @@ class PopContract(Contract):
 
         assert pop(driver, "a", "b").next_due == pytest.approx(now + 300.0, abs=0.01)
 
-    def test_next_due_includes_lease_expiry(self, driver: Driver, second: Driver) -> None:
+    def test_the_next_due_time_accounts_for_lease_expiry(self, driver: Driver, second: Driver) -> None:
         push(driver)
         reservation = pop_one(driver)
 
@@ -99,7 +99,7 @@ class PopContract(Contract):
         assert pop_ids(driver, amount=3) == [ids[1], ids[2], ids[0]]
 
     @pytest.mark.parametrize("limit", [1, 4])
-    def test_due_delayed_jobs_are_interleaved_with_new_jobs(self, driver: Driver, limit: int) -> None:
+    def test_delayed_jobs_are_interleaved_with_new_jobs_once_due(self, driver: Driver, limit: int) -> None:
         due = set(push(driver, 20, due=At(10.0)))
         fresh = set(push(driver, 20))
 
@@ -108,7 +108,7 @@ class PopContract(Contract):
         assert len(due.intersection(taken)) == 4
         assert len(fresh.intersection(taken)) == 4
 
-    def test_jobs_pushed_to_the_front_are_popped_first_newest_push_first(self, driver: Driver) -> None:
+    def test_pushes_to_the_front_are_popped_in_lifo_order(self, driver: Driver) -> None:
         last = push(driver, 2) + push(driver, due=At(10.0))
         older = push(driver, 2, front=True)
         newest = push(driver, 2, front=True)
@@ -122,7 +122,7 @@ class PopContract(Contract):
 
         assert pop_ids(driver, amount=1) == ids
 
-    def test_size_counts_each_state_separately(self, driver: Driver) -> None:
+    def test_the_queue_size_is_reported_for_each_job_state(self, driver: Driver) -> None:
         push(driver, 5)
         push(driver, 2, due=After(self.delay))
         push(driver, 7, queue="other")
@@ -191,7 +191,7 @@ class RoomContract(Contract):
         assert id_list(pop(driver, room=ROOM).reservations) == slow
         assert id_list(pop(driver, room=ROOM).reservations) == quick
 
-    def test_prefetch_stops_at_the_first_job_that_does_not_fit(self, driver: Driver) -> None:
+    def test_prefetch_stops_at_the_first_job_that_exceeds_the_time_budget(self, driver: Driver) -> None:
         first = push(driver, 2, name=QUICK)
         unknown, last = push(driver, name=UNKNOWN), push(driver, 2, name=QUICK)
 
@@ -199,7 +199,7 @@ class RoomContract(Contract):
         assert id_list(pop(driver, room=ROOM).reservations) == unknown
         assert id_list(pop(driver, room=ROOM).reservations) == last
 
-    def test_prefetch_does_not_skip_ahead_to_a_lower_priority_job_that_fits(self, driver: Driver) -> None:
+    def test_prefetch_does_not_skip_ahead_to_a_shorter_job_of_lower_priority(self, driver: Driver) -> None:
         quick, slow = push(driver, queue="high", name=QUICK), push(driver, queue="high", name=SLOW)
         push(driver, queue="low", name=QUICK)
 
@@ -222,7 +222,7 @@ TIMEOUT = 10.0
 class WaitContract(Contract):
     """`wait` returns as soon as a job is available."""
 
-    def test_wait_times_out_without_work(self, driver: Driver) -> None:
+    def test_wait_times_out_if_there_are_no_jobs(self, driver: Driver) -> None:
         push(driver, queue="other")
 
         assert 0.05 <= seconds_waited(driver, timeout=0.05) < TIMEOUT / 2

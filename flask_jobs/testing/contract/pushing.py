@@ -1,4 +1,4 @@
-"""Tests of `push`: jobs are stored before it returns, in order and deduplicated by id."""
+"""Tests of `push`. Jobs are deduplicated by id, and stored in order before the call returns."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class PushContract(Contract):
 
         assert pop_one(driver).envelope.body == large.body
 
-    def test_retried_from_is_stored_with_the_job(self, driver: Driver) -> None:
+    def test_a_retried_job_stores_the_id_of_the_original_job(self, driver: Driver) -> None:
         sent = envelope()
         retry = type(sent)(sent.id, sent.name, sent.queue, sent.body, retried_from=envelope().id)
 
@@ -41,7 +41,7 @@ class PushContract(Contract):
 
         assert pop_one(driver).envelope == retry
 
-    def test_a_relative_deadline_counts_from_the_push_on_the_store_clock(self, driver: Driver) -> None:
+    def test_a_relative_deadline_starts_at_the_push_and_uses_the_store_clock(self, driver: Driver) -> None:
         driver.push([Push(envelope(), retry_until=After(3_600.0))])
 
         reservation = pop_one(driver)
@@ -111,7 +111,7 @@ class PushContract(Contract):
         assert not self.answers_repeats or [result.stored for result in results] == [True, False, True, False]
         assert pop_ids(driver, amount=5) == [known.id, new.id, other.id]
 
-    def test_an_id_can_be_reused_after_the_remember_ids_period(self, driver: Driver, advance: Advance) -> None:
+    def test_an_id_can_be_reused_after_the_deduplication_window(self, driver: Driver, advance: Advance) -> None:
         used = envelope()
         driver.push([Push(used)])
         driver.settle([Ack(pop_one(driver))])

@@ -48,7 +48,9 @@ class KeepsRecordsContract(Contract):
 
     @pytest.fixture
     def travel(self, advance: Advance) -> Advance:
-        """Return `advance` for tests that move the clock by hours. Skip the test if `advance` sleeps."""
+        """Return the `advance` fixture for tests that move the clock by hours. Skip the test if it would really
+        sleep.
+        """
         if advance is time.sleep:
             pytest.skip("the store's clock cannot be moved")
         return advance
@@ -111,7 +113,7 @@ class KeepsRecordsContract(Contract):
         assert moved == replace(record, job_id=last, stamp=moved.stamp) == driver.find_record(last)
         assert moved.stamp != record.stamp
 
-    def test_a_claim_takes_over_the_record_that_a_retry_left_behind(self, driver: KeepsRecords) -> None:
+    def test_a_retried_job_claims_the_record_of_the_original_job(self, driver: KeepsRecords) -> None:
         (first,) = push(driver)
         _, record = _checkpoint_next(driver)
         retry = replace(envelope(), retried_from=first)
@@ -131,7 +133,7 @@ class KeepsRecordsContract(Contract):
         assert driver.find_record(other.job_id) == other
         assert driver.find_record(free) == driver.find_record(one.job_id) != one
 
-    def test_an_owners_records_are_paged_by_original_job_id(self, driver: KeepsRecords) -> None:
+    def test_the_records_of_an_owner_are_paged_by_original_job_id(self, driver: KeepsRecords) -> None:
         if not isinstance(driver, RunsBatches):
             pytest.skip("the driver runs no batches")
         owner = ids.new_id()

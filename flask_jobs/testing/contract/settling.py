@@ -54,7 +54,7 @@ class SettleContract(Contract):
         assert early == ()
         assert pop_ids(second, amount=1) == ids
 
-    def test_a_release_stores_its_counters_and_history_entry(self, driver: Driver, second: Driver) -> None:
+    def test_releasing_a_job_stores_its_counters_and_a_history_entry(self, driver: Driver, second: Driver) -> None:
         push(driver)
         counters = Counters(attempts=0, errors=2, releases=3, interruptions=1)
         driver.settle([release(pop_one(driver), At(5.0), counters=counters)])
@@ -64,7 +64,7 @@ class SettleContract(Contract):
         assert again.counters == replace(counters, attempts=1)
         assert [(entry.event, entry.reason) for entry in again.history] == [(Event.RELEASED, "the customer is busy")]
 
-    def test_a_release_stores_the_traceback_of_its_error(self, driver: Driver, second: Driver) -> None:
+    def test_releasing_a_job_stores_the_traceback_of_its_error(self, driver: Driver, second: Driver) -> None:
         push(driver)
         reservation = pop_one(driver)
         entry = Entry(Event.ERROR, reservation.now, 1, "ValueError: no", traceback="Traceback …\nValueError: no\x1f")
@@ -124,7 +124,7 @@ class SettleContract(Contract):
         assert second.settle([settlement]).stale == ()
         assert snapshot(driver, reservation) == before
 
-    def test_a_repeated_release_is_recognized_after_later_deliveries(self, driver: Driver, second: Driver) -> None:
+    def test_a_repeated_release_is_not_stale_even_after_redelivery(self, driver: Driver, second: Driver) -> None:
         push(driver)
         first = release(pop_one(driver), After(0.0))
         driver.settle([first])
@@ -159,7 +159,7 @@ class SettleContract(Contract):
         assert driver.settle([settlement]).stale == (settlement,)
         assert driver.size("default") == Sizes(reserved=1)
 
-    def test_a_stale_settlement_does_not_block_the_others_in_the_call(
+    def test_a_stale_settlement_does_not_affect_other_settlements_in_the_same_call(
         self, driver: Driver, second: Driver, advance: Advance
     ) -> None:
         push(driver)
@@ -217,7 +217,7 @@ def snapshot(driver: Driver, reservation: Reservation) -> list[object]:
 class HoldingContract(Contract):
     """Tests of `held`, which looks up the reservations made by an earlier pop."""
 
-    def test_popped_reservations_can_be_retrieved_with_held(self, driver: Driver, second: Driver) -> None:
+    def test_popped_reservations_can_be_looked_up_again(self, driver: Driver, second: Driver) -> None:
         driver.push([Push(envelope()), Push(envelope(), retry_until=After(self.delay)), Push(envelope())])
         token = new_id()
         reservations = pop(driver, room=room_for(), token=token).reservations

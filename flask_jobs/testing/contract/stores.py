@@ -111,7 +111,7 @@ class StoreContract(LockContract, LimitContract, CountContract, RestartContract)
 
 
 class KeepsLocksContract(StoreContract, Contract):
-    """Tests of a driver's store. Locks end with their reservation. Removed or failed jobs free their rate limit
+    """Tests of a driver's store. Locks end with their holder's lease, and removed or failed jobs free rate limit
     slots.
     """
 
@@ -145,7 +145,9 @@ class KeepsLocksContract(StoreContract, Contract):
         assert second.store.acquire("k", holder(), seconds=60) == Held()
         assert not driver.store.release("k", first)
 
-    def test_renewing_a_lease_keeps_its_lock(self, driver: KeepsLocks, second: KeepsLocks, advance: Advance) -> None:
+    def test_renewing_a_lease_extends_the_jobs_lock(
+        self, driver: KeepsLocks, second: KeepsLocks, advance: Advance
+    ) -> None:
         if not isinstance(driver, Renewable):
             pytest.skip("the driver renews no lease")
         push(driver)
@@ -160,7 +162,7 @@ class KeepsLocksContract(StoreContract, Contract):
         assert driver.store.extend("k", first, seconds=0)
 
     @pytest.mark.parametrize("ending", ["ack", "release", "fail"])
-    def test_settling_a_delivery_releases_its_lock(self, driver: KeepsLocks, second: KeepsLocks, ending: str) -> None:
+    def test_settling_a_job_releases_its_lock(self, driver: KeepsLocks, second: KeepsLocks, ending: str) -> None:
         push(driver)
         first = next_job_holder(driver)
         driver.store.acquire("k", first, seconds=0)
@@ -175,7 +177,7 @@ class KeepsLocksContract(StoreContract, Contract):
 
         assert second.store.acquire("k", holder(), seconds=60) == Held()
 
-    def test_recovering_a_delivery_releases_its_lock(self, driver: KeepsLocks, second: KeepsLocks) -> None:
+    def test_recovering_a_job_releases_its_lock(self, driver: KeepsLocks, second: KeepsLocks) -> None:
         push(driver)
         first = next_job_holder(driver, token="a lost reply")
         driver.store.acquire("k", first, seconds=0)
@@ -185,7 +187,7 @@ class KeepsLocksContract(StoreContract, Contract):
         assert second.store.acquire("k", next_job_holder(second), seconds=0) == Held()
         assert not driver.store.release("k", first)
 
-    def test_settling_a_delivery_frees_its_lock_slot(self, driver: KeepsLocks, second: KeepsLocks) -> None:
+    def test_settling_a_job_frees_its_lock_slot(self, driver: KeepsLocks, second: KeepsLocks) -> None:
         push(driver, 3)
         held = [next_job_holder(driver) for _ in range(3)]
 
@@ -271,7 +273,7 @@ class InspectableStoreContract(StoreFixtures):
         advance(self.hold + 0.01)
         assert other.holds() == []
 
-    def test_force_releasing_a_lock_affects_only_the_listed_holder(self, store: Store, other: Store) -> None:
+    def test_force_releasing_a_lock_does_not_affect_a_later_holder(self, store: Store, other: Store) -> None:
         assert isinstance(other, InspectableStore)
         first, second = holder(), holder()
         store.acquire("a key with blanks", first, seconds=self.hold)

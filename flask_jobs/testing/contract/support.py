@@ -52,10 +52,10 @@ class Contract:
     """The delay to use for delayed jobs, in seconds."""
 
     remember_ids: ClassVar[float] = 120.0
-    """The `remember_ids` of the driver under test, in seconds."""
+    """The driver's deduplication window (`remember_ids`), in seconds."""
 
     answers_repeats: ClassVar[bool] = True
-    """Whether a push reports a duplicate id even if `is_named` is false."""
+    """Whether a push reports a duplicate id even if the id was generated (`is_named` is false)."""
 
     @pytest.fixture
     def driver(self) -> Driver:
@@ -73,7 +73,7 @@ class Contract:
         return time.sleep
 
     def refuses(self, driver: Driver, push: Push) -> bool:
-        """Push a job whose id was already used, and return whether it was deduplicated. No other job may be due."""
+        """Push a job with a duplicate id, and return whether the driver deduplicated it. No other job may be due."""
         (result,) = driver.push([push])
         return not (result.stored if self.answers_repeats else pop(driver, push.envelope.queue).reservations)
 
@@ -119,7 +119,7 @@ def pop_ids(driver: Driver, *queues: str, amount: int) -> list[str]:
 
 
 def room_for(limit: int = 50, *, names: Iterable[str] = ("shop.send-invoice",)) -> Room:
-    """Build a prefetch limit that allows `limit` quick jobs with the given names."""
+    """Build a prefetch limit that allows up to `limit` short jobs with the given names."""
     return Room(limit=limit, box=1.0, means=dict.fromkeys(names, 0.0001))
 
 
@@ -128,7 +128,7 @@ def id_list(reservations: Iterable[Reservation]) -> list[str]:
 
 
 def without_now(reservations: Iterable[Reservation]) -> list[Reservation]:
-    """Zero each reservation's `now`, so that the results of two calls can be compared."""
+    """Reset each reservation's `now` timestamp to 0, so that the results of two calls can be compared."""
     return [replace(reservation, now=0.0) for reservation in reservations]
 
 
@@ -215,7 +215,7 @@ class StoreFixtures:
 
     @pytest.fixture
     def other(self) -> Store:
-        """The same store, as a different process would open it. In-memory stores may reuse `store`."""
+        """A second connection to the same store, simulating a different process. In-memory stores may reuse `store`."""
         raise NotImplementedError(f"{type(self).__name__} must override the fixture `other`.")
 
     @pytest.fixture

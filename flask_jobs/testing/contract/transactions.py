@@ -199,7 +199,7 @@ class TransactionalContract(Contract):
         assert driver.size("default") == Sizes(ready=4)
 
     @pytest.mark.parametrize("kind", ["ack", "fail"])
-    def test_the_id_of_a_job_that_finished_after_the_snapshot_is_a_duplicate(
+    def test_a_job_that_finishes_after_the_transaction_begins_is_still_deduplicated(
         self, driver: Transactional, app_engine: sa.Engine, kind: str
     ) -> None:
         ended, new = Push(envelope()), Push(envelope())
@@ -243,7 +243,9 @@ class TransactionalContract(Contract):
         ]
         assert driver.holder(unique_keys.digest(first)) == first.envelope.id
 
-    def test_a_held_key_does_not_abort_the_apps_transaction(self, driver: Transactional, app_engine: sa.Engine) -> None:
+    def test_a_duplicate_unique_key_does_not_abort_the_apps_transaction(
+        self, driver: Transactional, app_engine: sa.Engine
+    ) -> None:
         if not isinstance(driver, HoldsKeys):
             pytest.skip("The driver holds no unique keys.")
         holder = unique_keys.keyed()

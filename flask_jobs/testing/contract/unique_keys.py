@@ -36,7 +36,7 @@ class HoldsKeysContract(Contract):
         assert isinstance(driver, HoldsKeys)
         return driver
 
-    def test_a_push_whose_key_is_held_stores_nothing_and_reports_the_holder(
+    def test_a_push_with_a_duplicate_key_stores_nothing_and_reports_the_holder(
         self, driver: Driver, second: Driver, keys: HoldsKeys
     ) -> None:
         first, again, other = keyed(), keyed(), keyed("invoice:8")
@@ -51,7 +51,7 @@ class HoldsKeysContract(Contract):
         assert keys.holder(digest(first)) == first.envelope.id
         assert driver.size("default").ready == 2
 
-    def test_acking_a_job_returned_by_held_releases_its_unique_key(self, driver: Driver, keys: HoldsKeys) -> None:
+    def test_acking_a_held_reservation_releases_its_unique_key(self, driver: Driver, keys: HoldsKeys) -> None:
         job, token = keyed(seconds=self.lease), new_id()
         driver.push([job])
         popped = pop(driver, token=token).reservations
@@ -155,7 +155,7 @@ class HoldsKeysContract(Contract):
         assert reservation.envelope.id == first.envelope.id
         assert keys.holder(digest(first)) == following.envelope.id
 
-    def test_an_until_processing_key_is_released_once_and_not_reacquired(
+    def test_a_key_released_when_processing_starts_is_not_reacquired(
         self, driver: Driver, keys: HoldsKeys, advance: Advance
     ) -> None:
         first, following, third = keyed(until_processing=True), keyed(), keyed()
