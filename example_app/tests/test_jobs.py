@@ -176,9 +176,7 @@ def test_a_declined_card_puts_the_order_on_hold_without_retries_and_mails_the_cu
         assert db.session.scalars(sa.select(Order.status)).one() is OrderStatus.ON_HOLD
 
 
-def test_nothing_is_charged_for_an_order_whose_tax_is_unknown(
-    app: Flask, client: FlaskClient, jobs_fake: FakeQueue
-) -> None:
+def test_nothing_is_charged_if_the_tax_rate_is_unknown(app: Flask, client: FlaskClient, jobs_fake: FakeQueue) -> None:
     client.post("/orders", json=ADA | {"country": "DR"})
 
     jobs_fake.drain(travel=True)

@@ -64,7 +64,7 @@ def test_a_mail_over_the_rate_limit_is_sent_in_the_next_minute(
     assert mails(tmp_path) == {"invoice": 31}
 
 
-def test_statements_leave_rate_limit_capacity_for_invoices(
+def test_sending_statements_leaves_room_in_the_rate_limit_for_invoices(
     app: Flask, jobs_fake: FakeQueue, clock: time_machine.Traveller, tmp_path: Path
 ) -> None:
     place_orders(app, 25)

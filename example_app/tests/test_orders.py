@@ -30,7 +30,7 @@ def test_an_order_is_charged_then_invoiced_then_shipped(app: Flask, client: Flas
         jobs_fake.assert_count(1)
 
 
-def test_the_chain_waits_for_the_commit_of_its_order(client: FlaskClient, jobs_fake: FakeQueue) -> None:
+def test_the_chain_is_pushed_after_the_order_is_committed(client: FlaskClient, jobs_fake: FakeQueue) -> None:
     client.post("/orders", json=ADA)
 
     jobs_fake.assert_pushed_after_commit(ChargeOrder)

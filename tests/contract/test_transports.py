@@ -77,7 +77,7 @@ def test_unacked_messages_are_redelivered(queues, transport):
     other.requeue_held()
 
 
-def test_listen_returns_with_the_first_message(queues, transport):
+def test_listen_returns_when_the_first_message_arrives(queues, transport):
     found = []
     sending = threading.Timer(0.1, queues.transport().send, [make_messages(1)])
     sending.start()
@@ -88,7 +88,7 @@ def test_listen_returns_with_the_first_message(queues, transport):
     assert len(found) == 1
 
 
-def test_listen_returns_when_stopping(transport):
+def test_listen_returns_when_a_stop_is_requested(transport):
     assert transport.listen(["default"], 10, lambda: True) == []
 
 

@@ -246,7 +246,7 @@ def test_a_worker_never_sees_a_job_before_its_row_is_committed(
 
 
 @pytest.mark.parametrize("polling_worker", ["apart"], indirect=True)
-def test_with_after_commit_off_a_job_can_fail_on_an_uncommitted_row(
+def test_a_job_can_fail_to_load_an_uncommitted_row_if_after_commit_is_off(
     polling_worker: tuple[InProcessShop, str, PollCounter],
 ) -> None:
     shop, connection, _ = polling_worker

@@ -106,7 +106,7 @@ def test_a_failure_that_is_new_since_the_deploy_is_reported(fast_site: Site) -> 
 
 
 @pytest.mark.alone
-def test_a_failure_finding_opens_and_closes_within_15_seconds(site: Site) -> None:
+def test_reporting_and_clearing_a_new_failure_each_take_under_15_seconds(site: Site) -> None:
     site.config["JOBS_VERSION"] = "second"
     site.supervise().started()
     site.dispatch(Broken())
@@ -147,7 +147,7 @@ def kill_worker(supervisor: Worker) -> None:
     wait_until(lambda: pid not in supervisor.children and supervisor.children)
 
 
-def test_an_unusually_long_job_is_reported(fast_site: Site) -> None:
+def test_a_job_that_runs_unusually_long_is_reported(fast_site: Site) -> None:
     fast_site.supervise().started()
     for number in range(20):
         fast_site.open_gate(f"usual-{number}", 1)

@@ -116,7 +116,9 @@ def test_the_store_still_works_after_the_clock_is_restored(
 
 
 @each_freeze
-def test_leases_ignore_a_frozen_clock_unless_testing(open_shop: Callable[..., InProcessShop], freeze: Freeze) -> None:
+def test_leases_ignore_a_frozen_clock_outside_testing_mode(
+    open_shop: Callable[..., InProcessShop], freeze: Freeze
+) -> None:
     shop = open_shop(TESTING=False)
     real = time.time()
     with shop.context(), freeze(FUTURE):

@@ -76,7 +76,7 @@ def test_a_killed_retry_of_one_job_neither_loses_nor_duplicates_it(site: Site) -
     assert seen == [[job_id]] * 4
 
 
-def test_a_job_that_fails_after_every_retry_is_listed_once_and_retried_once(site: Site) -> None:
+def test_retrying_a_job_that_keeps_failing_creates_no_duplicates(site: Site) -> None:
     site.dispatch(Broken())
     site.drain()
     for _ in range(3):

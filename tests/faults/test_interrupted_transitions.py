@@ -26,7 +26,7 @@ def driver(request, tmp_path):
     driver.close()
 
 
-def test_a_job_that_keeps_failing_is_stored_once_and_retried_once(driver):
+def test_retrying_a_job_that_keeps_failing_creates_no_duplicates(driver):
     driver.push([job()])
     for _ in range(3):
         (reservation,) = driver.pop(["default"], new_id(), Room()).reservations

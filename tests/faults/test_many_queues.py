@@ -67,7 +67,7 @@ def test_an_expired_lease_is_reclaimed_while_a_higher_priority_queue_is_busy(dri
     assert ids_of(pop(driver, *QUEUES).reclaimed) == ids_of([lost])
 
 
-def test_an_empty_pop_reports_when_the_first_pause_or_delay_ends(driver):
+def test_an_empty_pop_reports_when_the_next_pause_or_delay_ends(driver):
     driver.push([job(QUEUES[40]), job(QUEUES[90], due=After(30.0))])
     driver.pause(QUEUES[40])
     delayed = driver.exchange([], QUEUES, new_id(), Room()).popped
@@ -94,7 +94,7 @@ def test_empty_queues_require_no_extra_statements(driver):
     assert usage.statements < 30
 
 
-def test_redis_runs_fewer_commands_than_there_are_queues(tmp_path):
+def test_a_pop_from_many_queues_runs_fewer_redis_commands_than_there_are_queues(tmp_path):
     with (
         redis_server(tmp_path) as server,
         closing(plain_client(server.url)) as client,

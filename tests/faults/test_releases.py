@@ -31,7 +31,7 @@ def test_a_rate_limited_job_with_one_attempt_eventually_runs(site_on_each_store:
     wait_until(lambda: site.sizes() == (0, 0, 0, 0))
 
 
-def test_rate_limit_releases_do_not_count_as_attempts_for_a_retried_job(site_on_each_store: Site) -> None:
+def test_waiting_for_a_rate_limit_does_not_use_up_a_jobs_retries(site_on_each_store: Site) -> None:
     site = site_on_each_store
     site.config["FAULTS_LIMIT"] = (2, 0.5)
     ids = site.dispatch(*[Limited(raises=1, tries=2) for _ in range(6)])

@@ -26,7 +26,7 @@ def fail_one(driver):
 
 
 @pytest.mark.parametrize("amount", AMOUNTS)
-def test_an_interrupted_retry_all_requeues_each_earlier_failure_once(tmp_path, driver, amount):
+def test_resuming_an_interrupted_retry_all_requeues_each_failed_job_once(tmp_path, driver, amount):
     file = tmp_path / "jobs.db"
     connection = sqlite3.connect(file)
     connection.execute(
@@ -56,7 +56,7 @@ def test_an_interrupted_retry_all_requeues_each_earlier_failure_once(tmp_path, d
     assert rest["megabytes"] < 150
 
 
-def test_flush_spares_recent_failures_and_unknown_ids_are_ignored(driver):
+def test_recent_failures_are_not_flushed_and_unknown_ids_are_ignored(driver):
     fail_one(driver)
 
     assert driver.flush(older_than=3_600.0) == 0

@@ -118,7 +118,7 @@ def test_a_file_that_is_not_a_database_is_reported(file):
 @pytest.mark.parametrize(
     "url", ["sqlite://", "sqlite:///:memory:", "sqlite:///file:x?mode=memory&cache=shared&uri=true"]
 )
-def test_an_in_memory_database_is_rejected_on_first_use_with_three_alternatives(url):
+def test_an_in_memory_database_is_rejected_on_first_use_and_alternatives_are_suggested(url):
     driver = DatabaseDriver(open_engine(url))
 
     for use in (

@@ -65,7 +65,7 @@ def test_concurrent_pushes_with_the_same_key_store_one_job_and_return_its_id(dri
         assert {drivers[0].holder(digest(keyed(text))) for text in texts} <= stored
 
 
-def test_pushes_racing_with_the_holders_ack_store_at_most_one_job(drivers):
+def test_at_most_one_job_is_stored_when_pushes_race_with_an_ack_of_the_key_holder(drivers):
     for _ in range(ROUNDS):
         drivers[0].push([keyed()])
         (holder,) = drivers[0].pop(["default"], new_id(), Room()).reservations

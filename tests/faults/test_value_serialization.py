@@ -35,7 +35,7 @@ def test_an_argument_round_trips_with_its_value_and_type(
 
 
 @pytest.mark.parametrize(("label", "make"), REFUSED, ids=[label for label, _ in REFUSED])
-def test_an_unsupported_value_raises_naming_the_argument(
+def test_the_error_for_an_unsupported_value_names_the_argument(
     serializer: Serializer, label: str, make: Callable[[], object]
 ) -> None:
     with pytest.raises(UnserializableJob, match=r"^echo cannot be stored: value"):

@@ -75,7 +75,9 @@ def test_models_in_a_list_are_loaded_and_keep_their_identity(shop: InProcessShop
 
 
 @pytest.mark.parametrize("connection", CONNECTIONS)
-def test_an_unsupported_value_raises_at_dispatch_naming_the_argument(shop: InProcessShop, connection: str) -> None:
+def test_dispatching_an_unsupported_value_raises_an_error_that_names_the_argument(
+    shop: InProcessShop, connection: str
+) -> None:
     for _, make in REFUSED:
         with pytest.raises(UnserializableJob, match=r"^echo cannot be stored: value"):
             run(shop, connection, Echo(make()))

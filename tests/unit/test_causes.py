@@ -29,7 +29,7 @@ def test_location_comes_from_the_last_error_in_a_chain() -> None:
     assert place_of(ErrorRecord("X", "y", first.traceback + between + second.traceback)) == "payments.py, charge"
 
 
-def test_cause_ignores_message_line_number_and_release_directory() -> None:
+def test_a_failure_cause_does_not_depend_on_the_message_line_number_or_release_directory() -> None:
     before = cause_of("billing.charge", record(("/srv/41/payments.py", 41, "charge"), message="order 1"))
 
     assert cause_of("billing.charge", record(("/srv/42/payments.py", 44, "charge"), message="order 2")) == before

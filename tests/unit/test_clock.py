@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from flask_jobs.clock import cached_for
 
 
-def test_concurrent_callers_all_receive_the_result() -> None:
+def test_concurrent_callers_of_a_cached_function_all_receive_the_result() -> None:
     calls = threading.Semaphore(0)
     barrier = threading.Barrier(3)
 

@@ -100,7 +100,7 @@ def test_connection_name_may_be_any_valid_command_line_argument(name: str) -> No
         ({"JOBS_LATE_AFTER": {"mail": -1}}, r"JOBS_LATE_AFTER\['mail'\] must be a finite number"),
     ],
 )
-def test_invalid_setting_error_names_the_key(settings: dict[str, object], message: str) -> None:
+def test_the_error_for_an_invalid_setting_names_the_key(settings: dict[str, object], message: str) -> None:
     with pytest.raises(ConfigurationError, match=message):
         read(**settings)
 
@@ -140,7 +140,7 @@ def test_maintenance_function_error_propagates() -> None:
         maintenance()
 
 
-def test_unknown_connection_error_lists_the_known_ones() -> None:
+def test_the_error_for_an_unknown_connection_lists_the_known_connections() -> None:
     with pytest.raises(InvalidArgument, match="no connection 'redsi'; the choices are database, redis, sync"):
         read().connection("redsi")
 

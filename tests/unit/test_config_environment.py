@@ -76,7 +76,7 @@ def test_empty_settings_are_treated_as_unset(empty: str) -> None:
     assert read(**dict.fromkeys(KEYS, empty)) == read()
 
 
-def test_none_is_treated_as_unset_but_disables_tracing() -> None:
+def test_none_is_treated_as_unset_except_that_it_disables_tracing() -> None:
     assert read(**dict.fromkeys(KEYS)) == read(JOBS_TRACE=False)
 
 
@@ -95,7 +95,7 @@ def test_timezone_setting_accepts_a_tzinfo_object() -> None:
     assert [read(JOBS_TIMEZONE=zone).timezone for zone in (ZoneInfo("Asia/Tokyo"), dt.UTC)] == ["Asia/Tokyo", "UTC"]
 
 
-def test_upper_case_variables_override_single_options() -> None:
+def test_upper_case_environment_variables_override_individual_connection_options() -> None:
     texts = {"RETRY_AFTER": "2m", "RENEW": "False", "PREFETCH": "Auto", "KEEP_FAILED": "1w", "WAL": "0", "URL": ""}
     values = {"retry_after": 120, "renew": False, "prefetch": "auto", "keep_failed": 604_800, "wal": False}
     in_code = {"url": "sqlite:////jobs.db", "retry_after": 5, "prefetch": 3}
@@ -107,7 +107,7 @@ def test_upper_case_variables_override_single_options() -> None:
     assert config == read(JOBS_CONNECTIONS={"database": in_code | values})
 
 
-def test_upper_case_variables_declare_a_connection() -> None:
+def test_upper_case_environment_variables_can_declare_a_connection() -> None:
     texts = {"DRIVER": "RabbitMQ ", "STORE": "Redis", "QUEUE_TYPE": "Classic", "QUEUE": "2030", "CLOCK": "LOCAL"}
     values = {"driver": "rabbitmq", "store": "redis", "queue_type": "classic", "queue": "2030", "clock": "local"}
 

@@ -76,7 +76,7 @@ def test_unescaped_database_password_is_rejected_without_being_leaked(password: 
         "postgresql://shop@eu:secret@127.0.0.1/shop?application_name=a@b",
     ],
 )
-def test_an_unambiguous_at_sign_is_accepted(url: str) -> None:
+def test_an_unambiguous_at_sign_in_a_url_is_accepted(url: str) -> None:
     assert isinstance(create_driver(**settings_for(url)), Driver)
 
 
@@ -100,7 +100,7 @@ def sqs_settings(monkeypatch, tmp_path):
 @pytest.mark.parametrize(
     "start", ["", "shop:hunter@", "sqs://shop:hunter@", "http://a:4711/sesame@", "http://a:hunter"]
 )
-def test_invalid_sqs_endpoint_error_does_not_leak_the_password(sqs_settings, start: str) -> None:
+def test_the_error_for_an_invalid_sqs_endpoint_does_not_leak_the_password(sqs_settings, start: str) -> None:
     assert_refused_without_password(sqs_settings(f"{start}127.0.0.1:1"), "'endpoint'")
 
 

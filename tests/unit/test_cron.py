@@ -181,7 +181,9 @@ def test_a_range_of_weekdays_may_end_on_sunday(weekdays: str, expected: str) -> 
     ("cron", "days"),
     [("0 7 1 * mon", [1, 2, 9, 16, 23, 30]), ("0 7 */2 * mon", [9, 23]), ("0 7 * * mon#1", [2])],
 )
-def test_either_day_field_matches_unless_one_starts_with_a_star(cron: str, days: list[int]) -> None:
+def test_day_of_month_and_weekday_are_combined_with_or_unless_one_starts_with_a_star(
+    cron: str, days: list[int]
+) -> None:
     timing = Cron(cron_text(cron))
     march = int(dt.datetime(2026, 3, 1, tzinfo=dt.UTC).timestamp())
 
@@ -208,7 +210,7 @@ def test_unknown_time_zone_is_rejected_with_a_suggestion(text: str, message: str
     assert message in str(excinfo.value)
 
 
-def test_missing_time_zone_data_error_suggests_tzdata(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_error_for_missing_time_zone_data_suggests_tzdata(monkeypatch: pytest.MonkeyPatch) -> None:
     def no_zone(name: str) -> None:
         raise zoneinfo.ZoneInfoNotFoundError(name)
 

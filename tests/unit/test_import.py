@@ -22,7 +22,7 @@ def import_time_ratio() -> float:
     return float(own) / float(flask)
 
 
-def test_import_takes_under_half_the_time_of_flask_and_loads_no_database_library() -> None:
+def test_importing_the_package_takes_less_than_half_as_long_as_flask_and_loads_no_database_library() -> None:
     # Compare relative times, because a busy machine slows both imports. Retry, because it may stall only one.
     assert any(import_time_ratio() < 0.5 for _ in range(3))
 

@@ -125,7 +125,7 @@ def use_schema_sql(engine, schema):
 
 
 @pytest.mark.parametrize("has_tables", [False, True])
-def test_a_tenant_transaction_pushes_to_the_shared_tables_and_keeps_its_schema(
+def test_a_push_in_a_tenants_transaction_uses_the_shared_tables_and_leaves_the_schema_selected(
     engine, other_schema, app_engine, driver_for, has_tables
 ):
     if has_tables:

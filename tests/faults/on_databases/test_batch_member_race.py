@@ -29,7 +29,7 @@ def run_concurrently(*steps):
 
 @pytest.mark.parametrize("rounds", ROUNDS)
 @pytest.mark.parametrize("how", ["flush", "forget"])
-def test_a_failed_member_is_either_retried_or_counted_as_skipped(driver, open_driver, how, rounds):
+def test_a_failed_member_that_is_retried_and_deleted_concurrently_is_counted_once(driver, open_driver, how, rounds):
     other = open_driver()
     other.size("default")
     for _ in range(rounds):

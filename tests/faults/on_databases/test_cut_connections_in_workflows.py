@@ -86,7 +86,7 @@ def test_an_interrupted_ack_stores_the_next_link_once(driver, proxied, proxy, cu
 
 
 @both_cuts
-def test_an_interrupted_exchange_settles_once_and_its_pop_is_recovered(driver, proxied, proxy, cut_and_retry, cut):
+def test_an_interrupted_exchange_acks_once_and_the_popped_job_is_recovered(driver, proxied, proxy, cut_and_retry, cut):
     for message in each_message(proxy):
         plan = chain(2)
         driver.push_chain(plan)
@@ -217,9 +217,7 @@ def test_an_interrupted_cancellation_counts_the_member_once(driver, proxied, pro
 
 
 @both_cuts
-def test_an_interrupted_unique_push_holds_its_key_and_does_not_conflict_with_itself(
-    driver, proxied, proxy, cut_and_retry, cut
-):
+def test_retrying_an_interrupted_unique_push_is_not_treated_as_a_duplicate(driver, proxied, proxy, cut_and_retry, cut):
     for message in each_message(proxy):
         push = keyed()
 

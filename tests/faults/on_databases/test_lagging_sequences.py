@@ -55,7 +55,7 @@ def test_a_sequence_collision_on_push_raises_and_stores_nothing(driver, restart_
 
 
 @pytest.mark.parametrize("job", [plain, keyed])
-def test_a_sequence_collision_on_push_fails_the_apps_transaction(driver, app_engine, restart_sequences, job):
+def test_a_sequence_collision_raises_when_pushing_in_the_apps_transaction(driver, app_engine, restart_sequences, job):
     push(driver, 10)
     restart_sequences()
 

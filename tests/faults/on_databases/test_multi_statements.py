@@ -69,7 +69,7 @@ def test_statements_too_large_for_one_message_are_split(driver, monkeypatch, max
     assert driver.count_failed() == 1
 
 
-def test_raising_the_limit_between_pops_returns_each_job_once_and_in_order(driver):
+def test_a_bulk_pop_after_a_single_pop_returns_the_remaining_jobs_in_order(driver):
     ids = [pushed.id for pushed in driver.push([job() for _ in range(6)])]
     (first,) = driver.pop(["default"], new_id(), Room()).reservations
 

@@ -151,7 +151,7 @@ def test_the_apps_settings_are_unchanged_after_an_error_that_leaves_the_transact
 
 
 @pytest.mark.parametrize("amount", [1, 3])
-def test_jobs_with_generated_ids_take_one_statement(app_engine, driver, amount):
+def test_jobs_with_generated_ids_are_pushed_in_one_statement(app_engine, driver, amount):
     sent = []
 
     with app_engine.begin() as connection:

@@ -125,7 +125,7 @@ def test_the_first_dispatch_in_a_transaction_rejects_tables_of_a_newer_release(o
         shop.db.session.commit()
 
 
-def test_used_ids_and_unique_keys_are_found_through_the_apps_connection(open_app, driver):
+def test_duplicate_ids_and_unique_keys_are_looked_up_on_the_apps_connection(open_app, driver):
     shop, finished, holder = open_app(), job(), keyed(new_id(), seconds=600.0)
     driver.push([finished, holder])
     driver.settle([Ack(pop_one(driver))])
@@ -200,7 +200,7 @@ def test_the_apps_connect_listener_does_not_wait_indefinitely_for_the_pool(open_
 
 
 @with_each_client
-def test_with_a_direct_url_a_dispatch_after_a_read_succeeds(open_app, direct_url, driver):
+def test_a_direct_url_allows_dispatching_after_the_app_has_run_a_query(open_app, direct_url, driver):
     shop = open_app(direct_url=direct_url)
 
     shop.orders()
@@ -338,7 +338,7 @@ def test_an_idle_worker_leaves_no_state_in_the_pooled_session(open_app):
 
 
 @with_each_client
-def test_times_are_not_rounded(open_app):
+def test_due_times_are_not_rounded(open_app):
     driver, due = open_app().jobs.driver(), 4_102_444_800.1234565
     (pushed,) = driver.push([job(due=At(due))])
 

@@ -55,7 +55,7 @@ def round_trips(sent, call):
     return min(counts)
 
 
-def test_a_free_lock_slot_is_acquired_and_released_in_one_round_trip_each(recorded, sent):
+def test_acquiring_and_releasing_a_free_lock_take_one_round_trip_each(recorded, sent):
     recorded.store.acquire("key", holder(), places=2, seconds=600)
 
     def hold():
@@ -170,7 +170,7 @@ def wait_until_blocked(engine):
         until(lambda: connection.exec_driver_sql(blocked).first())
 
 
-def test_a_blocked_rate_limit_check_sees_the_concurrent_update(engine, driver, app_engine):
+def test_a_rate_limit_check_that_waits_for_a_row_lock_sees_the_updated_count(engine, driver, app_engine):
     quota = Quota("emails", 2, LONG_TIME)
     book(driver.store, quota)
 

@@ -53,7 +53,7 @@ def acknowledge_and_release(driver, first, second):
 
 
 @pytest.mark.parametrize("step", [renew, acknowledge, acknowledge_and_pop, acknowledge_and_release])
-def test_the_second_row_is_not_locked_while_waiting_for_the_first(app_engine, driver, held, step):
+def test_rows_are_locked_in_a_consistent_order(app_engine, driver, held, step):
     first, second = held
     with holding(app_engine, first) as other:
         waiting = Thread(target=step, args=(driver, first, second))
@@ -100,7 +100,7 @@ def test_an_exchange_aborted_by_a_deadlock_is_retried(app_engine, driver, held):
     assert count(driver, "flask_jobs") == 0
 
 
-def test_recover_does_not_wait_for_row_locks_on_excluded_jobs(app_engine, driver, held):
+def test_recover_does_not_wait_for_row_locks_on_jobs_that_stay_reserved(app_engine, driver, held):
     kept, lost = held
     token = kept.receipt.partition(":")[2]
     with holding(app_engine, kept):

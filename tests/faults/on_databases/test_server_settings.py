@@ -34,7 +34,7 @@ def open_either_driver(request, open_driver):
 
 
 @with_each_client
-def test_times_are_not_rounded(engine, open_either_driver, client):
+def test_due_times_are_not_rounded(engine, open_either_driver, client):
     driver = open_either_driver(with_settings(engine.url, client, extra_float_digits=0))
     due = 4_102_444_800.1234565
     (pushed,) = driver.push([job(due=At(due))])

@@ -238,7 +238,7 @@ def test_a_long_multi_row_write_is_not_mistaken_for_an_unresponsive_server(engin
     assert len(retried) == 30
 
 
-def test_a_caller_waiting_for_a_connection_gets_the_next_one_returned(driver):
+def test_a_caller_waiting_for_the_pool_gets_the_next_free_connection(driver):
     with ExitStack() as checked_out, ThreadPoolExecutor(1) as pool:
         all_but_one = [checked_out.enter_context(driver.checkout()) for _ in range(MAX_CONNECTIONS - 1)]
         with driver.checkout():

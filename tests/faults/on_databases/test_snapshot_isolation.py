@@ -78,7 +78,7 @@ def test_a_push_reports_the_holder_of_a_key_acquired_after_the_snapshot(driver, 
     assert purchases(engine) == 1
 
 
-def test_an_expired_key_is_taken_over_from_a_job_changed_after_the_snapshot(driver, strict_engine, engine):
+def test_an_expired_key_can_be_acquired_even_if_its_holder_changed_after_the_snapshot(driver, strict_engine, engine):
     holder, next_one = keyed(seconds=0.05), keyed(seconds=60.0)
     driver.push([holder])
     with strict_engine.begin() as connection:

@@ -73,7 +73,7 @@ def test_tables_are_not_created_while_another_session_holds_the_schema_lock(app_
     driver.create_tables()
 
 
-def test_used_ids_are_pruned_with_an_auto_increment_step_above_one(open_driver_with):
+def test_the_ids_of_finished_jobs_are_pruned_even_if_auto_increment_skips_values(open_driver_with):
     driver = open_driver_with("SET SESSION auto_increment_increment = 7", remember_ids=0.01, retry_after=0.01)
     room = Room(100, 10.0, {"shop.send-invoice": 0.0001})
     for _ in range(12):

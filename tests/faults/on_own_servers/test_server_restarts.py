@@ -82,7 +82,7 @@ def test_an_outage_logs_only_a_few_lines(site: Site, store: Store, downtime: flo
 
 
 @pytest.mark.slow
-def test_the_worker_exits_with_code_3_after_give_up_after(site: Site, store: Store) -> None:
+def test_the_worker_exits_with_code_3_if_an_outage_exceeds_give_up_after(site: Site, store: Store) -> None:
     worker = site.work("--give-up-after", "1").started()
     stopped = time.monotonic()
 

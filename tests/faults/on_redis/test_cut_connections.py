@@ -110,7 +110,7 @@ def test_a_delivery_that_is_settled_twice_in_one_call_is_not_stale(driver):
 
 
 @both_cuts
-def test_an_interrupted_exchange_can_be_settled_again_and_its_pop_recovered(driver, proxied, proxy, cut):
+def test_an_interrupted_exchange_can_be_retried_and_its_popped_jobs_recovered(driver, proxied, proxy, cut):
     ids = push(driver, 3)
     done = pop_one(proxied)
     token = new_id()

@@ -126,7 +126,9 @@ def test_an_interrupted_chain_push_stores_all_or_nothing_and_can_be_retried(driv
 
 
 @both_cuts
-def test_an_interrupted_unique_push_leaks_no_key_and_does_not_conflict_with_itself(driver, proxied, proxy, cut):
+def test_retrying_an_interrupted_unique_push_leaks_no_key_and_is_not_treated_as_a_duplicate(
+    driver, proxied, proxy, cut
+):
     unique = keyed()
     getattr(proxy, cut)(0)
 
@@ -142,7 +144,7 @@ def test_an_interrupted_unique_push_leaks_no_key_and_does_not_conflict_with_itse
 
 @both_cuts
 @pytest.mark.parametrize("end", [Ack, fail])
-def test_an_interrupted_settlement_frees_the_key_together_with_the_job(driver, proxied, proxy, cut, end):
+def test_an_interrupted_settlement_frees_the_unique_key_only_if_it_removes_the_job(driver, proxied, proxy, cut, end):
     unique = keyed()
     driver.push([unique])
     held = pop_one(driver)
@@ -177,7 +179,7 @@ def test_an_interrupted_retry_acquires_the_key_once(driver, proxied, proxy, cut)
     assert driver.size("default") == Sizes(ready=1)
 
 
-def test_a_killed_workers_job_keeps_its_key_until_it_has_failed(open_driver):
+def test_the_job_of_a_killed_worker_keeps_its_unique_key_until_the_job_fails(open_driver):
     driver = open_driver(retry_after=0.05)
     unique = keyed()
     driver.push([unique])
@@ -290,7 +292,7 @@ def test_a_batch_stays_open_until_the_last_chunk_of_members_is_added(driver, pro
 
 
 @pytest.mark.parametrize("end", [Ack, fail])
-def test_a_batch_stays_open_until_a_member_interrupted_while_adding_jobs_finishes(driver, proxied, proxy, end):
+def test_a_batch_stays_open_after_an_interrupted_add_until_the_adding_member_finishes(driver, proxied, proxy, end):
     plan = batch(1, allow_failures=True)
     driver.push_batch(plan)
     adding = pop_one(driver)
@@ -309,7 +311,7 @@ def test_a_batch_stays_open_until_a_member_interrupted_while_adding_jobs_finishe
     assert driver.size("callbacks") == Sizes(ready=2)
 
 
-def test_a_job_that_repeats_an_interrupted_add_lets_the_batch_finish(driver, proxied, proxy):
+def test_a_batch_can_finish_after_a_job_retries_an_interrupted_add(driver, proxied, proxy):
     plan = batch(1)
     driver.push_batch(plan)
     proxy.cut_before(1)
@@ -346,7 +348,7 @@ def test_an_interrupted_add_from_outside_a_job_keeps_the_batch_open_for_one_leas
     assert driver.size("callbacks") == Sizes(ready=2)
 
 
-def test_a_member_whose_key_is_held_is_counted_once_when_its_push_is_retried(driver, proxied, proxy):
+def test_retrying_an_add_counts_a_member_skipped_as_a_duplicate_only_once(driver, proxied, proxy):
     driver.push([keyed()])
     plan = batch(1)
     driver.push_batch(plan)

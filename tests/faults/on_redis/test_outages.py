@@ -93,7 +93,7 @@ def test_a_timeout_in_the_url_overrides_the_default(open_driver, own_server, lon
     assert elapsed < HANG
 
 
-def test_a_suspended_server_times_out_and_works_again_when_resumed(own_server, open_driver, short_timeouts):
+def test_calls_to_a_suspended_server_time_out_and_succeed_after_it_resumes(own_server, open_driver, short_timeouts):
     driver = open_driver(own_server.url)
     ids = push(driver)
     own_server.signal(signal.SIGSTOP)

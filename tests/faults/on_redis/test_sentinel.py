@@ -65,7 +65,7 @@ def primary(tmp_path):
         yield primary
 
 
-def test_a_late_reply_behind_sentinel_is_not_mistaken_for_the_next_reply(primary, tmp_path, open_driver):
+def test_a_late_reply_is_not_mistaken_for_the_next_reply_when_using_sentinel(primary, tmp_path, open_driver):
     with sentinel_of(primary, tmp_path, down_after=60_000) as sentinel:
         driver = open_driver(f"redis+sentinel://127.0.0.1:{sentinel.port}/jobs/0?socket_timeout=1.5")
         first, second = push(driver, 2)

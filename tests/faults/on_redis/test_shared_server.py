@@ -117,7 +117,7 @@ def test_follow_up_jobs_are_stored_on_a_full_server(full_server, open_driver):
     assert driver.chain(stopped.id).link == 1
 
 
-def test_workers_continue_on_a_full_server_and_free_memory(full_server, open_driver):
+def test_workers_can_still_process_and_delete_jobs_on_a_full_server(full_server, open_driver):
     driver = open_driver(full_server.url)
     push(driver, 40)
     push(driver, 1, queue="retried")
@@ -151,7 +151,7 @@ def test_workers_continue_on_a_full_server_and_free_memory(full_server, open_dri
     assert driver.clear("default") == 21
 
 
-def test_jobs_with_limits_locks_and_hooks_run_and_fail_on_a_full_server(full_server, prefix, tmp_path):
+def test_middleware_and_failed_hooks_work_on_a_full_server(full_server, prefix, tmp_path):
     connection = {"driver": "redis", "url": full_server.url, "prefix": prefix}
     shop = InProcessShop("scoped_session", tmp_path, JOBS_DEFAULT="redis", JOBS_CONNECTIONS={"redis": connection})
     shop.jobs.limiter("cards", lambda job: Limit.per_hour(100))

@@ -147,7 +147,7 @@ def test_a_bulk_retry_is_bounded_and_retries_each_job_once(driver):
 
 
 @pytest.mark.volume
-def test_a_retry_of_200_000_failed_jobs_keeps_memory_flat(driver):
+def test_retrying_200_000_failed_jobs_uses_bounded_memory(driver):
     retry_all(driver, 200_000, size=5_000)
 
 
@@ -164,7 +164,7 @@ def test_flushing_by_age_works_in_chunks_and_keeps_newer_jobs(open_driver):
         assert driver.count_failed() == 20
 
 
-def test_pagination_skips_and_repeats_nothing_while_more_jobs_fail(driver):
+def test_pagination_neither_skips_nor_repeats_jobs_while_new_failures_arrive(driver):
     fail_many(driver, 30)
     expected = [job.envelope.id for job in driver.failed(limit=100)]
 

@@ -97,7 +97,9 @@ def test_a_recovery_loses_no_job_if_a_key_has_the_wrong_type(driver, wrong_type,
 
 
 @pytest.mark.slow
-def test_a_worker_warns_once_about_a_wrong_type_and_continues_after_the_repair(site, client, prefix, redis_url):
+def test_a_worker_warns_once_about_a_key_of_the_wrong_type_and_continues_once_it_is_fixed(
+    site, client, prefix, redis_url
+):
     site.name, site.connection = "redis", {"driver": "redis", "url": redis_url, "prefix": prefix}
     ids = site.dispatch(*[Brief("queued")] * 3)
     worker = site.supervise()

@@ -73,7 +73,9 @@ def test_the_statement_of_an_aborted_job_is_cancelled_on_the_server(site, slow_s
 
 @pytest.mark.parametrize("slow_statement", ["postgresql+psycopg", "postgresql+psycopg2"], indirect=True)
 @pytest.mark.parametrize("isolation_level", ["READ COMMITTED", "AUTOCOMMIT"])
-def test_the_statement_of_a_killed_worker_is_cancelled_after_set_role(site, slow_statement, isolation_level):
+def test_the_statement_of_a_killed_worker_is_cancelled_even_if_its_session_switched_roles(
+    site, slow_statement, isolation_level
+):
     job, is_running = slow_statement
     # This role sees the text of every statement, but may cancel none of the login role's.
     options = {"connect_args": {"options": "-crole=pg_read_all_stats"}, "isolation_level": isolation_level}
@@ -134,7 +136,7 @@ def program_pid(site, label):
 
 
 @pytest.mark.parametrize("cause", ["stop", "leave"])
-def test_free_threads_keep_serving_while_a_replaced_process_finishes_a_long_job(site, cause):
+def test_new_jobs_keep_running_while_a_replaced_process_finishes_a_long_job(site, cause):
     site.dispatch(Gated("long"))
     supervisor = site.supervise("--preload", "--threads", "2")
     (long,) = wait_until(lambda: site.ledger("begin"))
@@ -156,7 +158,7 @@ def test_free_threads_keep_serving_while_a_replaced_process_finishes_a_long_job(
     assert [line["pid"] for line in site.ledger(label="long")] == [long["pid"]] * 2
 
 
-def test_a_long_job_does_not_hold_up_a_recycled_process(site):
+def test_a_long_job_does_not_block_other_jobs_while_its_process_is_recycled(site):
     site.dispatch(Gated("long"))
     site.supervise("--preload", "--threads", "2", "--recycle", "2")
     wait_until(lambda: site.ledger("begin"))

@@ -39,7 +39,7 @@ def test_a_pool_grows_for_jobs_that_wait_in_partitions(site: Site) -> None:
     assert len({line["pid"] for line in site.ledger("begin")}) == 3
 
 
-def test_an_autoscaling_pool_exits_with_stop_when_empty(site: Site) -> None:
+def test_stop_when_empty_works_with_an_autoscaling_pool(site: Site) -> None:
     site.dispatch(Brief("one"), Brief("two"))
 
     worker = site.supervise("--processes", "0-3", "--stop-when-empty")

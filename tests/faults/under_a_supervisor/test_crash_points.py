@@ -67,7 +67,7 @@ def test_a_finished_job_is_acked_if_its_worker_dies_while_settling_it(site: Site
         site.close()
 
 
-def test_a_job_reserved_by_a_dead_workers_delayed_pop_is_recovered(site: Site) -> None:
+def test_a_job_is_recovered_if_its_pop_reaches_the_server_after_the_worker_died(site: Site) -> None:
     url = required_redis()
     with own_prefix(url) as prefix, proxy_to(urlsplit(url).port or 6379, is_redis=False) as proxy:
         site.name = "redis"

@@ -48,7 +48,7 @@ def test_a_failed_hook_called_in_a_different_worker_uses_the_jobs_timeout(site: 
 
 
 @pytest.mark.slow
-def test_hooks_that_kill_their_workers_are_called_once_each_with_backoff(site: Site) -> None:
+def test_failed_hooks_that_kill_their_workers_run_once_each_with_growing_delays(site: Site) -> None:
     site.supervise("--threads", "4").started()
     site.dispatch(*(DiesInHook(number) for number in range(4)))
     wait_until(lambda: len(site.ledger("begin")) == 4)

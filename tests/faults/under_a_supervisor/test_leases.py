@@ -71,7 +71,7 @@ def test_a_worker_suspended_past_its_lease_is_killed_before_the_job_runs_again(s
 
 
 @pytest.mark.slow
-def test_a_suspended_process_tree_writes_nothing_warns_once_and_continues(site: Site) -> None:
+def test_a_supervisor_suspended_past_its_lease_discards_the_result_warns_once_and_continues(site: Site) -> None:
     site.connection["retry_after"] = 2
     (job_id,) = site.dispatch(Gated("one"))
     frozen = site.supervise()

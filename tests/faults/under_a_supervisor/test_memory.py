@@ -15,7 +15,9 @@ from tests.support.processes import wait_until
 @pytest.mark.parametrize(
     ("amount", "every"), [(100, 25), pytest.param(2_000, 10, marks=[pytest.mark.volume, pytest.mark.timeout(900)])]
 )
-def test_recycling_duplicates_no_job_and_the_supervisor_stays_small(site: Site, amount: int, every: int) -> None:
+def test_recycling_workers_neither_duplicates_jobs_nor_leaks_supervisor_memory(
+    site: Site, amount: int, every: int
+) -> None:
     worker = site.supervise("--processes", "2", "--recycle", "20", "--memory", "150").started()
     text = "x" * 200_000
     for begin in range(0, amount, 50):
@@ -40,7 +42,9 @@ def test_recycling_duplicates_no_job_and_the_supervisor_stays_small(site: Site, 
 
 
 @pytest.mark.parametrize("threads", ["1", "2"])
-def test_a_memory_limit_below_the_apps_size_recycles_after_every_job(site: Site, threads: str) -> None:
+def test_a_worker_is_recycled_after_every_job_if_the_app_alone_exceeds_the_memory_limit(
+    site: Site, threads: str
+) -> None:
     worker = site.supervise("--memory", "1", "--threads", threads).started()
     for number in range(2):
         site.dispatch(Brief(str(number)))

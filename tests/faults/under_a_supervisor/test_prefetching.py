@@ -25,7 +25,7 @@ def warm(site: Site, *arguments: str) -> Worker:
     return worker
 
 
-def test_a_crash_reruns_no_finished_job_and_costs_prefetched_jobs_no_attempt(
+def test_a_crash_neither_reruns_finished_jobs_nor_counts_as_an_attempt_for_prefetched_jobs(
     site_on_each_store: Site,
 ) -> None:
     site = site_on_each_store

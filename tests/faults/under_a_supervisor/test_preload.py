@@ -287,7 +287,7 @@ held.execute("CREATE TABLE IF NOT EXISTS held (id)")
     assert len(shop.noted("loads")) == 1
 
 
-def test_shared_files_pipes_and_memory_cause_a_warning_and_workers_start(shop: PreloadShop) -> None:
+def test_shared_files_pipes_and_memory_cause_a_warning_but_do_not_prevent_startup(shop: PreloadShop) -> None:
     setup_code = """
 import multiprocessing
 cache, queue, value = open("cache.bin", "w+b"), multiprocessing.Queue(), multiprocessing.Value("i")
@@ -318,7 +318,9 @@ journal, handler = open("journal", "a"), logging.FileHandler("app.log", "w")
 
 
 @pytest.mark.parametrize("option", ["--preload", "--in-process"])
-def test_worker_process_started_is_sent_once_in_the_process_that_runs_jobs(shop: PreloadShop, option: str) -> None:
+def test_the_worker_process_started_signal_is_sent_once_in_the_process_that_runs_jobs(
+    shop: PreloadShop, option: str
+) -> None:
     setup_code = """
 from flask_jobs import worker_process_started
 worker_process_started.connect(lambda app, **_: note("starts", os.getpid()), weak=False)

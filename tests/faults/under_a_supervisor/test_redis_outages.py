@@ -77,7 +77,7 @@ def test_the_supervisor_settles_a_finished_job_if_the_worker_cannot(site: Site, 
         site.close()
 
 
-def test_the_supervisor_exits_with_code_3_after_give_up_after(site: Site, tmp_path: Path) -> None:
+def test_the_supervisor_exits_with_code_3_if_an_outage_exceeds_give_up_after(site: Site, tmp_path: Path) -> None:
     (tmp_path / "redis").mkdir()
     with redis_server(tmp_path / "redis") as server, proxy_to(server.port) as proxy:
         site.name = "redis"

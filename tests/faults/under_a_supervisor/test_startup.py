@@ -86,7 +86,7 @@ def test_a_first_worker_killed_during_startup_is_restarted(site: Site) -> None:
 
 
 @pytest.mark.slow
-def test_the_supervisor_exits_if_workers_are_killed_at_every_start(site: Site) -> None:
+def test_the_supervisor_exits_if_workers_are_repeatedly_killed_during_startup(site: Site) -> None:
     supervisor = site.supervise(FAULTS_BROKEN="killed")
 
     assert supervisor.wait() == 1

@@ -49,7 +49,7 @@ def test_a_stopped_job_is_marked_as_failed_if_its_worker_dies(site_on_each_store
     assert (len(site.ledger("begin")), site.failed()[0].counters.attempts) == (1, 1)
 
 
-def test_a_stopped_job_that_was_prefetched_and_returned_does_not_start(site_on_each_store: Site) -> None:
+def test_a_prefetched_job_that_is_stopped_and_then_requeued_does_not_start(site_on_each_store: Site) -> None:
     site, token = site_on_each_store, new_id()
     (job_id,) = site.dispatch(Misbehaving("sleep", bad=0))
     with site.driver() as driver:
@@ -68,7 +68,7 @@ def test_a_stopped_job_that_was_prefetched_and_returned_does_not_start(site_on_e
     assert not site.ledger("begin")
 
 
-def test_a_job_stopped_during_its_release_fails_without_waiting_for_the_backoff(site: Site) -> None:
+def test_a_job_stopped_just_before_it_is_released_fails_without_waiting_for_the_backoff(site: Site) -> None:
     (job_id,) = site.dispatch(Misbehaving("sleep", bad=0))
     with site.driver() as driver:
         reservation = pop_one(driver)

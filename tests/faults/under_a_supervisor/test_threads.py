@@ -38,7 +38,7 @@ def test_each_thread_has_its_own_app_context_session_and_current_job(site: Site)
 
 
 @pytest.mark.slow
-def test_a_hung_thread_kills_its_process_and_costs_other_jobs_no_attempt(site: Site) -> None:
+def test_a_process_with_a_hung_thread_is_killed_and_its_other_jobs_lose_no_attempt(site: Site) -> None:
     site.connection["retry_after"] = 600
     worker = site.supervise("--threads", "3", "--timeout", "30").started()
     hanging, *others = site.dispatch(Misbehaving("sleep in one", tries=1, limit=1), Gated("one"), Gated("two"))
@@ -61,7 +61,7 @@ def test_a_hung_thread_kills_its_process_and_costs_other_jobs_no_attempt(site: S
     assert first not in {line["pid"] for line in site.ledger("end")}
 
 
-def test_a_timeout_that_interrupts_its_thread_lets_the_other_jobs_finish(site: Site) -> None:
+def test_jobs_in_other_threads_finish_after_one_job_times_out(site: Site) -> None:
     worker = site.supervise("--threads", "2").started()
     (before,) = worker.children
     late, other = site.dispatch(Misbehaving("sleep", tries=1, limit=1), Gated("one"))
@@ -149,7 +149,7 @@ def test_a_lost_reply_to_a_shared_exchange_strands_no_job(site: Site) -> None:
 
 
 @pytest.mark.slow
-def test_killing_pausing_and_stopping_lose_no_jobs_and_only_running_jobs_use_an_attempt(
+def test_no_job_is_lost_by_a_kill_pause_or_stop_and_only_running_jobs_lose_an_attempt(
     site_on_each_store: Site,
 ) -> None:
     site = site_on_each_store

@@ -63,7 +63,7 @@ def test_timeouts_stop_jobs_that_run_native_code_wait_for_locks_or_catch_the_err
 
 @pytest.mark.slow
 @pytest.mark.parametrize("options", ["--once", "--once --recycle 1", "--max-jobs 1"])
-def test_a_worker_starts_no_more_jobs_after_its_final_job_times_out(site: Site, options: str) -> None:
+def test_a_job_that_times_out_counts_towards_max_jobs_and_once_mode(site: Site, options: str) -> None:
     site.dispatch(Brief(seconds=30), Brief(), max_attempts=1)
 
     worker = site.supervise("--timeout", "0.5", *options.split())

@@ -111,7 +111,7 @@ def test_without_atomic_each_kill_repeats_at_most_one_page(shop):
 
 
 @pytest.mark.slow
-def test_a_stopping_worker_makes_the_job_yield_without_skipping_a_page(shop):
+def test_a_job_yields_on_shutdown_and_resumes_without_skipping_a_page(shop):
     (job_id,) = shop.dispatch(app.Fill(stop_at=4 * PAGE), max_attempts=1)
     worker = shop.work()
     wait_until(lambda: shop.ledger("waiting"))

@@ -59,7 +59,7 @@ def sessions(session_app):
         yield session_app.sessions
 
 
-def test_current_session_is_created_once(sessions):
+def test_the_current_session_is_created_only_once(sessions):
     session = sessions.current()
 
     assert isinstance(session, Session)
@@ -75,7 +75,7 @@ def test_looking_up_the_existing_session_does_not_create_one(sessions):
     assert sessions.existing() is created
 
 
-def test_existing_returns_none_without_an_app_context(session_app):
+def test_looking_up_the_existing_session_returns_none_without_an_app_context(session_app):
     assert session_app.sessions.existing() is None
 
 
@@ -183,14 +183,14 @@ def test_each_thread_has_its_own_session():
     session_app.sessions.remove()
 
 
-def test_engine_returns_the_default_bind(sessions):
+def test_the_engine_is_the_sessions_default_bind(sessions):
     engine = sessions.engine()
 
     assert engine is sessions.current().get_bind()
     assert list(sessions.engines()) == [engine]
 
 
-def test_named_lite_sessions_are_also_set_aside_and_removed():
+def test_named_flask_sqlalchemy_lite_sessions_are_also_set_aside_and_removed():
     session_app = SessionApp("flask_sqlalchemy_lite")
     db = session_app.app.extensions["sqlalchemy"]
     with session_app.app.app_context():
@@ -230,7 +230,7 @@ def test_engine_is_none_for_an_unbound_session_factory(make_sessions):
     assert make_sessions(scoped_session(sessionmaker())).engine() is None
 
 
-def test_factory_bound_to_a_connection_uses_its_engine(make_sessions):
+def test_the_engine_is_found_if_the_session_factory_is_bound_to_a_connection(make_sessions):
     engine = sa.create_engine("sqlite://")
     with engine.connect() as connection:
         assert make_sessions(sessionmaker(connection)).engine() is engine
@@ -284,7 +284,7 @@ def test_unknown_sqlalchemy_extension_is_rejected():
         sessions_of(app)
 
 
-def test_incompatible_lite_extension_is_rejected_on_first_use():
+def test_an_incompatible_flask_sqlalchemy_lite_is_rejected_on_first_use():
     class Moved(SQLAlchemyLite):
         @property
         def session(self):

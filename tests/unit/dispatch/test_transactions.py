@@ -87,7 +87,7 @@ def test_locking_subquery_is_a_write_if_the_dialect_supports_it():
         "BEGIN IMMEDIATE",
     ],
 )
-def test_raw_sql_is_classified_as_a_read(statement):
+def test_read_only_raw_sql_is_classified_as_a_read(statement):
     assert is_read_only(statement, None)
 
 
@@ -108,7 +108,7 @@ def test_raw_sql_is_classified_as_a_read(statement):
         "",
     ],
 )
-def test_raw_sql_is_classified_as_a_write(statement):
+def test_raw_sql_that_may_write_is_classified_as_a_write(statement):
     assert not is_read_only(statement, None)
 
 

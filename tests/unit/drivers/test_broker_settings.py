@@ -81,7 +81,7 @@ def test_broker_connections_deduplicate_ids_for_a_day_by_default():
     assert remembered == {"database": DAY, "rabbit": DAY, "other": DAY, "redis": 60.0, "sync": 3600.0, "fake": 3600.0}
 
 
-def test_missing_rabbitmq_client_error_says_what_to_install(monkeypatch):
+def test_the_error_for_a_missing_rabbitmq_client_says_what_to_install(monkeypatch):
     for module in [name for name in sys.modules if name.startswith(("amqp", "flask_jobs.drivers.brokers.rabbitmq"))]:
         monkeypatch.delitem(sys.modules, module)
     monkeypatch.delitem(sys.modules, "flask_jobs.drivers.brokers.amqp_connection", raising=False)

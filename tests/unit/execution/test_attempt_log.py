@@ -103,7 +103,7 @@ def test_dropped_attempts_are_counted_in_the_next_message() -> None:
     assert [read_attempts(message)[0] for message in reader.messages] == [2, 0]
 
 
-def test_body_is_included_only_with_keep_fields() -> None:
+def test_the_payload_is_included_only_if_keep_fields_is_set() -> None:
     reader, (first, *_) = Reader(), settlements()
 
     AttemptLog(reader).add([with_attempt(first)], Settled())
@@ -113,7 +113,9 @@ def test_body_is_included_only_with_keep_fields() -> None:
 
 
 @pytest.mark.parametrize(("sizes", "kept"), [([5, 400_000, 5], [5, 0, 5]), ([60_000] * 5, [0] * 5)])
-def test_bodies_that_do_not_fit_are_dropped_without_losing_attempts(sizes: list[int], kept: list[int]) -> None:
+def test_oversized_payloads_are_dropped_but_their_attempts_are_still_reported(
+    sizes: list[int], kept: list[int]
+) -> None:
     driver, ring = MemoryDriver(), MessageRing(bytearray(RING_SIZE))
     driver.push([Push(Envelope(new_id(), "mail", "default", "x" * size)) for size in sizes])
     acks = [Ack(driver.pop(["default"], new_id(), Room()).reservations[0]) for _ in sizes]

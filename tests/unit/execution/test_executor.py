@@ -109,7 +109,7 @@ def test_teardown_and_cleanup_errors_are_logged_and_do_not_affect_the_outcome(
     assert len([record for record in caplog.records if record.exc_info]) == 2
 
 
-def test_error_entering_the_app_context_fails_the_attempt(app: App):
+def test_an_error_while_entering_the_app_context_fails_the_attempt(app: App):
     error = RuntimeError("no app")
     app.on_enter = raising(error)
 
@@ -174,13 +174,13 @@ def test_control_flow_exceptions_map_to_outcomes(app: App, error: BaseException,
     assert app.run(job(raising(error))).outcome == outcome
 
 
-def test_timeout_outcome_carries_the_limit(app: App):
+def test_a_timed_out_outcome_includes_the_time_limit(app: App):
     error = JobTimeout()
 
     assert app.run(job(raising(error), timeout=7)).outcome == TimedOut(7.0, error)
 
 
-def test_current_job_fail_marks_the_error_as_unretryable(app: App):
+def test_calling_fail_on_the_current_job_marks_the_error_as_unretryable(app: App):
     error = ValueError("bad order")
 
     attempt = app.run(job(lambda self: current_job.fail(error)))
@@ -207,7 +207,7 @@ def test_invalid_options_on_a_stored_job_fail_the_attempt(app: App):
     assert isinstance(attempt.outcome.error, InvalidArgument)
 
 
-def test_generator_handle_is_an_error(app: App):
+def test_a_handle_method_that_is_a_generator_is_an_error(app: App):
     def handle(self: Job) -> Iterator[int]:
         yield 1
 
@@ -307,11 +307,11 @@ def test_middleware_that_omits_call_next_is_named_in_the_skip_reason(app: App):
     assert attempt.outcome == Skipped("Layer did not call call_next()")
 
 
-def test_middleware_release_before_handle_is_marked_as_not_started(app: App):
+def test_a_job_released_by_middleware_before_handle_is_marked_as_not_started(app: App):
     assert app.run(job_with_middleware(raising(ReleaseJob(5, "full")))).outcome == Released(5, "full", started=False)
 
 
-def test_middleware_release_after_handle_is_marked_as_started(app: App):
+def test_a_job_released_by_middleware_after_handle_is_marked_as_started(app: App):
     def layer(call_next: Callable[[], None]) -> None:
         call_next()
         raise ReleaseJob(5, "again")
@@ -476,7 +476,7 @@ def test_job_does_not_inherit_the_workers_context_variables(app: App):
 # Signals
 
 
-def test_job_processing_is_sent_inside_the_app_context_before_handle(app: App):
+def test_the_job_processing_signal_is_sent_inside_the_app_context_before_handle(app: App):
     def receive(sender: App, job: Job, **facts: object) -> None:
         sender.calls.append("processing")
 
@@ -545,7 +545,7 @@ def test_coroutine_exceptions_map_to_the_same_outcomes(app: App, error: BaseExce
         ([ValueError("x")], Raised),
     ],
 )
-def test_control_flow_from_a_task_group_applies_unless_another_task_failed(
+def test_a_control_flow_exception_in_a_task_group_takes_effect_unless_another_task_failed(
     app: App, errors: list[BaseException], outcome: object
 ):
     async def raise_error(error: BaseException) -> None:
@@ -687,15 +687,15 @@ def test_hook_error_is_logged(app: App, error: BaseException, caplog: pytest.Log
     assert app.calls[-2:] == ["cleanup", "teardown"]
 
 
-def test_job_without_a_failed_method_reports_no_hook(app: App):
+def test_no_hook_runs_for_a_job_without_a_failed_method(app: App):
     assert hook(app, job(lambda self: None), ValueError()) is Hook.NONE
 
 
-def test_a_job_that_cannot_be_rebuilt_has_no_hook(app: App):
+def test_no_hook_runs_for_a_job_that_cannot_be_rebuilt(app: App):
     assert hook(app, raising(ModelNotFound("gone")), ValueError()) is Hook.NONE
 
 
-def test_error_entering_the_hook_context_is_logged(app: App, caplog: pytest.LogCaptureFixture):
+def test_an_error_while_entering_the_hooks_app_context_is_logged(app: App, caplog: pytest.LogCaptureFixture):
     app.on_enter = raising(RuntimeError("no app"))
 
     assert hook(app, job(lambda self: None, failed=lambda self, e: None), ValueError()) is Hook.RAISED

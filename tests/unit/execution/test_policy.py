@@ -74,7 +74,7 @@ def test_successful_or_skipped_job_is_acked(outcome: Outcome):
 DIED = Died(WorkerDied("The worker process was ended by signal 9 (SIGKILL) while the job ran."))
 
 
-def test_first_worker_death_retries_immediately_and_the_second_backs_off():
+def test_a_job_is_retried_immediately_after_one_worker_death_and_with_backoff_after_two():
     job_options = options(max_attempts=5, backoff=(30.0,))
 
     first = released(decide(reservation(attempts=1), DIED, job_options))
@@ -86,7 +86,7 @@ def test_first_worker_death_retries_immediately_and_the_second_backs_off():
     assert after_an_error.due == After(0)
 
 
-def test_worker_death_after_an_expired_lease_backs_off():
+def test_a_job_is_retried_with_backoff_if_a_worker_death_follows_an_expired_lease():
     history = (Entry(Event.LEASE_EXPIRED, NOW, 1, "the lease expired"),)
 
     again = released(decide(reservation(attempts=2, history=history), DIED, options(backoff=(30.0,))))
@@ -97,7 +97,7 @@ def test_worker_death_after_an_expired_lease_backs_off():
 # Releases
 
 
-def test_release_before_handle_refunds_the_attempt_and_counts_as_a_release():
+def test_a_release_before_handle_counts_as_a_release_and_not_as_an_attempt():
     result = released(
         decide(reservation(attempts=1), Released(30, "rate limited", started=False), options(max_attempts=1))
     )
@@ -121,7 +121,7 @@ def test_release_from_handle_on_the_last_attempt_fails_the_job():
     assert result.entry == Entry(Event.RELEASED, NOW, 3, "not yet")
 
 
-def test_release_configured_to_use_an_attempt_increments_both_counters():
+def test_a_release_can_be_configured_to_count_as_an_attempt_too():
     result = released(
         decide(reservation(attempts=1), Released(30, "busy", started=False, spends=True), options(max_attempts=2))
     )
@@ -156,7 +156,7 @@ def test_release_counter_does_not_overflow_at_forty_thousand():
     assert result.counters.releases == 40_001
 
 
-def test_release_past_the_deadline_fails_the_job():
+def test_a_release_that_would_end_after_the_deadline_fails_the_job():
     held = reservation(retry_until=NOW + 60)
 
     within = decide(held, Released(60, "rate limited", started=False))
@@ -210,7 +210,7 @@ def test_deadline_and_explicit_max_attempts_both_apply():
     assert third.error.type == "ValueError"
 
 
-def test_deadline_alone_overrides_the_default_attempt_limit():
+def test_a_deadline_without_max_attempts_overrides_the_default_attempt_limit():
     job_options = JobOptions(max_attempts=2, sets_attempts=False, backoff=(1.0,))
 
     result = decide(reservation(attempts=50, retry_until=NOW + 60), Raised(BOOM), job_options)
@@ -218,7 +218,7 @@ def test_deadline_alone_overrides_the_default_attempt_limit():
     assert isinstance(result, Release)
 
 
-def test_a_retry_that_would_start_after_the_deadline_fails_now_with_the_original_error():
+def test_a_job_fails_with_its_original_error_if_the_retry_would_start_after_the_deadline():
     job_options = options(max_attempts=10, backoff=(30.0,))
 
     within = decide(reservation(retry_until=NOW + 30), Raised(BOOM), job_options)
@@ -274,7 +274,7 @@ def test_jitter_spreads_retries_over_more_than_half_the_interval():
     assert max(dues) - min(dues) > 5
 
 
-def test_unresolved_backoff_callable_is_called_with_the_attempt():
+def test_a_callable_backoff_receives_the_attempt_number():
     job_options = options(backoff=lambda attempt: attempt * 3)
 
     assert released(decide(reservation(attempts=2), Raised(BOOM), job_options)).due == After(6)
@@ -290,7 +290,7 @@ def test_timeout_is_retried_like_an_error():
     assert result.entry == Entry(Event.TIMED_OUT, NOW, 1, "reached its limit of 1.5 s", NOW + 9)
 
 
-def test_timeout_fails_the_job_with_fail_on_timeout():
+def test_a_timeout_fails_the_job_if_fail_on_timeout_is_set():
     result = failed(decide(reservation(), TimedOut(1, JobTimeout("slow")), options(fail_on_timeout=True)))
 
     assert result.error.type.endswith("JobTimeout")
@@ -298,7 +298,7 @@ def test_timeout_fails_the_job_with_fail_on_timeout():
     assert result.entry.event is Event.TIMED_OUT
 
 
-def test_interruption_refunds_the_attempt_and_requeues_immediately():
+def test_an_interrupted_job_is_requeued_immediately_without_using_an_attempt():
     result = released(decide(reservation(attempts=3), Interrupted("a stop"), options(max_attempts=3)))
 
     assert result.counters == Counters(attempts=2, interruptions=1)
@@ -306,7 +306,7 @@ def test_interruption_refunds_the_attempt_and_requeues_immediately():
     assert result.entry.event is Event.INTERRUPTED
 
 
-def test_interruptions_are_bounded():
+def test_a_job_fails_when_it_exceeds_max_interruptions():
     within = decide(reservation(interruptions=19), Interrupted("a stop"))
     beyond = failed(decide(reservation(interruptions=20), Interrupted("a stop")))
 
@@ -332,7 +332,7 @@ def test_unretryable_error_fails_immediately():
         (NewerThanWorker(NewerVersion("version 3")), Event.NEWER_VERSION, policy.NEWER_VERSION_DELAYS),
     ],
 )
-def test_unknown_or_newer_job_is_released_with_growing_delays_then_fails(
+def test_a_job_with_an_unknown_name_or_newer_version_is_released_with_growing_delays_then_fails(
     outcome: Outcome, event: Event, pauses: tuple[float, ...]
 ):
     before = entries(Event.ERROR, 2)
@@ -347,11 +347,11 @@ def test_unknown_or_newer_job_is_released_with_growing_delays_then_fails(
     assert last.entry.event is event
 
 
-def test_newer_job_is_retried_for_longer_than_an_unknown_one():
+def test_a_job_with_a_newer_version_is_retried_for_longer_than_a_job_with_an_unknown_name():
     assert sum(policy.NEWER_VERSION_DELAYS) > 3 * sum(policy.UNKNOWN_JOB_DELAYS)
 
 
-def test_job_alternating_between_unknown_and_newer_eventually_fails():
+def test_a_job_that_alternates_between_unknown_name_and_newer_version_errors_eventually_fails():
     lifecycle = Lifecycle(options(), None)
     outcomes = (UnknownJobName(UnknownJob("?")), NewerThanWorker(NewerVersion("!")))
 
@@ -480,7 +480,7 @@ def test_handle_never_runs_more_often_than_max_attempts_allows(limits, deadline,
 
 @settings(deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(LIMITS, st.none() | st.floats(NOW, NOW + 500), st.lists(OUTCOMES, min_size=200, max_size=200))
-def test_job_with_limits_that_never_succeeds_eventually_fails(limits, deadline, outcomes):
+def test_a_job_that_never_succeeds_eventually_fails_if_its_retries_are_limited(limits, deadline, outcomes):
     lifecycle = Lifecycle(limits, deadline)
     for outcome in outcomes:
         if lifecycle.end is None:

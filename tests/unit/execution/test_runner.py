@@ -18,7 +18,7 @@ def delivery(waited: float, **overrides: float) -> HeldJob:
     return held
 
 
-def test_deadline_that_passes_while_the_job_is_prefetched_fails_it(harness: WorkerHarness):
+def test_a_job_fails_if_its_deadline_passes_while_it_is_prefetched(harness: WorkerHarness):
     harness.register("demo", lambda self: None)
 
     early = runner(harness).run(delivery(waited=10, attempts=2, retry_until=NOW + 50))

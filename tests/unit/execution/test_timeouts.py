@@ -41,7 +41,7 @@ def test_job_is_aborted_at_its_time_limit(alarm: SignalTimer):
     assert 0.05 <= clock.monotonic() - began < 5
 
 
-def test_grace_period_extends_the_limit(alarm: SignalTimer):
+def test_the_grace_period_extends_the_time_limit(alarm: SignalTimer):
     began = clock.monotonic()
 
     with pytest.raises(JobTimeout):
@@ -50,7 +50,7 @@ def test_grace_period_extends_the_limit(alarm: SignalTimer):
     assert clock.monotonic() - began >= 0.1
 
 
-def test_limit_of_0_disables_the_timeout(alarm: SignalTimer):
+def test_a_time_limit_of_0_disables_the_timeout(alarm: SignalTimer):
     alarm(0, lambda: spin(0.02))
 
 
@@ -263,7 +263,7 @@ def test_time_limit_outside_the_main_thread_logs_one_warning(caplog: pytest.LogC
     assert "Time limits cannot be enforced in this thread" in caplog.text
 
 
-def test_no_warning_outside_the_main_thread_without_a_limit(caplog: pytest.LogCaptureFixture):
+def test_no_warning_is_logged_outside_the_main_thread_if_there_is_no_time_limit(caplog: pytest.LogCaptureFixture):
     def work() -> None:
         with SignalTimer() as alarm:
             alarm(0, lambda: None)

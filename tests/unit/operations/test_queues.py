@@ -37,7 +37,7 @@ def test_healthy_queue_produces_no_finding(quiet: QueueStatus) -> None:
     assert found(quiet) == []
 
 
-def test_findings_give_problem_and_advice_sorted_by_severity() -> None:
+def test_findings_state_the_problem_give_advice_and_are_sorted_by_severity() -> None:
     paused = queue("letters", waiting=7_200, is_paused=True)
     unserved = queue("reports", waiting=60, is_served=False)
 
@@ -58,7 +58,7 @@ def test_findings_give_problem_and_advice_sorted_by_severity() -> None:
     ]
 
 
-def test_unserved_queue_with_a_similar_name_suggests_a_typo() -> None:
+def test_a_typo_is_suggested_if_an_unserved_queue_resembles_a_served_queue() -> None:
     status = read_queue(MemoryDriver(), "dfault", [SupervisorReport("web-1", 7, ("default", "mail"), 1.0)])
 
     assert found(replace(status, waiting=60)) == [
@@ -84,7 +84,7 @@ def test_urgent_findings_are_listed_before_late_queues() -> None:
     ]
 
 
-def test_paused_workers_finding_explains_how_to_resume() -> None:
+def test_the_finding_for_paused_workers_explains_how_to_resume_them() -> None:
     (finding,) = found(queue(waiting=60, has_paused_workers=True))
 
     assert finding.startswith("All workers of queue mail are paused: its oldest job has been due for 60 s.")
@@ -105,7 +105,7 @@ def test_queue_draining_after_a_burst_is_not_reported_as_growing() -> None:
     assert finding.problem.endswith("It will be empty in about 90 s.")
 
 
-def test_store_findings_rank_first_and_urgent_ones_follow_by_affected_jobs() -> None:
+def test_store_findings_come_first_then_urgent_findings_ordered_by_number_of_affected_jobs() -> None:
     affected = {"store": 0, "stopped-partition": 500, "unserved-queue": 2, "late-queue": 9_000}
 
     ranked = worst_first(Finding(kind, "", affected=affected[kind]) for kind in sorted(affected))

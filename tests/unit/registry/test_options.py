@@ -69,7 +69,7 @@ def test_an_option_set_on_the_instance_wins_over_the_class():
     assert (resolved.max_attempts, resolved.backoff) == (1, (30.0,))
 
 
-def test_instance_option_equal_to_the_default_overrides_worker_defaults():
+def test_an_instance_option_overrides_worker_defaults_even_if_it_equals_the_builtin_default():
     resolver, defaults = Resolver(), WorkerDefaults(tries=9)
     resolver(Plain(), defaults)
     job = Plain()
@@ -141,7 +141,7 @@ def test_timedelta_options_are_converted_to_seconds():
         ("retry_until", dt.timedelta(seconds=-1)),
     ],
 )
-def test_invalid_option_error_names_the_job_and_option(option: str, value: object):
+def test_the_error_for_an_invalid_option_names_the_job_and_the_option(option: str, value: object):
     cls = job_with(**{option: value})
 
     with pytest.raises(InvalidArgument, match=rf"^Invoice\.{option}\b"):

@@ -112,7 +112,7 @@ def test_alias_resolves_to_the_job_but_is_not_listed(registry: Registry) -> None
     assert list(registry.jobs()) == ["new"]
 
 
-def test_duplicate_name_error_names_both_classes(registry: Registry) -> None:
+def test_the_error_for_a_duplicate_name_mentions_both_classes(registry: Registry) -> None:
     registry.register("mail")(SendInvoice)
 
     with pytest.raises(ConfigurationError) as failure:
@@ -201,12 +201,12 @@ def test_version_must_be_a_positive_integer(registry: Registry, version: Any) ->
         registry.register("versioned")(cls)
 
 
-def test_unknown_name_error_suggests_aliases(registry: Registry) -> None:
+def test_the_error_for_an_unknown_name_suggests_aliases(registry: Registry) -> None:
     with pytest.raises(UnknownJob, match=r"No job is registered under 'lost'.*aliases"):
         registry.job_class("lost")
 
 
-def test_unregistered_job_error_suggests_the_decorator(registry: Registry) -> None:
+def test_the_error_for_an_unregistered_job_suggests_the_decorator(registry: Registry) -> None:
     with pytest.raises(NotRegistered, match=r'SendInvoice has no job name. Add @jobs.register\("send-invoice"\) above'):
         registry.name_of(SendInvoice())
 
@@ -236,7 +236,7 @@ def test_register_works_above_the_dataclass_decorator(registry: Registry) -> Non
     assert registry.name_of(Frozen(1)) == "frozen"
 
 
-def test_register_below_a_class_replacing_decorator_gives_a_helpful_error(registry: Registry) -> None:
+def test_a_decorator_that_replaces_a_registered_class_causes_a_helpful_error(registry: Registry) -> None:
     @dataclass(slots=True)
     @registry.register("slotted")
     class Slotted(Job):
@@ -349,7 +349,7 @@ def test_stored_arguments_are_forwarded_regardless_of_order(registry: Registry) 
     assert rebuild(cls, {"third": 3, "first": 1, "second": 2}).call_with_arguments(plain) == (1, 2, 3)
 
 
-def test_unknown_option_error_suggests_the_closest_match(registry: Registry) -> None:
+def test_the_error_for_an_unknown_option_suggests_the_closest_match(registry: Registry) -> None:
     with pytest.raises(
         InvalidArgument, match=r"no option 'max_atempts'. Did you mean 'max_attempts'\? The choices are max_a"
     ):
@@ -384,7 +384,7 @@ def test_upcaster_version_must_be_a_positive_integer(registry: Registry, version
         registry.upcast("mail", version)
 
 
-def test_two_upcasters_for_one_step_are_an_error(registry: Registry) -> None:
+def test_a_second_upcaster_for_the_same_version_is_rejected(registry: Registry) -> None:
     registry.upcast("mail", 1)(lambda fields: fields)
 
     with pytest.raises(ConfigurationError, match="Two functions are registered to upcast 'mail' from version 1"):

@@ -90,6 +90,6 @@ def test_invalid_schedule_is_rejected_at_declaration(jobs: Jobs, options: dict[s
         jobs.schedule(**options)
 
 
-def test_unregistered_class_error_explains_the_decorator_order(jobs: Jobs) -> None:
+def test_the_error_for_an_unregistered_class_explains_the_decorator_order(jobs: Jobs) -> None:
     with pytest.raises(NotRegistered, match=r"jobs.register.* Put @jobs.schedule above that line"):
         jobs.schedule(every=60)(Nameless)

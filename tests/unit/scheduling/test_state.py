@@ -73,7 +73,7 @@ def test_newer_code_replaces_the_timing_and_older_code_stops_firing() -> None:
     assert (seen.timing, seen.next, ticks) == (new.timing, new.next, ())
 
 
-def test_rollback_catches_up_on_the_tick_missed_in_between() -> None:
+def test_a_tick_missed_between_a_deploy_and_its_rollback_is_fired_late() -> None:
     new, _ = next_state(stored(), AT_8, now=at("02 06:59"), started_at=at("02 06:59"))
 
     back, _ = next_state(new, AT_7, now=at("02 07:05"), started_at=at("02 07:05"))
@@ -81,7 +81,7 @@ def test_rollback_catches_up_on_the_tick_missed_in_between() -> None:
     assert next_state(back, AT_7, now=at("02 07:05"), started_at=at("02 07:05"))[1] == [at("02 07:00")]
 
 
-def test_rollback_does_not_catch_up_if_the_new_timing_has_fired() -> None:
+def test_a_missed_tick_is_not_fired_after_a_rollback_if_the_newer_schedule_already_fired() -> None:
     new, _ = next_state(stored(), AT_8, now=at("02 06:59"), started_at=at("02 06:59"))
     fired = new.after(Tick(at("02 08:00"), TickResult.PUSHED, "id"), next_tick=at("03 08:00"))
 
@@ -90,7 +90,7 @@ def test_rollback_does_not_catch_up_if_the_new_timing_has_fired() -> None:
     assert back.next == at("03 07:00")
 
 
-def test_timing_stays_unclaimed_until_confirmed_or_replaced() -> None:
+def test_a_stored_timing_that_differs_from_the_code_is_marked_unclaimed_until_confirmed_or_replaced() -> None:
     newer = stored(AT_8, "02 08:00", declared_at=at("01 12:00"))
 
     marked, _ = next_state(newer, AT_7, now=at("01 13:00"), started_at=0)

@@ -164,7 +164,7 @@ def test_view_shows_the_current_job_and_unsettled_jobs() -> None:
     assert after.limit == TIMER_STOPPED
 
 
-def test_new_job_does_not_inherit_the_previous_limit_and_options() -> None:
+def test_a_new_job_does_not_inherit_the_previous_jobs_time_limit_and_options() -> None:
     _, scoreboard, writer = new_scoreboard()
     for token in ("a", "b"):
         writer.fetched(token, reservations_for(token))
@@ -218,7 +218,7 @@ def test_two_writes_during_a_read_do_not_cause_a_torn_read(read_index: int, is_k
     assert seen in [before, _facts(scoreboard.view(0))]
 
 
-def test_worker_renewal_time_is_never_read_half_written() -> None:
+def test_a_partially_written_renewal_time_is_never_read() -> None:
     memory, scoreboard, writer = new_scoreboard()
     writer.fetched("a", reservations_for("a"))
     before = scoreboard.view(0).renewed_at

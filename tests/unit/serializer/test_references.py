@@ -456,7 +456,7 @@ def test_missing_row_discards_the_job_with_delete_when_missing(
     assert failure.value.quietly
 
 
-def test_job_fails_unless_all_missing_rows_allow_delete_when_missing(
+def test_a_job_fails_if_any_missing_row_lacks_delete_when_missing(
     serializer: Serializer, saved: Saved, store: Store, session: Session
 ) -> None:
     order = saved(Order(id=7, items=[Item(position=2)]))

@@ -111,7 +111,7 @@ def test_private_slots_round_trip(registry: Registry, round_trip: RoundTrip) -> 
     assert round_trip(Private()).secret == 7
 
 
-def test_stored_field_removed_from_the_class_is_still_set(
+def test_a_stored_field_is_restored_even_if_the_class_no_longer_declares_it(
     registry: Registry, serializer: Serializer, signer: Signer
 ) -> None:
     registry.register("echo")(Echo)
@@ -121,7 +121,7 @@ def test_stored_field_removed_from_the_class_is_still_set(
     assert (job.value, job.old) == (1, 2)
 
 
-def test_stored_field_without_a_slot_is_unrebuildable(
+def test_a_job_cannot_be_rebuilt_if_its_class_has_no_slot_for_a_stored_field(
     registry: Registry, serializer: Serializer, signer: Signer
 ) -> None:
     @registry.register("echo")
@@ -307,7 +307,9 @@ def test_failing_upcaster_raises_unrebuildable_job(
         serializer.decode(signed(signer, jv=2))
 
 
-def test_job_from_newer_code_raises_newer_version(serializer: Serializer, signer: Signer, invoice: type[Job]) -> None:
+def test_decoding_a_job_from_newer_code_raises_a_newer_version_error(
+    serializer: Serializer, signer: Signer, invoice: type[Job]
+) -> None:
     with pytest.raises(NewerVersion, match="version 4, but this code has 3"):
         serializer.decode(signed(signer, jv=4))
 

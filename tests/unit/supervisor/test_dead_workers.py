@@ -41,7 +41,7 @@ def test_finished_job_keeps_its_outcome_however_the_worker_died(
     assert isinstance(outcome_of(view(state), was_killed=was_killed, timed_out=timed_out), kind)
 
 
-def test_running_job_records_the_cause_of_death() -> None:
+def test_the_outcome_of_a_running_job_says_how_its_worker_died() -> None:
     outcome = outcome_of(view(JobStage.STARTED))
 
     assert isinstance(outcome, Died)
@@ -57,12 +57,12 @@ def test_job_is_interrupted_if_its_worker_died_before_calling_handle() -> None:
 
 
 @pytest.mark.parametrize("state", [JobStage.ENTERED, JobStage.STARTED])
-def test_job_killed_for_a_reason_other_than_its_timeout_is_interrupted(state: JobStage) -> None:
+def test_a_job_counts_as_interrupted_if_its_worker_is_killed_for_an_unrelated_reason(state: JobStage) -> None:
     assert isinstance(outcome_of(view(state), was_killed=True), Interrupted)
 
 
 @pytest.mark.parametrize("state", [JobStage.ENTERED, JobStage.STARTED])
-def test_job_past_its_limit_has_timed_out(state: JobStage) -> None:
+def test_a_job_killed_for_exceeding_its_time_limit_counts_as_timed_out(state: JobStage) -> None:
     outcome = outcome_of(view(state, running=running(1.5)), was_killed=True, timed_out=(0,))
 
     assert isinstance(outcome, TimedOut)
@@ -71,7 +71,7 @@ def test_job_past_its_limit_has_timed_out(state: JobStage) -> None:
     assert "1.5 s" in str(outcome.error)
 
 
-def test_dead_worker_holds_nothing_only_without_unsettled_jobs_or_pending_pops() -> None:
+def test_a_dead_worker_counts_as_holding_jobs_if_it_has_unsettled_jobs_or_a_pending_pop() -> None:
     assert dead_worker(view(JobStage.SETTLED, JobStage.SETTLED), view()).held_nothing
     assert not dead_worker(view(JobStage.SETTLED, JobStage.HELD)).held_nothing
     assert not dead_worker(view(JobStage.SETTLED), view(JobStage.DONE)).held_nothing

@@ -28,7 +28,7 @@ def kill_reason(
 @pytest.mark.parametrize(
     ("retry_after", "margin"), [(1.0, 0.3), (3.0, 0.3), (10.0, 1.0), (20.0, 2.0), (90.0, 2.0), (3_600.0, 2.0)]
 )
-def test_worker_is_killed_a_bounded_margin_before_its_lease_expires(retry_after: float, margin: float) -> None:
+def test_a_worker_is_killed_shortly_before_its_lease_expires(retry_after: float, margin: float) -> None:
     rules = HealthRules(retry_after=retry_after, timeout=0.0)
     kill_at = 100.0 + retry_after - margin
 
@@ -43,12 +43,12 @@ def test_worker_that_lost_its_lease_is_killed_immediately(state: JobStage) -> No
 
 
 @pytest.mark.parametrize("state", [JobStage.HELD, JobStage.DONE, JobStage.SKIPPED, JobStage.SETTLED])
-def test_lost_lease_of_a_job_that_is_not_running_does_not_kill_the_worker(state: JobStage) -> None:
+def test_a_worker_is_not_killed_for_losing_the_lease_of_a_job_that_is_not_running(state: JobStage) -> None:
     assert kill_reason(view(state), now=1_000.0, has_lost_lease=True) is None
 
 
 @pytest.mark.parametrize("state", [JobStage.HELD, JobStage.DONE, JobStage.SKIPPED])
-def test_suspended_worker_is_killed_for_any_unsettled_job(state: JobStage) -> None:
+def test_a_suspended_worker_with_any_unsettled_job_is_killed_before_its_lease_expires(state: JobStage) -> None:
     assert kill_reason(view(state), now=187.9, is_suspended=True) is None
     assert kill_reason(view(state, is_busy=False), now=188.0, is_suspended=True) is KillReason.LEASE
     assert kill_reason(view(JobStage.SETTLED), now=1_000.0, is_suspended=True) is None
@@ -60,26 +60,26 @@ def test_idle_thread_is_never_considered_hung() -> None:
     assert kill_reason(idle, now=1_000.0, unchanged_for=1_000.0, has_lost_lease=True) is None
 
 
-def test_job_gets_two_seconds_of_grace_after_its_limit() -> None:
+def test_a_job_gets_two_seconds_of_grace_after_its_time_limit() -> None:
     thread = view(JobStage.STARTED, running=running(10.0))
 
     assert kill_reason(thread, now=111.9) is None
     assert kill_reason(thread, now=112.0) is KillReason.TIMEOUT
 
 
-def test_a_job_without_a_limit_runs_as_long_as_its_lease_is_renewed() -> None:
+def test_a_job_without_a_time_limit_runs_as_long_as_its_lease_is_renewed() -> None:
     thread = view(JobStage.STARTED, running=running(0.0))
 
     assert kill_reason(thread, now=100_000.0, lease_began=99_990.0, unchanged_for=99_000.0) is None
 
 
-def test_job_within_its_limit_is_not_considered_hung() -> None:
+def test_a_job_within_its_time_limit_is_not_considered_hung() -> None:
     thread = view(JobStage.STARTED, running=running(600.0))
 
     assert kill_reason(thread, now=500.0, lease_began=490.0, unchanged_for=400.0) is None
 
 
-def test_code_outside_the_job_body_is_limited_by_the_worker_timeout() -> None:
+def test_the_worker_timeout_applies_to_code_that_runs_outside_handle() -> None:
     thread = view(JobStage.DONE, running=running(TIMER_STOPPED))
 
     assert kill_reason(thread, unchanged_for=64.9) is None
@@ -104,7 +104,7 @@ def test_expired_lease_takes_precedence_over_a_timeout() -> None:
     assert kill_reason(thread, now=1_000.0) is KillReason.LEASE
 
 
-def test_only_an_active_job_past_its_limit_has_timed_out() -> None:
+def test_only_an_active_job_past_its_time_limit_counts_as_timed_out() -> None:
     late = running(10.0)
 
     assert has_timed_out(view(JobStage.STARTED, running=late), RULES, now=112.0)

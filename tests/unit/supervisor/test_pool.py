@@ -190,7 +190,7 @@ def test_pool_scaled_to_zero_polls_for_work(host: Callable[[PoolRules], Host]) -
     node.until(lambda: len(node.processes) == 2)
 
 
-def test_a_paused_queue_starts_no_worker(host: Callable[[PoolRules], Host]) -> None:
+def test_no_worker_is_started_for_a_paused_queue(host: Callable[[PoolRules], Host]) -> None:
     node = host(PoolRules(0, 3))
     node.driver.pause("default")
     node.push(100)
@@ -277,7 +277,9 @@ class Cluster:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_total_is_exceeded_only_briefly_as_hosts_join_and_leave(monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
+def test_the_total_worker_limit_is_exceeded_only_briefly_as_hosts_join_and_leave(
+    monkeypatch: pytest.MonkeyPatch, seed: int
+) -> None:
     cluster, rng, too_many = Cluster(monkeypatch, PoolRules(1, 5, jobs_each=1, total=6)), random.Random(seed), 0
     cluster.start("web-0")
     cluster.hosts["web-0"].push(1_000)
@@ -317,7 +319,7 @@ def test_new_host_gets_its_share_as_jobs_on_other_hosts_finish(monkeypatch: pyte
     assert [len(host.processes) for host in cluster.hosts.values()] == [3, 3]
 
 
-def test_hosts_keep_their_size_during_a_store_outage(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_hosts_keep_their_pool_size_during_a_store_outage(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = Cluster(monkeypatch, PoolRules(1, 5, jobs_each=1, total=6))
     cluster.start("web-0")
     cluster.hosts["web-0"].push(1_000)

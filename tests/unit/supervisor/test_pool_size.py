@@ -114,7 +114,7 @@ def test_unknown_job_name_does_not_lower_the_estimate_of_a_slow_queue() -> None:
         (3, {}, {}),
     ],
 )
-def test_total_is_divided_evenly_with_the_remainder_to_the_first_supervisors(
+def test_the_total_worker_limit_is_divided_evenly_and_the_first_supervisors_get_the_remainder(
     total: int, maximums: dict[str, int], shares: dict[str, int]
 ) -> None:
     assert share(total, maximums) == shares

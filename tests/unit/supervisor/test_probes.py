@@ -94,7 +94,7 @@ def test_an_idle_worker_is_healthy_while_it_fetches(supervisor: FakeSupervisor) 
     )
 
 
-def test_a_worker_is_healthy_while_its_job_runs_within_its_limit(supervisor: FakeSupervisor) -> None:
+def test_a_worker_is_healthy_while_its_job_is_within_its_time_limit(supervisor: FakeSupervisor) -> None:
     supervisor.worker.begin(limit=600.0)
     assert supervisor.run_round(599).probes.popping().is_ok
 
@@ -121,7 +121,7 @@ def test_paused_worker_is_healthy_while_it_keeps_reporting(supervisor: FakeSuper
     assert not supervisor.run_round(1).probes.popping().is_ok
 
 
-def test_store_outage_is_unhealthy_even_while_jobs_run(supervisor: FakeSupervisor) -> None:
+def test_a_store_outage_fails_the_popping_probe_even_while_jobs_run(supervisor: FakeSupervisor) -> None:
     supervisor.probes.record_store_response()
     supervisor.worker.begin(limit=0.0)
 

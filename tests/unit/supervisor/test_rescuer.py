@@ -134,7 +134,9 @@ def test_failed_hook_is_not_requested_if_another_worker_failed_the_job() -> None
 
 
 @pytest.mark.parametrize(("limit", "expected"), [(TIMER_STOPPED, ["a"]), (60.0, []), (0.0, [])])
-def test_failed_hook_of_a_settled_job_is_requested_unless_it_had_started(limit: float, expected: list[str]) -> None:
+def test_the_failed_hook_of_a_settled_job_is_requested_unless_the_hook_already_started(
+    limit: float, expected: list[str]
+) -> None:
     driver, hooks = MemoryDriver(), Hooks()
     held = reserve(driver)
     fail_it(driver)

@@ -62,7 +62,7 @@ def test_restart_delay_grows_to_30_seconds_and_resets_after_a_healthy_run() -> N
     assert slot.not_before == 300.5
 
 
-def test_slot_is_closed_when_its_worker_is_not_to_be_restarted() -> None:
+def test_a_slot_is_closed_if_its_worker_will_not_be_restarted() -> None:
     slot = ProcessSlot(1)
 
     slot.schedule(Restart.NEVER, 100.0)

@@ -245,7 +245,7 @@ time.sleep(60)
 
 
 @pytest.mark.parametrize("is_restart", [True, False], ids=["restart", "signal"])
-def test_systemd_is_notified_of_a_stop_only_if_it_has_a_time_limit(
+def test_systemd_is_notified_of_a_shutdown_but_not_of_a_restart(
     notes: Path, monkeypatch: pytest.MonkeyPatch, is_restart: bool
 ) -> None:
     def request_stop() -> StopReason | None:
@@ -324,7 +324,7 @@ time.sleep(60)
 
 
 @pytest.mark.timeout(60)
-def test_supervisor_report_lists_workers_running_jobs_and_worker_deaths(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_supervisors_report_lists_its_workers_their_jobs_and_worker_deaths(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "STORE_POLL_INTERVAL", 0.05)
     seen: list[SupervisorReport] = []
 

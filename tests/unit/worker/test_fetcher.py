@@ -160,7 +160,7 @@ def test_fetch_error_is_raised_in_every_combined_request(store: Gate, fetcher: F
     assert after.result is not None
 
 
-def test_uncombined_request_does_not_wait_for_other_requests(store: Gate, fetcher: Fetcher) -> None:
+def test_a_request_that_opts_out_of_combining_does_not_wait_for_other_requests(store: Gate, fetcher: Fetcher) -> None:
     queue_requests(fetcher, store, [])
 
     alone = Requester(fetcher, alone=True)
@@ -170,7 +170,7 @@ def test_uncombined_request_does_not_wait_for_other_requests(store: Gate, fetche
     finish([alone], store, 3)
 
 
-def test_empty_result_reports_when_other_threads_took_all_jobs(store: Gate, fetcher: Fetcher) -> None:
+def test_an_empty_result_indicates_whether_other_threads_took_all_the_jobs(store: Gate, fetcher: Fetcher) -> None:
     first, *others = queue_requests(fetcher, store, [], [], [])
     finish([first], store, 1)
     store.add("of an unknown name")
@@ -265,7 +265,7 @@ def test_only_one_idle_thread_waits_on_the_store(harness: WorkerHarness) -> None
     assert harness.store.calls == ["wait"] * 3
 
 
-def test_queued_waiter_honors_its_timeout_and_stop_requests(harness: WorkerHarness) -> None:
+def test_a_thread_waiting_behind_another_still_honors_its_timeout_and_stop_requests(harness: WorkerHarness) -> None:
     fetcher, stop = Fetcher(harness.store, QUEUES), threading.Event()
     watching = threading.Thread(target=fetcher.wait, kwargs={"timeout": 60.0, "stopping": stop.is_set}, daemon=True)
     watching.start()

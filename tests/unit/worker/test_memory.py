@@ -51,7 +51,7 @@ def test_worker_keeps_running_while_memory_is_available(group: Path, file: str, 
     assert over_fair_share(processes=1)() is None
 
 
-def test_worker_within_its_fair_share_keeps_running(group: Path) -> None:
+def test_a_worker_within_its_share_of_the_containers_memory_keeps_running(group: Path) -> None:
     limit = memory_used() * 10
     (group / "memory.max").write_text(f"{limit}\n")
     (group / "memory.current").write_text(f"{limit}\n")

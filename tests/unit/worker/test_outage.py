@@ -66,7 +66,7 @@ def test_stop_interrupts_the_outage_backoff(harness: WorkerHarness) -> None:
     assert stop_reasons == [StopReason.SIGNAL]
 
 
-def test_worker_exits_with_code_3_when_an_outage_exceeds_the_limit(
+def test_a_worker_exits_with_code_3_if_an_outage_exceeds_give_up_after(
     harness: WorkerHarness, caplog: pytest.LogCaptureFixture
 ) -> None:
     harness.store.before["pop"] = [connection_lost()] * 1_000
@@ -81,7 +81,7 @@ def test_worker_exits_with_code_3_when_an_outage_exceeds_the_limit(
     assert dict(harness.received[-1][1])["reason"] == StopReason.STORE_UNAVAILABLE.value
 
 
-def test_outages_that_are_shorter_than_the_limit_do_not_add_up(harness: WorkerHarness) -> None:
+def test_separate_short_outages_do_not_add_up_towards_give_up_after(harness: WorkerHarness) -> None:
     def handle(self: Job) -> None:
         harness.store.before["exchange"] = [connection_lost(), connection_lost()]  # the store responds after 0.3 s
 
@@ -93,7 +93,7 @@ def test_outages_that_are_shorter_than_the_limit_do_not_add_up(harness: WorkerHa
     assert harness.store.size("default") == Sizes()
 
 
-def test_a_finished_job_is_settled_when_the_store_comes_back_after_the_limit(harness: WorkerHarness) -> None:
+def test_a_finished_job_is_settled_if_the_store_recovers_while_the_worker_is_giving_up(harness: WorkerHarness) -> None:
     harness.register("demo", lambda self: None)
     harness.store.add("demo")
     harness.store.before["exchange"] = [connection_lost()] * 1_000

@@ -92,7 +92,7 @@ def test_long_jobs_are_not_prefetched(harness: WorkerHarness, supervised: Worker
 
 @pytest.mark.usefixtures("no_prefetch_timeout")
 @pytest.mark.parametrize("settings", [{"prefetch": 1}, {"once": True, "stop_when_empty": False}])
-def test_prefetch_of_one_or_once_mode_disables_prefetching(
+def test_prefetching_is_disabled_in_once_mode_or_if_prefetch_is_1(
     harness: WorkerHarness, supervised: WorkerFactory, settings: dict[str, object]
 ) -> None:
     script = Script(harness)
@@ -167,7 +167,7 @@ def add_jobs_around_a_slow_one(harness: WorkerHarness, script: Script, until: Ca
 
 
 @pytest.mark.usefixtures("short_jobs")
-def test_slow_job_triggers_requeueing_of_waiting_jobs_and_acking_of_finished_jobs(
+def test_waiting_jobs_are_requeued_and_finished_jobs_are_acked_while_a_slow_job_runs(
     harness: WorkerHarness, supervised: WorkerFactory
 ) -> None:
     script = Script(harness)
@@ -184,7 +184,7 @@ def test_slow_job_triggers_requeueing_of_waiting_jobs_and_acking_of_finished_job
 
 
 @pytest.mark.usefixtures("short_jobs")
-def test_returned_jobs_are_charged_no_attempt_and_other_workers_can_take_them(
+def test_requeued_jobs_lose_no_attempt_and_are_available_to_other_workers(
     harness: WorkerHarness, supervised: WorkerFactory
 ) -> None:
     script = Script(harness)
@@ -281,7 +281,7 @@ def test_failure_is_settled_before_earlier_successes_are_reported(
 
 
 @pytest.mark.usefixtures("no_prefetch_timeout")
-def test_stop_returns_unstarted_jobs(harness: WorkerHarness, supervised: WorkerFactory) -> None:
+def test_stopping_requeues_unstarted_jobs(harness: WorkerHarness, supervised: WorkerFactory) -> None:
     script = Script(harness)
     ids = [harness.store.add("demo") for _ in range(6)]
     worker = supervised(stop_when_empty=False)
@@ -319,7 +319,7 @@ class Pausing(WorkerContext):
 
 
 @pytest.mark.usefixtures("no_prefetch_timeout")
-def test_pause_returns_unstarted_jobs(harness: WorkerHarness, scoreboard: Scoreboard) -> None:
+def test_pausing_requeues_unstarted_jobs(harness: WorkerHarness, scoreboard: Scoreboard) -> None:
     script, is_paused = Script(harness), threading.Event()
     ids = [harness.store.add("demo") for _ in range(5)]
     context = Pausing(scoreboard.writer(0), is_paused=is_paused.is_set)

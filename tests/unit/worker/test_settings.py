@@ -6,7 +6,7 @@ from flask_jobs.worker.settings import TimeoutFinding, check_timeouts
 
 
 @pytest.mark.parametrize("timeout", [10.0, 5.0, 0, None])
-def test_without_renewal_a_timeout_must_be_below_the_lease(timeout: float | None):
+def test_a_timeout_must_be_shorter_than_the_lease_if_renewal_is_off(timeout: float | None):
     (finding,) = check_timeouts(4, {"billing.invoice": timeout}, retry_after=5, renew=False)
 
     assert (finding.setting, finding.job) == ("timeout", "billing.invoice")
@@ -20,7 +20,7 @@ def test_timeout_well_below_the_lease_is_accepted():
     assert check_timeouts(4.5, {}, retry_after=5, renew=False) == []
 
 
-def test_timeout_within_the_kill_margin_of_the_lease_is_reported():
+def test_a_timeout_only_slightly_shorter_than_the_lease_is_reported():
     (finding,) = check_timeouts(4.6, {}, retry_after=5, renew=False)
 
     assert (finding.setting, finding.job) == ("--timeout", None)

@@ -202,7 +202,7 @@ def test_undecodable_jobs_fail_and_the_worker_continues(harness: WorkerHarness) 
     assert failed.counters.attempts == 0
 
 
-def test_job_that_keeps_killing_workers_fails_with_the_causes(harness: WorkerHarness) -> None:
+def test_a_job_that_keeps_killing_workers_fails_with_the_cause_of_each_attempt(harness: WorkerHarness) -> None:
     ran: list[int] = []
     harness.register("demo", lambda self: ran.append(1), max_attempts=2)
     job_id = harness.store.add("demo")
@@ -288,7 +288,7 @@ def test_sleep_setting_caps_each_wait(harness: WorkerHarness) -> None:
     assert max(harness.store.waits) <= 0.02
 
 
-def test_worker_idle_is_sent_once_per_idle_period(harness: WorkerHarness) -> None:
+def test_the_worker_idle_signal_is_sent_once_per_idle_period(harness: WorkerHarness) -> None:
     harness.register("demo", lambda self: None)
     harness.store.add("demo")
 
@@ -354,7 +354,7 @@ def test_jobs_are_returned_immediately_if_the_scoreboard_write_fails(harness: Wo
     assert budget.is_spent
 
 
-def test_fetch_without_a_job_does_not_use_the_shared_job_budget(harness: WorkerHarness) -> None:
+def test_a_failed_fetch_does_not_count_towards_the_shared_job_limit(harness: WorkerHarness) -> None:
     harness.register("demo", lambda self: None)
     harness.store.add("demo")
     harness.store.after["pop"] = [KeyError("a bug")]

@@ -62,7 +62,7 @@ def fake_server(reply):
         (exceptions.ResponseError("ERR something new"), "something new"),
     ],
 )
-def test_rejected_command_reports_the_cause_and_is_retried_only_after_a_failover(reply, message):
+def test_a_rejected_command_raises_with_the_cause_and_is_retried_only_after_a_failover(reply, message):
     server, pool = fake_server(reply)
 
     with pytest.raises(StoreRefused, match=message):
@@ -124,7 +124,7 @@ def test_connection_is_kept_after_an_out_of_memory_error():
     assert not pool.disconnected
 
 
-def test_demoted_primary_behind_sentinel_rejects_the_write():
+def test_a_write_to_a_primary_demoted_by_sentinel_is_reported_as_rejected():
     lost = exceptions.ConnectionError("The previous master is now a slave")
     lost.__context__ = exceptions.ReadOnlyError("You can't write against a read only replica.")
     server, pool = fake_server(lost)
@@ -138,7 +138,7 @@ def test_demoted_primary_behind_sentinel_rejects_the_write():
 @pytest.mark.parametrize(
     "error", [exceptions.ConnectionError("gone"), exceptions.TimeoutError("slow"), OSError("reset")]
 )
-def test_lost_reply_is_reported_as_unknown_without_retry_and_closes_the_connection(error):
+def test_a_lost_reply_closes_the_connection_and_reports_an_unknown_outcome_without_retrying(error):
     server, pool = fake_server(error)
 
     with pytest.raises(ConnectionLost) as lost:

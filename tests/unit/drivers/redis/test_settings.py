@@ -77,7 +77,7 @@ def test_error_names_the_unknown_key():
         config.read({"JOBS_CONNECTIONS": {"redis": {"prefx": "a"}}}, lambda driver: factory(driver, {}).keys)
 
 
-def test_missing_redis_package_error_says_what_to_install():
+def test_the_error_for_a_missing_redis_package_says_what_to_install():
     program = textwrap.dedent(
         """
         import sys

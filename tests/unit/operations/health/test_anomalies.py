@@ -43,7 +43,7 @@ def supervisor(*, up: float = 600.0, version: str | None = "v2", jobs: tuple[Run
         (0, 5, 300.0, 600.0, False, None),
     ],
 )
-def test_failure_is_reported_if_new_since_the_deploy_or_rising(
+def test_a_failure_is_reported_if_it_is_new_since_the_deploy_or_becoming_more_frequent(
     recent: int, day: int, first_ago: float, deployed: float | None, known: bool, expected: str | None
 ) -> None:
     baseline = Baseline({"c1": day}, {"c1": recent}, known_before=frozenset({"c1"} if known else ()))
@@ -66,7 +66,7 @@ def test_finding_names_the_job_error_and_location() -> None:
     ("seconds", "usual", "is_found"),
     [(61.0, 1.0, True), (59.0, 1.0, False), (200.0, 30.0, False), (301.0, 30.0, True), (9_999.0, None, False)],
 )
-def test_long_job_is_reported_after_a_minute_and_ten_times_its_usual_run_time(
+def test_a_running_job_is_reported_once_it_exceeds_both_a_minute_and_ten_times_its_usual_run_time(
     seconds: float, usual: float | None, is_found: bool
 ) -> None:
     running = supervisor(jobs=(RunningJob("id", "report", "default", 1, seconds),))
@@ -75,7 +75,7 @@ def test_long_job_is_reported_after_a_minute_and_ten_times_its_usual_run_time(
     assert [finding.kind for finding in check_runs([running], baseline)] == (["long-job"] if is_found else [])
 
 
-def test_deploy_time_is_the_first_supervisor_start_with_the_newest_version() -> None:
+def test_the_deploy_time_is_when_the_first_supervisor_with_the_newest_version_started() -> None:
     supervisors = [supervisor(up=90.0), supervisor(up=300.0), supervisor(up=9_000.0, version="v1")]
 
     assert deployed_ago(supervisors) == 300.0
@@ -96,7 +96,7 @@ def test_baseline_is_computed_from_stats() -> None:
     assert baseline.runs_p95["report"] == pytest.approx(0.02, abs=0.002)
 
 
-def test_findings_open_and_close_once_even_across_supervisors(
+def test_each_finding_is_opened_and_closed_once_even_if_the_leader_changes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(leader, "_BACKOFF_FACTOR", 0.0)

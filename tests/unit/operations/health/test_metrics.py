@@ -84,7 +84,9 @@ def test_a_hundred_deploys_add_no_time_series(jobs_shop: InProcessShop) -> None:
     assert len(series) == 1
 
 
-def test_response_names_the_missing_metrics_extra(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_response_names_the_extra_to_install_if_prometheus_client_is_missing(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.delitem(sys.modules, "flask_jobs.operations.health.exposition", raising=False)
     monkeypatch.setitem(sys.modules, "prometheus_client", None)
 

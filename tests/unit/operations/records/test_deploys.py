@@ -51,7 +51,7 @@ def hours(**causes: int) -> dict[float, Stats]:
         (10.6, {}, None),
     ],
 )
-def test_new_cause_is_attributed_to_the_preceding_deploy(
+def test_a_new_failure_cause_is_attributed_to_the_preceding_deploy(
     first_at: float, counted: dict[float, Stats], expected: str | None
 ) -> None:
     cause = FailureCause("key", "shop.note", 3, first_at * HOUR, 11 * HOUR, "id", ErrorRecord("KeyError", "'vat'"))

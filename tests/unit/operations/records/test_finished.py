@@ -23,7 +23,7 @@ def attempt(number: int, *, name: str = "mail", seconds: float = 0.5, now: float
     )
 
 
-def test_sample_includes_all_jobs_below_the_limit() -> None:
+def test_the_sample_includes_every_job_if_all_fit_within_the_sample_size() -> None:
     finished = [attempt(number) for number in range(10)]
 
     assert sample_jobs(finished, 10, Counter()) == finished
@@ -52,7 +52,7 @@ def test_jobs_from_several_supervisors_are_listed_newest_first() -> None:
     assert [job.id for job in finished_jobs(driver, after=found[99])] == [job.id for job in found[100:]]
 
 
-def test_finished_jobs_per_supervisor_are_capped() -> None:
+def test_the_number_of_finished_jobs_kept_per_supervisor_is_capped() -> None:
     driver, notes = MemoryDriver(), FinishedNotes("a", host="a", keep=3_600.0)
     now = driver.write_notes([])
 
@@ -62,7 +62,7 @@ def test_finished_jobs_per_supervisor_are_capped() -> None:
     assert MAX_FINISHED / 2 <= sum(1 for _ in finished_jobs(driver)) <= MAX_FINISHED / 2 + 100
 
 
-def test_finished_job_lookup_includes_the_body_only_if_it_was_stored() -> None:
+def test_looking_up_a_finished_job_returns_its_payload_only_if_it_was_stored() -> None:
     driver = MemoryDriver()
     now = driver.write_notes([])
     driver.write_notes(
@@ -79,7 +79,7 @@ def test_finished_job_lookup_includes_the_body_only_if_it_was_stored() -> None:
     assert find_finished(driver, "id-3") is None
 
 
-def test_bodies_are_read_newest_first_even_if_some_are_skipped() -> None:
+def test_each_finished_job_gets_its_own_payload_even_if_other_jobs_are_skipped() -> None:
     driver = MemoryDriver()
     notes = FinishedNotes("a", host="a", keep=60.0, keep_fields=True)
     now = driver.write_notes([])

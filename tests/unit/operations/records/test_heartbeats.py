@@ -69,7 +69,7 @@ def test_healthy_workers_produce_no_finding() -> None:
     assert found(report(ago=44, deaths=deaths), report("web-2", version="a")) == []
 
 
-def test_silent_host_finding_says_when_its_jobs_are_requeued() -> None:
+def test_the_finding_for_an_unresponsive_host_says_when_its_jobs_are_requeued() -> None:
     (lately,), (long_ago,) = found(report(ago=60)), found(report(ago=300))
 
     assert lately.startswith(

@@ -40,7 +40,7 @@ def test_queue_counts_as_served_until_its_last_worker_stops_cleanly() -> None:
     assert [is_served(store, queue) for queue in ("mail", "default", "killed")] == [False, False, True]
 
 
-def test_removing_expired_marks_does_not_hide_other_workers() -> None:
+def test_removing_an_expired_heartbeat_does_not_hide_other_workers() -> None:
     now = 1_900_000_000.0
     store = MemoryStore(now=lambda: now)
     marks = Marks(store)

@@ -70,7 +70,7 @@ def test_enqueue_rate_is_unknown_without_earlier_queue_sizes() -> None:
     assert rates(ended("mail", 5, "retried"), {}, seconds=60.0) == {"mail": QueueRates(ended=0.0)}
 
 
-def test_long_queue_uses_the_last_recorded_size(monkeypatch) -> None:  # type: ignore[no-untyped-def]
+def test_the_last_recorded_size_is_used_for_a_queue_too_long_to_count(monkeypatch) -> None:  # type: ignore[no-untyped-def]
     driver = MemoryDriver()
     driver.push([Push(Envelope(new_id(), "mail", "long", "{}")) for _ in range(5)])
     monkeypatch.setattr(queue_sizes, "COUNTED", 4)
@@ -87,7 +87,7 @@ def test_long_queue_uses_the_last_recorded_size(monkeypatch) -> None:  # type: i
     assert list(read_queue_sizes(driver, since=0.0).values()) == [{"long": Sizes(ready=5)}]
 
 
-def test_large_failed_count_uses_the_last_recorded_value(monkeypatch) -> None:  # type: ignore[no-untyped-def]
+def test_the_last_recorded_count_is_used_if_there_are_too_many_failed_jobs_to_count(monkeypatch) -> None:  # type: ignore[no-untyped-def]
     driver = MemoryDriver()
     monkeypatch.setattr(queue_sizes, "COUNTED", 4)
     failed_jobs(driver, 5)

@@ -79,7 +79,7 @@ def test_job_names_beyond_the_limit_are_aggregated_into_one_bucket() -> None:
     assert stats.total(name=OTHERS).outcomes["done"] == 50
 
 
-def test_rollup_counts_each_supervisor_row_once_per_minute_and_hour() -> None:
+def test_the_rollup_counts_each_row_once_in_the_minute_and_hour_totals() -> None:
     driver, minute = MemoryDriver(), driver_minute()
     driver.write_notes(
         [raw_note("a:1", minute, make_stats(attempt(), attempt())), raw_note("b:1", minute, make_stats(attempt()))]
@@ -144,7 +144,7 @@ def test_lost_attempts_are_counted_and_logged(caplog: pytest.LogCaptureFixture) 
     assert recorder.totals.lost == 7
 
 
-def test_first_stats_and_failures_are_flushed_early() -> None:
+def test_the_first_stats_and_any_failures_are_flushed_early() -> None:
     driver = MemoryDriver()
 
     def outcomes() -> dict[str, int]:
