@@ -19,7 +19,7 @@ TINY = ("--tiny", "--runs", "1", "--store", "SQLite", "--only", "flask_jobs")
 
 
 @pytest.mark.slow
-def test_tiny_run_prints_the_baseline_and_lists_omitted_peers(tmp_path: Path) -> None:
+def test_tiny_benchmark_run_prints_the_baseline_and_lists_omitted_libraries(tmp_path: Path) -> None:
     options = ["--measure", "dispatch and drain", "--only", "bare loop", "--only", "Huey"]
     results_file = tmp_path / "RESULTS.md"
 
@@ -49,7 +49,7 @@ def test_the_shop_benchmark_replaces_only_the_sections_it_measured(tmp_path: Pat
     assert empty == "Empty jobs\n\n7 runs\n"
 
 
-def test_a_target_is_judged_by_the_ratio_to_the_fastest_peer_within_each_run() -> None:
+def test_targets_are_relative_to_the_fastest_competing_library_in_each_run() -> None:
     rows = {
         "no queue": {"jobs/s": [900, 900, 900], "requests/s": [900, 900, 900]},
         "flask_jobs": {"jobs/s": [130, 260, 390], "requests/s": [90, 90, 90]},
@@ -96,7 +96,7 @@ def test_executor_overhead_is_measured_with_and_without_signing() -> None:
 
 
 @pytest.mark.slow
-def test_compare_runs_a_checkout_with_and_without_open_dashboards() -> None:
+def test_compare_script_benchmarks_a_checkout_with_and_without_open_dashboards() -> None:
     options = ["--store", "SQLite", "--rounds", "1", "--drains", "1", "--jobs", "20"]
 
     output = _run_python("-m", "benchmarks.compare", *options, ".", ".,BENCH_TABS=2")
@@ -105,7 +105,7 @@ def test_compare_runs_a_checkout_with_and_without_open_dashboards() -> None:
     assert re.search(r"^SQLite +\d+ jobs/s +\d\.\d+  \.,BENCH_TABS=2$", output, re.MULTILINE), output
 
 
-def test_a_peer_with_a_measurement_of_zero_can_rank_best() -> None:
+def test_a_competing_library_that_measures_zero_can_rank_best() -> None:
     idle = {"flask_jobs": 1.0, "Huey": 0.5, "Celery": 0.0}
     rows = [Row(each, {"idle, % of a core": [idle[each.name]]}) for each in CONTENDERS if each.name in idle]
 

@@ -212,7 +212,7 @@ def test_malformed_selection_is_rejected(text: str) -> None:
         Selection.parse(text)
 
 
-def test_bulk_retry_with_since_stops_at_the_first_older_job(harness: Harness) -> None:
+def test_bulk_retry_with_a_since_filter_stops_at_the_first_older_job(harness: Harness) -> None:
     harness.fail(Send(), 250)
 
     rest, pairs = retry_selected(

@@ -63,7 +63,7 @@ def test_a_provider_outage_is_reported_and_resolved_in_two_clicks(site: Site, op
 
 
 @pytest.mark.usefixtures("worker")
-def test_a_stopped_partition_is_reported_and_resolved_in_four_clicks(site: Site, open_page: Open) -> None:
+def test_a_blocked_partition_is_reported_and_resolved_in_four_clicks(site: Site, open_page: Open) -> None:
     page = open_page(site.address)
     for amount in (-1, 2, 3):
         jobs.dispatch(post(amount))

@@ -81,7 +81,7 @@ def test_job_can_use_config_session_templates_and_external_urls(
 
 
 @pytest.mark.parametrize("connection", ["database", "sync"])
-def test_teardown_runs_once_per_attempt_before_job_processed(make_app: Make, connection: str) -> None:
+def test_teardown_runs_once_per_attempt_before_the_job_processed_signal(make_app: Make, connection: str) -> None:
     app = make_app(SERVER_NAME="shop.example")
     order: list[object] = []
 

@@ -60,7 +60,7 @@ def round_trip(shop: InProcessShop, value: object) -> Any:
         Items([Item(unitPrice=1)]),
     ],
 )
-def test_a_pydantic_model_is_restored_exactly(jobs_shop: InProcessShop, model: pydantic.BaseModel) -> None:
+def test_a_pydantic_model_round_trips(jobs_shop: InProcessShop, model: pydantic.BaseModel) -> None:
     restored = round_trip(jobs_shop, model)
 
     assert restored == model
@@ -215,7 +215,7 @@ def test_a_codec_for_a_typeddict_or_protocol_warns_and_affects_no_value(jobs_sho
     assert warned[0].filename == __file__
 
 
-def test_unserializable_value_error_gives_type_specific_advice(jobs_shop: InProcessShop) -> None:
+def test_error_for_an_unserializable_value_gives_type_specific_advice(jobs_shop: InProcessShop) -> None:
     echo = echo_task(jobs_shop, object)
     advice = {
         "Pass str": lazy_gettext("Hello"),

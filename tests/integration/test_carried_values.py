@@ -87,7 +87,7 @@ def test_values_are_restored_before_rows_are_loaded(carrying: InProcessShop, mon
     assert loaded_for == ["acme"]
 
 
-def test_edited_retry_keeps_the_jobs_values_and_the_operators_context(
+def test_edited_retry_keeps_carried_values_and_leaves_the_operators_context_unchanged(
     carrying: InProcessShop,
 ) -> None:
     seen: list[Any] = []

@@ -169,7 +169,7 @@ def test_lost_connection_neither_loses_nor_duplicates_a_dispatch(proxied, warm_a
 
 
 @pytest.mark.parametrize("store", ["redis"])
-def test_push_is_not_retried_if_remember_ids_is_too_short(proxied, tmp_path):
+def test_push_is_not_retried_if_the_deduplication_window_is_too_short(proxied, tmp_path):
     proxy, config = proxied
     config["JOBS_CONNECTIONS"]["main"]["remember_ids"] = 1
     with create_app(tmp_path, config).app_context():

@@ -141,7 +141,7 @@ def test_after_commit_precedence_is_call_then_class_then_connection(
 @pytest.mark.parametrize(
     ("call", "class_value", "status"), [(None, True, Status.PUSHED), (True, None, Status.DEFERRED)]
 )
-def test_read_only_transaction_defers_only_if_the_call_sets_after_commit(
+def test_read_only_transaction_defers_a_dispatch_only_if_after_commit_is_passed(
     each_shop: InProcessShop, call: bool | None, class_value: bool | None, status: Status
 ) -> None:
     each_shop.add_order()
@@ -520,7 +520,7 @@ def broken(open_shop: Open, tmp_path: Path) -> Iterator[InProcessShop]:
         yield shop
 
 
-def test_push_failed_lists_all_lost_jobs_and_the_others_are_stored(broken: InProcessShop) -> None:
+def test_push_failed_error_lists_the_lost_jobs_and_the_remaining_jobs_are_stored(broken: InProcessShop) -> None:
     broken.session.add(Order(state="paid"))
     lost = [broken.jobs.dispatch(Note(word), connection="bad") for word in ("a", "b")]
     kept = [broken.jobs.dispatch(Note("c"), connection="good"), broken.jobs.dispatch(Note("d"))]
@@ -568,7 +568,7 @@ def lenient(open_shop: Open, tmp_path: Path) -> Iterator[InProcessShop]:
         yield shop
 
 
-def test_commit_does_not_raise_when_push_failed_is_log(
+def test_commit_does_not_raise_if_push_failures_are_configured_to_be_logged(
     lenient: InProcessShop, caplog: pytest.LogCaptureFixture
 ) -> None:
     lenient.session.add(Order(state="paid"))
@@ -697,7 +697,7 @@ def test_initialising_an_app_twice_raises(jobs_shop: InProcessShop) -> None:
         Jobs().init_app(jobs_shop.app)
 
 
-def test_without_a_secret_key_only_sync_and_fake_work(open_shop: Open) -> None:
+def test_only_sync_and_fake_dispatches_work_without_a_secret_key(open_shop: Open) -> None:
     shop = open_shop(SECRET_KEY=None)
     with shop.context():
         with pytest.raises(ConfigurationError, match=r"SECRET_KEY.*JOBS_SIGN = False"):
@@ -809,7 +809,7 @@ def test_invalid_job_option_is_rejected(jobs_shop: InProcessShop) -> None:
         jobs_shop.jobs.dispatch(job)
 
 
-def test_invalid_option_equal_to_a_previously_valid_one_is_rejected(jobs_shop: InProcessShop) -> None:
+def test_invalid_option_is_rejected_even_if_it_equals_an_earlier_valid_value(jobs_shop: InProcessShop) -> None:
     fine, wrong = Note("x"), Note("x")
     fine.max_attempts, wrong.max_attempts = 1, True
     jobs_shop.jobs.dispatch(fine)

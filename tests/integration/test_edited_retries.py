@@ -30,7 +30,7 @@ def retry(shop: InProcessShop, failed: FailedJob) -> str:
     )
 
 
-def test_double_submit_creates_one_job(shop: InProcessShop) -> None:
+def test_submitting_an_edited_retry_twice_creates_one_job(shop: InProcessShop) -> None:
     (failed,) = shop.driver().failed()
 
     first, second = retry(shop, failed), retry(shop, failed)
@@ -40,7 +40,7 @@ def test_double_submit_creates_one_job(shop: InProcessShop) -> None:
     assert shop.driver().failed() == []
 
 
-def test_resubmit_after_the_job_has_finished_creates_no_job(shop: InProcessShop) -> None:
+def test_resubmitting_after_the_retry_has_finished_creates_no_job(shop: InProcessShop) -> None:
     (failed,) = shop.driver().failed()
     retry(shop, failed)
     shop.work()

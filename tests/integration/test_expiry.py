@@ -41,7 +41,7 @@ def test_worker_skips_an_expired_job_even_if_its_row_was_deleted(jobs_shop: InPr
     assert [jobs_shop.jobs.find_job(job).state for job in late] == ["ended", "ended"]
 
 
-def test_expiry_counts_from_the_due_time_and_dispatch_overrides_the_class(
+def test_expiry_starts_at_the_due_time_and_can_be_overridden_at_dispatch(
     jobs_shop: InProcessShop, queue: FakeQueue
 ) -> None:
     jobs_shop.jobs.dispatch(Code("late"))

@@ -73,7 +73,7 @@ def test_an_invalid_option_warns_at_registration_and_fails_only_its_own_dispatch
     assert_worker_runs_other_jobs(jobs_shop)
 
 
-def test_invalid_option_only_warns_if_dispatch_overrides_or_accepts_it(jobs_shop: InProcessShop) -> None:
+def test_invalid_option_only_warns_if_it_is_overridden_or_tolerated_at_dispatch(jobs_shop: InProcessShop) -> None:
     with pytest.warns(UserWarning, match="Export.(queue|after_commit)") as warned:
         export = jobs_shop.jobs.register("export")(job_with(queue="not valid", after_commit=1))
 
@@ -109,7 +109,7 @@ def test_worker_starts_with_a_timedelta_timeout(jobs_shop: InProcessShop) -> Non
     assert_worker_runs_other_jobs(jobs_shop)
 
 
-def test_worker_starts_with_a_read_only_property_for_a_constructor_argument(
+def test_worker_starts_if_a_constructor_argument_is_a_read_only_property(
     jobs_shop: InProcessShop,
 ) -> None:
     @jobs_shop.jobs.register("export")

@@ -207,7 +207,7 @@ def test_listener_without_a_positional_parameter_is_rejected(jobs_shop: InProces
         def keywords(*, coupon: str) -> None: ...
 
 
-def test_listener_taking_unserializable_signal_arguments_is_rejected(jobs_shop: InProcessShop) -> None:
+def test_listener_that_takes_unserializable_signal_arguments_is_rejected(jobs_shop: InProcessShop) -> None:
     with pytest.raises(InvalidArgument, match="cannot take error and job"):
 
         @jobs_shop.jobs.listen(job_failed, "page")
@@ -351,7 +351,7 @@ def test_job_signal_listeners_do_not_trigger_each_other(jobs_shop: InProcessShop
     assert sorted(jobs_shop.noted) == ["first heard of note", "note", "second heard of note", "third heard of note"]
 
 
-def test_jobs_of_other_listeners_trigger_job_signal_listeners(
+def test_job_signal_listener_is_triggered_by_the_job_of_an_ordinary_listener(
     jobs_shop: InProcessShop, order_placed: Signal, welcome: Any
 ) -> None:
     @jobs_shop.jobs.listen(job_processed, "audit")
@@ -364,7 +364,7 @@ def test_jobs_of_other_listeners_trigger_job_signal_listeners(
     assert jobs_shop.noted == ["None TEA 0", "welcome is done"]
 
 
-def test_job_dispatched_listener_is_stored_after_a_deferred_job_commits(jobs_shop: InProcessShop) -> None:
+def test_committing_a_deferred_job_triggers_listeners_of_the_job_dispatched_signal(jobs_shop: InProcessShop) -> None:
     @jobs_shop.jobs.listen(job_dispatched, "audit")
     def audit(app: None, job_name: str) -> None:
         note(f"{job_name} is on its way")

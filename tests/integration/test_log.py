@@ -43,7 +43,9 @@ def log_lines(caplog: pytest.LogCaptureFixture, level: str) -> list[str]:
     return [re.sub(r"\d\S* s\b|\d{4}-\S+Z", "… s", re.sub(r"\[job:\S+ ", "", line)) for line in lines]
 
 
-def test_exact_log_output_at_each_level(jobs_shop: InProcessShop, caplog: pytest.LogCaptureFixture) -> None:
+def test_log_output_matches_the_expected_lines_at_each_level(
+    jobs_shop: InProcessShop, caplog: pytest.LogCaptureFixture
+) -> None:
     shop = jobs_shop
     shop.jobs.register("charge")(Charge)
     shop.jobs.register("news")(News)

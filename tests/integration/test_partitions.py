@@ -129,7 +129,7 @@ def stopped(shop: InProcessShop) -> InProcessShop:
     ("command", "kept"),
     [("prune --hours 0", 1), ("flush --older-than 0", 1), ("flush", 0), ("flush --queue default", 0)],
 )
-def test_command_unblocks_a_partition_only_without_an_age_filter(
+def test_deleting_failed_jobs_unblocks_a_partition_only_without_an_age_filter(
     stopped: InProcessShop, command: str, kept: int
 ) -> None:
     stopped.app.test_cli_runner().invoke(jobs_cli, f"{command} --force")

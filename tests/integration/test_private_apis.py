@@ -89,5 +89,5 @@ def test_postgresql_falls_back_to_cursors_only_if_psycopg_internals_are_missing(
     assert bool(cursors) is not has_internals
 
 
-def test_watching_for_dispose_does_not_enable_connection_events(jobs_shop):
+def test_listening_for_engine_disposal_does_not_enable_connection_events(jobs_shop):
     assert "_has_events" not in vars(jobs_shop.engine)

@@ -337,7 +337,7 @@ class TestWithAnApp:
         for queue in ("default", "uploads"):
             inspector.depth(queue)
 
-    def test_broker_worker_runs_jobs_from_both_connections(self, shop):
+    def test_broker_worker_runs_jobs_from_both_the_broker_and_the_database(self, shop):
         with shop.context():
             shop.jobs.dispatch(Note("by the broker"), connection="rabbit")
             shop.jobs.dispatch(Note("by the database"), connection="database")

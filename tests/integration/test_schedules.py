@@ -138,7 +138,7 @@ def test_scheduled_for_of_an_unscheduled_job_is_its_dispatch_time(start: Callabl
     assert ran == ["Mon 05:30 UTC"] * 2
 
 
-def test_run_due_during_a_deploy_fires_afterwards(start: Callable[..., Host], clock: Any) -> None:
+def test_schedule_that_comes_due_during_a_deploy_fires_afterwards(start: Callable[..., Host], clock: Any) -> None:
     start()
     clock.shift(dt.timedelta(minutes=45))
 
@@ -203,7 +203,9 @@ class Unique(Job):
     def handle(self) -> None: ...
 
 
-def test_unique_job_is_dropped_while_the_previous_one_is_queued(start: Callable[..., Host], clock: Any) -> None:
+def test_unique_scheduled_job_is_dropped_while_the_previous_run_is_queued(
+    start: Callable[..., Host], clock: Any
+) -> None:
     host = start(job=Unique)
     for _ in range(2):
         clock.shift(dt.timedelta(days=1))
@@ -226,7 +228,7 @@ def test_schedule_edited_across_a_due_time_fires_once(start: Callable[..., Host]
 
 
 @pytest.mark.parametrize(("before", "edited"), [("0 7 * * *", "0 7 * * tue"), ("0 8 * * *", "0 7 * * *")])
-def test_run_skipped_by_a_schedule_edit_is_reported(
+def test_a_run_skipped_by_a_schedule_edit_is_reported(
     start: Callable[..., Host], clock: Any, caplog: pytest.LogCaptureFixture, before: str, edited: str
 ) -> None:
     start(before)

@@ -316,7 +316,7 @@ def test_the_names_of_steps_and_cursors_are_redacted(shop: InProcessShop, max_at
     assert checkpoint_names(shop, job_id) == REDACTED_NAMES
 
 
-def test_sensitive_step_names_work_for_resuming_and_are_hidden_afterwards(shop: InProcessShop) -> None:
+def test_job_resumes_with_sensitive_step_names_and_hides_them_afterwards(shop: InProcessShop) -> None:
     job_id = dispatch_checkpoints(shop, max_attempts=2, backoff=0)
 
     shop.work()

@@ -67,7 +67,7 @@ def driver(tmp_path, transport):
     driver.close()
 
 
-def test_message_from_a_late_long_poll_is_stored_while_the_worker_is_busy(driver, faults):
+def test_message_received_by_a_pending_long_poll_is_stored_while_the_worker_is_busy(driver, faults):
     polling, busy = threading.Event(), threading.Event()
     faults["ReceiveMessage"] = lambda _, forward: polling.set() or (busy.wait(30) and forward())
     driver.wait(["default"], timeout=30.0, stopping=polling.is_set)

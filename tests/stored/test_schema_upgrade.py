@@ -77,7 +77,7 @@ def test_init_db_adds_a_missing_column_and_index_and_keeps_the_rows(shop: Flask,
     assert jobs.driver().size("default") == Sizes(ready=4, delayed=1)
 
 
-def test_without_init_db_jobs_are_readable_and_the_first_note_creates_its_table(file: Path) -> None:
+def test_old_schema_is_readable_and_the_notes_table_is_created_on_first_write(file: Path) -> None:
     driver = DatabaseDriver(open_engine(f"sqlite:///{file}"))
     assert driver.size("default") == Sizes(ready=4, delayed=1)
     before = schema_of(file)

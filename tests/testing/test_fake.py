@@ -68,7 +68,9 @@ def test_empty_queue_passes_only_the_nothing_pushed_assertion(queue: FakeQueue) 
     assert failure_message(queue.assert_pushed, Note) == "Note was not pushed.\nNothing was pushed."
 
 
-def test_failure_message_shows_the_closest_match_with_another_name(jobs_shop: InProcessShop, queue: FakeQueue) -> None:
+def test_failure_message_shows_the_closest_match_even_if_its_name_differs(
+    jobs_shop: InProcessShop, queue: FakeQueue
+) -> None:
     jobs_shop.jobs.dispatch(Burst("loud", 2))
     jobs_shop.jobs.dispatch(Note("soft"))
 
@@ -306,7 +308,7 @@ def test_condition_can_read_the_key_of_a_deleted_row(
     queue.assert_pushed_times(job, 2, lambda pushed: isinstance(model(pushed), row))
 
 
-def test_condition_reading_other_columns_of_a_deleted_row_does_not_match(
+def test_condition_does_not_match_if_it_reads_a_non_key_column_of_a_deleted_row(
     jobs_shop: InProcessShop, queue: FakeQueue
 ) -> None:
     removed, kept = jobs_shop.add_order("gone"), jobs_shop.add_order("kept")
@@ -319,7 +321,7 @@ def test_condition_reading_other_columns_of_a_deleted_row_does_not_match(
     assert "its row is gone" in failure_message(queue.assert_pushed, Ship, lambda job: job.order.state == "gone")
 
 
-def test_error_from_the_tests_own_deleted_object_propagates_from_a_condition(
+def test_condition_raises_if_it_reads_a_deleted_object_that_belongs_to_the_test(
     jobs_shop: InProcessShop, queue: FakeQueue
 ) -> None:
     order, other = jobs_shop.add_order(), jobs_shop.add_order()

@@ -60,7 +60,9 @@ def shop(jobs_shop: InProcessShop) -> Iterator[InProcessShop]:
         ({"JOBS_CONNECTIONS": {"mail": {"driver": "fake", "queue": "letters"}}, "TESTING": True}, "mail"),
     ],
 )
-def test_a_fake_connection_records_jobs_for_its_queue(open_shop: Open, config: Any, connection: str | None) -> None:
+def test_jobs_on_a_fake_connection_are_recorded_in_its_fake_queue(
+    open_shop: Open, config: Any, connection: str | None
+) -> None:
     shop = open_shop(**config)
     with shop.context():
         dispatched = shop.jobs.dispatch(Note("x"), connection=connection)
@@ -170,7 +172,7 @@ def test_connection_option_replaces_only_the_named_connections(shop: InProcessSh
     assert (shop.stored(), shop.noted) == (["note", "ship"], [])
 
 
-def test_only_option_records_the_named_jobs_and_dispatches_the_rest(shop: InProcessShop) -> None:
+def test_the_only_option_records_the_named_jobs_and_dispatches_the_rest(shop: InProcessShop) -> None:
     @shop.jobs.task("nightly")
     def nightly() -> None:
         pass
@@ -188,7 +190,7 @@ def test_only_option_records_the_named_jobs_and_dispatches_the_rest(shop: InProc
     assert shop.noted == []
 
 
-def test_only_and_connection_options_combine(shop: InProcessShop) -> None:
+def test_the_only_and_connection_options_can_be_combined(shop: InProcessShop) -> None:
     with shop.jobs.fake(only=[Note], connection="sync") as queue:
         shop.jobs.dispatch(Note("recorded"), connection="sync")
         shop.jobs.dispatch(Note("stored"))

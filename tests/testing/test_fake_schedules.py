@@ -58,7 +58,7 @@ def test_schedule_fires_when_the_clock_passes_its_due_time(jobs: Jobs) -> None:
     assert (days, dispatched) == ([dt.date(2026, 3, 2)], ["report"])
 
 
-def test_travel_fires_each_due_run_once(jobs: Jobs) -> None:
+def test_time_travel_fires_each_scheduled_run_once(jobs: Jobs) -> None:
     with jobs.fake() as queue:
         queue.travel(MONDAY)
         queue.travel(dt.timedelta(days=7))
@@ -85,7 +85,7 @@ def test_unique_scheduled_job_is_pushed_once_and_later_runs_are_duplicates(jobs:
     assert len(queue.duplicates(Unique)) == 4
 
 
-def test_run_accepts_scheduled_for(jobs: Jobs) -> None:
+def test_run_helper_accepts_a_scheduled_for_argument(jobs: Jobs) -> None:
     jobs.run(Report(), scheduled_for=dt.datetime(2030, 1, 7, 0, 30, tzinfo=BERLIN)).assert_done()
 
     assert days == [dt.date(2030, 1, 7)]

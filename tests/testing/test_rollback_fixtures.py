@@ -280,7 +280,7 @@ def test_session_bound_to_a_plain_connection_is_not_treated_as_a_fixture(open_sh
         shop.jobs.work_one().assert_done()
 
 
-def test_the_next_test_can_use_the_same_id(open_shop, url):
+def test_consecutive_tests_can_use_the_same_job_id(open_shop, url):
     shop, job_id = open_shop(url=url, TESTING=True), uuid.uuid4()
 
     for _ in range(2):

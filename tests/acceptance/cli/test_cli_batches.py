@@ -100,7 +100,7 @@ def test_retry_is_rejected_while_another_job_holds_the_unique_key(shop: Any) -> 
     assert shop.json("show", failed)["unique_key"] == "cli.alone"
 
 
-def test_show_reports_the_chain_and_position_of_a_link(shop: Any) -> None:
+def test_show_reports_a_jobs_chain_and_its_position_in_it(shop: Any) -> None:
     with shop.app.app_context():
         notes = [shop.module.Note(word, token="secret") for word in "ab"]
         dispatched = shop.module.jobs.chain(notes)
@@ -110,7 +110,7 @@ def test_show_reports_the_chain_and_position_of_a_link(shop: Any) -> None:
     assert dispatched.chain in shop.invoke("show", dispatched.id).stdout
 
 
-def test_batch_can_be_cancelled_once_and_its_failed_jobs_retried(shop: Any) -> None:
+def test_batch_commands_retry_failed_members_and_cancel_a_batch_only_once(shop: Any) -> None:
     with shop.app.app_context():
         batch = shop.module.jobs.batch([shop.module.Boom(), shop.module.Note("x")], allow_failures=True).id
     unrelated = shop.fail(1, queue="mail")

@@ -25,7 +25,7 @@ def run_check(app: Flask, *options: str) -> Any:
     return app.test_cli_runner().invoke(jobs_cli, ["check", *options])
 
 
-def test_healthy_app_has_no_findings(shop: Any) -> None:
+def test_check_finds_no_problems_in_a_healthy_app(shop: Any) -> None:
     shop.dispatch(shop.module.Note("x"))
 
     result = shop.invoke("check")
@@ -34,7 +34,7 @@ def test_healthy_app_has_no_findings(shop: Any) -> None:
     assert shop.json("check") == {"connections": ["database"], "findings": []}
 
 
-def test_duplicate_job_name_is_a_finding(shop: Any) -> None:
+def test_check_reports_a_duplicate_job_name(shop: Any) -> None:
     def create_app() -> Flask:
         jobs = Jobs()
         jobs.register("billing.send")(type("First", (Job,), {}))
@@ -49,7 +49,7 @@ def test_duplicate_job_name_is_a_finding(shop: Any) -> None:
 
 
 @pytest.mark.filterwarnings("ignore:Job 'billing.send'")
-def test_invalid_job_options_are_findings(shop: Any) -> None:
+def test_check_reports_invalid_job_options(shop: Any) -> None:
     jobs = Jobs()
     jobs.limiter("letters", lambda job: Limit.per_minute(30))
 
@@ -91,7 +91,7 @@ def test_timeouts_are_compared_with_leases(shop: Any) -> None:
     ]
 
 
-def test_stored_jobs_with_an_unregistered_name_are_a_finding(shop: Any) -> None:
+def test_check_reports_stored_jobs_with_an_unregistered_name(shop: Any) -> None:
     shop.dispatch(shop.module.Note("x"), queue="mail")
     shop.dispatch(shop.module.Note("x"), queue="mail")
 
@@ -106,7 +106,7 @@ def test_stored_jobs_with_an_unregistered_name_are_a_finding(shop: Any) -> None:
     assert "aliases=['shop.note']" in finding["advice"]
 
 
-def test_tables_of_a_newer_release_are_a_finding(shop: Any) -> None:
+def test_check_reports_tables_created_by_a_newer_release(shop: Any) -> None:
     shop.invoke("init-db")
     with closing(sqlite3.connect(shop.folder / "shop.sqlite")) as connection, connection:
         connection.execute("UPDATE flask_jobs_schema SET version = 99")
@@ -118,13 +118,13 @@ def test_tables_of_a_newer_release_are_a_finding(shop: Any) -> None:
     assert shop.invoke("check", "--no-store").exit_code == 0
 
 
-def test_missing_secret_key_is_a_finding(shop: Any) -> None:
+def test_check_reports_a_missing_secret_key(shop: Any) -> None:
     shop.config["SECRET_KEY"] = None
 
     assert "the app has no SECRET_KEY" in shop.invoke("check").stdout
 
 
-def test_unavailable_store_is_a_finding_unless_no_store_is_set(shop: Any) -> None:
+def test_check_reports_an_unavailable_store_unless_given_the_no_store_flag(shop: Any) -> None:
     shop.config["JOBS_CONNECTIONS"] = {"redis": {"url": "redis://127.0.0.1:1/0"}}
 
     with_store, without_store = shop.json("check", exit_code=1), shop.json("check", "--no-store")
@@ -156,7 +156,7 @@ def test_an_explicit_timeout_is_compared_with_the_grace_period(shop: Any) -> Non
     assert shop.invoke("check", "--timeout", "300", "--grace", "300").exit_code == 0
 
 
-def test_import_warning_suppresses_the_no_problems_message(shop: Any) -> None:
+def test_check_does_not_print_no_problems_after_a_registration_warning(shop: Any) -> None:
     jobs = Jobs()
     with pytest.warns(UserWarning, match="Did you mean"):
         jobs.register("video.convert")(type("Convert", (Job,), {"max_atempts": 10}))

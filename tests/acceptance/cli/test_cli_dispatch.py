@@ -35,7 +35,7 @@ def test_a_job_is_dispatched_by_its_name_and_runs(shop: Any) -> None:
         (["--field", "text=hello", "there"], "--field 'KEY=VALUE'"),
     ],
 )
-def test_positional_field_is_rejected_with_the_correct_syntax(shop: Any, arguments: list[str], form: str) -> None:
+def test_error_for_a_positional_field_shows_the_correct_syntax(shop: Any, arguments: list[str], form: str) -> None:
     result = shop.invoke("dispatch", "shop.note", *arguments)
 
     assert result.exit_code == 2
@@ -105,7 +105,7 @@ def test_value_is_converted_to_the_annotated_type(shop: Any, field: str, value: 
         ("way", "2", "one of 1, post"),
     ],
 )
-def test_invalid_value_is_rejected_naming_the_field(shop: Any, field: str, value: str, expected: str) -> None:
+def test_error_for_an_invalid_value_names_the_field(shop: Any, field: str, value: str, expected: str) -> None:
     result = shop.invoke("dispatch", "shop.parcel", "--field", f"{field}={value}")
 
     assert result.exit_code == 1
@@ -149,7 +149,7 @@ def test_invalid_model_reference_is_reported(shop: Any, value: str, message: str
     assert shop.json("list")["jobs"] == []
 
 
-def test_after_commit_job_is_pushed_without_a_commit(shop: Any) -> None:
+def test_job_with_after_commit_set_is_pushed_without_a_commit(shop: Any) -> None:
     store(shop, shop.module.Order(id=7, customer="Ada"))
 
     assert shop.json("dispatch", "shop.commit", "--field", "order=@order:7")["status"] == "pushed"
@@ -169,7 +169,9 @@ def test_after_commit_job_is_pushed_without_a_commit(shop: Any) -> None:
         (["shop.add", "--field", "c=1"], "shop.add cannot be created with these fields: TypeError: "),
     ],
 )
-def test_job_that_cannot_be_created_exits_with_1_and_the_reason(shop: Any, arguments: list[str], message: str) -> None:
+def test_dispatch_exits_with_1_and_says_why_if_the_job_cannot_be_created(
+    shop: Any, arguments: list[str], message: str
+) -> None:
     result = shop.invoke("dispatch", *arguments)
 
     assert (result.exit_code, result.stdout) == (1, "")

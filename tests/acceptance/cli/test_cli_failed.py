@@ -385,7 +385,9 @@ UPCAST = (
 )
 
 
-def test_job_missing_a_new_field_suggests_an_upcaster(shop: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_error_for_a_stored_job_that_lacks_a_new_field_suggests_an_upcaster(
+    shop: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     job_id = shop.dispatch(shop.module.Note("x"))
     add_language(shop, monkeypatch)
 

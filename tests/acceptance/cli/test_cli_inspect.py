@@ -129,7 +129,7 @@ def test_list_is_paginated_oldest_first(shop: Any) -> None:
     assert [job["id"] for job in first + rest] == ids
 
 
-def test_list_prints_the_option_for_the_next_page(shop: Any) -> None:
+def test_list_command_prints_the_option_that_fetches_the_next_page(shop: Any) -> None:
     ids = [shop.dispatch(shop.module.Note("x")) for _ in range(3)]
 
     assert shop.invoke("list", "--limit", "2").stdout.splitlines()[-1] == f"For more: --after {ids[1]}"
@@ -208,7 +208,7 @@ def test_timestamp_beyond_year_9999_is_clamped(shop: Any) -> None:
     assert shop.invoke("list").exit_code == 0
 
 
-def test_list_state_failed_points_to_the_failed_command(shop: Any) -> None:
+def test_listing_jobs_in_the_failed_state_suggests_the_failed_command(shop: Any) -> None:
     result = shop.invoke("list", "--state", "failed")
 
     assert result.exit_code == 2
@@ -405,7 +405,7 @@ def test_explain_says_why_a_job_waits(shop: Any) -> None:
 
 
 @pytest.mark.parametrize("command", ["show", "explain"])
-def test_retrying_job_keeps_only_its_last_traceback(shop: Any, command: str) -> None:
+def test_job_awaiting_a_retry_keeps_only_its_last_traceback(shop: Any, command: str) -> None:
     job_id = shop.dispatch(shop.module.Boom("no card"))
     work = ("work", "--in-process", "--stop-when-empty", "--backoff", "0,300", "--tries", "3")
     assert shop.invoke(*work).exit_code == 0

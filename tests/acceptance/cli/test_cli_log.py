@@ -119,5 +119,5 @@ def test_paginating_from_an_unknown_entry_is_an_error(shop: Any, text: str) -> N
     assert "has no entry" in result.stderr
 
 
-def test_an_empty_log_says_so(shop: Any) -> None:
+def test_log_command_prints_a_message_when_the_log_is_empty(shop: Any) -> None:
     assert shop.invoke("log").output == "No actions.\n"

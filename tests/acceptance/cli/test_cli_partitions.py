@@ -11,7 +11,7 @@ def waiting(shop: Any) -> list[str]:
     return [shop.dispatch(shop.module.Change("7", f"change {number}")) for number in range(3)]
 
 
-def test_explain_names_the_blocking_job_and_the_position_in_line(shop: Any, waiting: list[str]) -> None:
+def test_explain_shows_the_blocking_job_and_the_position_in_the_partition(shop: Any, waiting: list[str]) -> None:
     explained = shop.invoke("explain", waiting[2]).output
 
     assert f"it is waiting behind job {waiting[0]} of customer:7, third in line" in explained
@@ -45,7 +45,7 @@ def test_worker_runs_a_partition_in_order(shop: Any, waiting: list[str]) -> None
     assert shop.notes == ["change 0", "change 1", "change 2"]
 
 
-def test_run_now_cannot_break_the_order(shop: Any, waiting: list[str]) -> None:
+def test_run_now_cannot_reorder_a_partition(shop: Any, waiting: list[str]) -> None:
     result = shop.invoke("run-now", waiting[1])
 
     assert result.exit_code == 1

@@ -73,7 +73,7 @@ def test_lost_jobs_keep_their_ids_and_delays(shop: Any, log: Path) -> None:
     assert (action["action"], action["count"]) == ("push-again", len(action["ids"]))
 
 
-def test_push_again_is_idempotent_even_if_the_store_forgot_the_ids(shop: Any, log: Path) -> None:
+def test_push_again_is_idempotent_even_after_the_deduplication_window(shop: Any, log: Path) -> None:
     (job_id,) = lose_notes(shop, "once")
     push_again(shop, log)
     assert work(shop) == ["once"]

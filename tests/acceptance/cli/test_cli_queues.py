@@ -135,7 +135,7 @@ def test_no_confirmation_is_needed_when_there_is_nothing_to_delete(shop: Any) ->
     assert forgotten.exit_code == 1
 
 
-def test_cancel_removes_waiting_jobs_and_reports_the_rest(shop: Any) -> None:
+def test_cancel_removes_waiting_jobs_and_reports_running_or_unknown_ones(shop: Any) -> None:
     running = shop.dispatch(shop.module.Note("x"))
     shop.reserve()
     first = shop.dispatch(shop.module.Note("x"))
@@ -218,7 +218,7 @@ def test_empty_queue_is_not_reported_as_misspelt(shop: Any, command: list[str]) 
     assert [(result.exit_code, result.stderr) for result in results] == [(0, "")] * 4
 
 
-def test_resuming_a_queue_that_is_not_paused_says_so(shop: Any) -> None:
+def test_resume_reports_that_a_queue_was_not_paused(shop: Any) -> None:
     result = shop.invoke("resume", "default")
 
     assert (result.exit_code, result.stdout) == (0, "Queue default was not paused.\n")

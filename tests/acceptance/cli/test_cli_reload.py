@@ -82,7 +82,7 @@ def test_worker_reloads_changed_code_without_interrupting_a_job(shop: Any) -> No
 
 @pytest.mark.slow
 @pytest.mark.parametrize("options", [[], ["--processes", "0-2", "--preload"]])
-def test_schedules_follow_the_reloaded_code(shop: Any, options: list[str]) -> None:
+def test_reload_applies_added_and_removed_schedules(shop: Any, options: list[str]) -> None:
     def declare(name: str) -> None:
         schedule = f"shop.jobs.schedule(every=1, job=shop.Note({name!r}), name={name!r})"
         (shop.folder / "wrapper.py").write_text(APP + schedule)

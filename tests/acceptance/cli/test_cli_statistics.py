@@ -84,7 +84,7 @@ def test_a_finished_job_is_shown_and_explained(shop: Any) -> None:
     assert "It succeeded now on " in explained
 
 
-def test_keep_finished_0_stores_no_jobs_but_still_counts_them(shop: Any) -> None:
+def test_finished_jobs_are_counted_but_not_stored_if_keep_finished_is_0(shop: Any) -> None:
     shop.config["JOBS_CONNECTIONS"] = {"database": {"keep_finished": 0}}
     job_id = shop.dispatch(shop.module.Note("x"))
     shop.work()
@@ -149,7 +149,7 @@ def test_failed_jobs_are_grouped_retried_and_flushed_by_cause(shop: Any) -> None
     assert shop.invoke("failed", "--by-cause").stdout == "No failed jobs.\n"
 
 
-def test_by_cause_cannot_be_combined_with_a_queue_filter(shop: Any) -> None:
+def test_by_cause_option_cannot_be_combined_with_a_queue_filter(shop: Any) -> None:
     assert shop.invoke("failed", "--by-cause", "--queue", "mail").exit_code == 2
 
 

@@ -75,7 +75,7 @@ def test_status_watch_shows_the_last_view_and_its_age_during_an_outage(shop: Any
     assert output.startswith("Error: The connection to Redis was lost")
 
 
-def test_status_watch_rejects_json_and_check(shop: Any) -> None:
+def test_status_watch_rejects_the_json_and_check_options(shop: Any) -> None:
     assert shop.invoke("status", "--watch", "--json").exit_code == 2
     assert shop.invoke("status", "--watch", "--check").exit_code == 2
 

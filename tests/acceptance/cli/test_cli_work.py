@@ -312,7 +312,7 @@ def test_worker_continues_if_the_restart_check_fails(shop: Any, monkeypatch: pyt
     assert shop.notes == ["hello"]
 
 
-def test_pause_resume_and_interrupt_signals_are_sent_while_a_job_runs(shop: Any) -> None:
+def test_worker_emits_paused_resumed_and_interrupted_signals_during_a_job(shop: Any) -> None:
     received: list[tuple[str, dict[str, Any]]] = []
 
     def create_receiver(name: str) -> Callable[..., None]:

@@ -108,7 +108,9 @@ def test_stop_reports_jobs_that_are_not_running(shop: Any) -> None:
     }
 
 
-def test_job_released_during_stop_fails_instead_of_rerunning(shop: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_job_released_while_being_stopped_fails_instead_of_rerunning(
+    shop: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     job_id = shop.dispatch(shop.module.Note("second attempt"))
     (reserved,) = shop.reserve()
 
@@ -126,7 +128,7 @@ def test_job_released_during_stop_fails_instead_of_rerunning(shop: Any, monkeypa
     assert shop.notes == []
 
 
-def test_job_that_succeeds_during_stop_is_reported_as_ended(shop: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_job_that_succeeds_while_being_stopped_is_reported_as_ended(shop: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     job_id = shop.dispatch(shop.module.Note("x"))
     (reserved,) = shop.reserve()
 

@@ -172,7 +172,7 @@ def test_pages_set_a_strict_csp_and_are_not_cached(browser: Browser, ops: InProc
     assert headers["Referrer-Policy"] == "same-origin"
 
 
-def test_retry_without_a_secret_key_names_the_missing_setting(open_shop: Callable[..., InProcessShop]) -> None:
+def test_retrying_without_a_secret_key_reports_the_missing_setting(open_shop: Callable[..., InProcessShop]) -> None:
     shop = open_shop(SECRET_KEY=None, JOBS_SIGN=False)
     with shop.context():
         shop.jobs.dispatch(Burst("one"))

@@ -338,7 +338,7 @@ def test_colour_scheme_can_be_changed_on_a_confirmation_page(ops: InProcessShop,
     assert 'data-colours="dark"' in dark.html
 
 
-def test_selected_delayed_jobs_run_now_and_record_the_user(ops: InProcessShop, browser: Browser) -> None:
+def test_running_selected_delayed_jobs_now_records_the_user(ops: InProcessShop, browser: Browser) -> None:
     page = browser.open("jobs?state=delayed")
 
     after = browser.press(page, "Run selected now", selected=page.checkboxes)

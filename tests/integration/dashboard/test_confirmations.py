@@ -41,7 +41,7 @@ def grow_after_count(shop: InProcessShop, monkeypatch: pytest.MonkeyPatch, *, co
     shop.jobs.batch([Note("new")] * added, queue="mail")
 
 
-def test_queue_that_was_small_at_the_last_count_is_recounted(
+def test_small_queue_is_recounted_for_the_cancel_all_button(
     ops: InProcessShop, browser: Browser, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     grow_after_count(ops, monkeypatch, counted=3, added=20)

@@ -137,7 +137,7 @@ def test_only_the_leader_scans_large_partitions(ops: InProcessShop, monkeypatch:
 
 
 @pytest.mark.parametrize("command", ["flush", "prune"])
-def test_cleanup_reports_keeping_a_failed_job_that_blocks_a_partition(ops: InProcessShop, command: str) -> None:
+def test_cleanup_keeps_and_reports_a_failed_job_blocking_a_partition(ops: InProcessShop, command: str) -> None:
     stop_partition(ops)
 
     assert "Kept 1 failed job blocking 3 waiting jobs." in run(ops, command, "--hours", "0", "--force").output

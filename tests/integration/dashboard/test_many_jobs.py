@@ -132,7 +132,7 @@ def test_pages_stay_within_the_query_budget_with_new_failures_and_a_pause(harnes
 
 
 @pytest.mark.parametrize("amounts", [Amounts(0, 0, 2_100), pytest.param(Amounts(0, 0, 200_000), marks=VOLUME)], ids=str)
-def test_retry_all_continued_in_another_browser_retries_each_job_once(
+def test_retry_all_retries_each_job_once_when_continued_in_a_second_browser(
     harness: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first, total = harness.browser(), harness.amounts.failed

@@ -196,7 +196,9 @@ def test_overview_lists_recent_failures_even_without_findings(ops: InProcessShop
     assert "All queues are healthy" in browser.open().text
 
 
-def test_failures_page_explains_recent_failures_when_none_remain(ops: InProcessShop, browser: Browser) -> None:
+def test_failures_page_says_when_all_recent_failures_were_retried_or_deleted(
+    ops: InProcessShop, browser: Browser
+) -> None:
     record_attempts(ops, FAILED, 2)
     for job in ops.driver().failed():
         ops.driver().forget(job.envelope.id)

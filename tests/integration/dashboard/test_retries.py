@@ -45,7 +45,7 @@ def test_retries_page_groups_jobs_by_cause_and_can_run_one_group(ops: InProcessS
     assert "run-now retrying jobs with the cause" in browser.open("log").text
 
 
-def test_a_partial_scan_is_labelled_and_run_all_still_covers_everything(
+def test_run_all_covers_every_retry_even_if_the_page_shows_a_partial_count(
     browser: Browser, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("flask_jobs.operations.jobs.browsing.SEARCHED_JOBS", 2)

@@ -129,7 +129,9 @@ def test_metrics_endpoint_serves_prometheus_metrics(browser: Browser) -> None:
     assert "flask_jobs_queue_jobs{" in response.html
 
 
-def test_finished_jobs_are_searchable_by_argument_with_keep_fields(open_shop: Callable[..., InProcessShop]) -> None:
+def test_finished_jobs_are_searchable_by_argument_if_keep_fields_is_set(
+    open_shop: Callable[..., InProcessShop],
+) -> None:
     shop = open_shop(JOBS_CONNECTIONS={"database": {"keep_fields": True}})
     shop.app.register_blueprint(shop.jobs.dashboard(authorize=lambda: Access("ada@shop", "act")), url_prefix="/ops")
     browser = Browser(shop.app, "/ops/")
@@ -152,7 +154,7 @@ def test_finished_jobs_are_searchable_by_argument_with_keep_fields(open_shop: Ca
     assert "number=7" in page.text
 
 
-def test_one_search_covers_all_states_error_messages_partition_keys_and_short_ids(
+def test_search_matches_errors_partition_keys_and_short_ids_in_every_state(
     ops: InProcessShop, browser: Browser
 ) -> None:
     @ops.jobs.task("sync", backoff=600, partition_key=lambda n: f"Account:{n}")

@@ -31,7 +31,7 @@ def locked(shop: InProcessShop) -> Iterator[None]:
         yield
 
 
-def test_locked_file_returns_503_with_the_last_known_queue_sizes(ops: InProcessShop, browser: Browser) -> None:
+def test_locked_database_returns_503_with_the_last_known_queue_sizes(ops: InProcessShop, browser: Browser) -> None:
     unknown = browser.open("workers")
     with locked(ops):
         fresh = browser.open("queues")

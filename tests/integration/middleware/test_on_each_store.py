@@ -276,7 +276,7 @@ def test_concurrency_limit_caps_running_jobs_per_key(shop):
     assert sorted(shop.noted) == [str(number) for number in range(8)]
 
 
-def test_open_circuit_delays_jobs_and_earlier_errors_still_count_as_failures(shop):
+def test_errors_fail_jobs_until_the_circuit_opens_and_delays_the_rest(shop):
     reported = []
 
     def body(job):

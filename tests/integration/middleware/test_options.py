@@ -52,7 +52,7 @@ def test_fake_reschedules_rate_limited_jobs_without_writing_to_the_store(shop):
     assert shop.rows("SELECT * FROM flask_jobs_limits", shop.file.parent / "jobs.sqlite") == []
 
 
-def test_jobs_run_does_not_persist_rate_limit_usage(shop):
+def test_run_helper_does_not_persist_rate_limit_usage(shop):
     shop.jobs.limiter("emails", lambda job: Limit.per_minute(1))
     mail = register(shop, layers=[RateLimited("emails"), WithoutOverlapping("k")])
 
@@ -171,7 +171,7 @@ def test_duplicate_limiter_name_is_rejected(shop):
         (Limit.per_minute(3).rolling(), "3 per minute"),
     ],
 )
-def test_limit_str_describes_the_rate(limit, expected):
+def test_str_of_a_limit_describes_its_rate(limit, expected):
     assert str(limit) == expected
 
 
@@ -218,7 +218,7 @@ def test_store_object_instead_of_a_name_is_rejected_at_dispatch(shop):
 
 
 @pytest.mark.parametrize("middleware", [RateLimited("emails", store="redsi"), WithoutOverlapping("k", store="redsi")])
-def test_jobs_run_reports_an_unknown_store(shop, middleware):
+def test_run_helper_reports_an_unknown_store(shop, middleware):
     shop.jobs.limiter("emails", lambda job: Limit.per_minute(1))
     mail = register(shop, layers=[middleware], max_attempts=1)
 
@@ -237,7 +237,7 @@ def test_composite_limit_keys_do_not_collide():
     assert Limit.per_minute(1).by("a|", "b") != Limit.per_minute(1).by("a", "|b")
 
 
-def test_release_after_sets_a_fixed_delay_and_reserves_no_slot(shop):
+def test_release_after_method_sets_a_fixed_delay_and_reserves_no_slot(shop):
     shop.jobs.limiter("emails", lambda job: Limit.every(DAYS))
     mail = register(shop, layers=[RateLimited("emails").release_after(7)])
     shop.jobs.dispatch_many(mail(word) for word in "abc")
@@ -297,7 +297,7 @@ def test_release_uses_an_attempt_if_configured_on_the_app_or_middleware(open_on,
         last.assert_released()
 
 
-def test_release_from_handle_always_spends_an_attempt(shop):
+def test_releasing_a_job_from_its_handle_method_always_uses_an_attempt(shop):
     def body(job):
         raise ReleaseJob(3, spend_attempt=False)
 
@@ -398,7 +398,7 @@ def test_unknown_store_is_rejected_at_app_creation(open_on):
         open_on(JOBS_STORE="reddis")
 
 
-def test_fail_on_exception_fails_matching_errors_permanently(shop):
+def test_fail_on_exception_fails_the_job_permanently_on_a_matching_error(shop):
     def body(job):
         raise {"type": TypeError("t"), "key": KeyError("k"), "value": ValueError("final")}[job.word]
 

@@ -70,7 +70,7 @@ def test_lock_is_released_after_a_job_flushes_and_raises(shop, caplog):
     assert "Cleanup of a middleware failed" not in caplog.text
 
 
-def test_unused_rate_limit_slot_is_refunded_after_a_middleware_flushes(shop, caplog):
+def test_unused_rate_limit_slot_is_freed_after_middleware_flushes_and_raises(shop, caplog):
     class FlushesAndRaises:
         def handle(self, job, call_next):
             shop.session.add(Order(state="looked at"))
@@ -89,7 +89,7 @@ def test_unused_rate_limit_slot_is_refunded_after_a_middleware_flushes(shop, cap
     assert "Cleanup of a middleware failed" not in caplog.text
 
 
-def test_circuit_report_callback_can_use_the_session_and_it_is_cleaned_up(shop):
+def test_session_is_cleaned_up_after_a_circuit_report_callback_uses_it(shop):
     def report(error):
         shop.session.add(Order(state=f"told: {error}"))
         shop.session.commit()

@@ -51,7 +51,7 @@ def test_writes_and_dispatches_are_committed_when_the_job_returns(open_store, ki
 
 @on(*SQL)
 @pytest.mark.parametrize("ending", ["error", "release", "fail", "delete"])
-def test_any_other_outcome_rolls_back_to_the_last_checkpoint(shop, jobs, ending):
+def test_job_that_does_not_succeed_rolls_back_to_its_last_checkpoint(shop, jobs, ending):
     class CommitsAfterwards:
         def handle(self, job, call_next):
             try:
@@ -378,7 +378,7 @@ LONG_LEASE = {"retry_after": 5 * 86_400}
 
 
 @on(*SQL)
-def test_a_long_step_commits_with_a_snapshot_and_a_pool_of_one(open_store, travel):
+def test_a_long_step_commits_under_snapshot_isolation_with_a_pool_size_of_one(open_store, travel):
     pool = {"pool_size": 1, "max_overflow": 0, "pool_timeout": 1}
     shop = open_store(SQLALCHEMY_ENGINE_OPTIONS=pool, JOBS_CONNECTIONS={"database": LONG_LEASE})
 

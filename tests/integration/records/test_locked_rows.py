@@ -64,7 +64,7 @@ def test_rows_are_reloaded_inside_middleware_that_pushes_an_app_context(open_sto
     assert seen == ["paid"]
 
 
-def test_condition_inside_the_lock_sees_changes_made_by_the_previous_holder(shop):
+def test_skip_condition_inside_a_lock_sees_the_previous_holders_changes(shop):
     is_paid = Skip.when(lambda job: job.order.state == "paid")
 
     result = run(shop, Before(lambda job: change_elsewhere(shop, PAY)), WithoutOverlapping(), is_paid, handle=print)

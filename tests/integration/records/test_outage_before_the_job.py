@@ -57,7 +57,7 @@ def test_max_attempts_and_backoff_apply_to_an_outage_before_the_job_starts(
 
 
 @pytest.mark.parametrize("limit", [1, property(lambda job: job.order.id)])
-def test_outage_uses_defaults_instead_of_a_low_attempt_limit_or_backoff_method(shop, jobs, order, limit):
+def test_outage_overrides_a_low_attempt_limit_and_a_backoff_method_with_defaults(shop, jobs, order, limit):
     options = {"max_attempts": limit, "backoff": lambda job, attempt: 700}
     jobs.dispatch(jobs.register("custom")(type("Custom", (Ship,), options))(order))
 

@@ -206,7 +206,7 @@ def test_a_result_that_cannot_be_stored_fails_the_job_permanently(jobs, value, m
     assert "secret" not in str(result.error)
 
 
-def test_an_uncommitted_write_neither_blocks_the_result_nor_is_committed(shop, jobs):
+def test_result_is_stored_without_committing_the_jobs_pending_write(shop, jobs):
     @jobs.task("careless", keep_result=60)
     def careless():
         add(shop, "forgotten")
@@ -301,7 +301,7 @@ def test_workers_delete_expired_results_while_processing_jobs(shop, jobs, echo, 
 
 
 @on("sync")
-def test_sync_keeps_1000_results_plus_those_of_a_running_batch(jobs, echo):
+def test_sync_connection_keeps_1000_results_and_all_results_of_a_running_batch(jobs, echo):
     seen = []
     collect = jobs.task("collect")(lambda: seen.extend(jobs.results(echo)))
 
@@ -312,7 +312,7 @@ def test_sync_keeps_1000_results_plus_those_of_a_running_batch(jobs, echo):
 
 
 @on("sync")
-def test_sync_reports_a_failure(jobs):
+def test_find_job_reports_a_failed_sync_job(jobs):
     job_id = new_id()
     with pytest.raises(ZeroDivisionError):
         jobs.dispatch(jobs.task("broken")(lambda: 1 / 0)(), id=job_id)

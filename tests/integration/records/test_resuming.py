@@ -107,7 +107,7 @@ def test_an_open_circuit_releases_the_job_instead_of_dropping_it(shop, jobs, sta
 
 @on(*QUEUED)
 @pytest.mark.parametrize("raises", [False, True])
-def test_skip_condition_made_true_by_a_step_does_not_skip_remaining_steps(shop, jobs, start, raises):
+def test_remaining_steps_run_even_if_a_step_makes_the_skip_condition_true(shop, jobs, start, raises):
     start(Skip.when(lambda job: shop.noted), raises=raises)
 
     drain(jobs)
@@ -117,7 +117,7 @@ def test_skip_condition_made_true_by_a_step_does_not_skip_remaining_steps(shop, 
 
 @on(*QUEUED)
 @pytest.mark.parametrize("discards", [False, True])
-def test_custom_middleware_that_skips_a_resumed_job_fails_it(shop, jobs, start, discards):
+def test_resumed_job_fails_if_custom_middleware_skips_it(shop, jobs, start, discards):
     class FirstAttemptOnly:
         def handle(self, job, call_next):
             if not shop.noted:
@@ -163,7 +163,7 @@ def test_job_that_commits_and_raises_on_its_first_page_is_not_dropped(shop, jobs
 
 
 @pytest.mark.parametrize("commits", [False, True])
-def test_a_retry_is_skipped_unless_the_job_committed_before_its_first_step(shop, jobs, commits):
+def test_skipping_a_retry_fails_the_job_if_it_committed_before_its_first_step(shop, jobs, commits):
     @jobs.task("fulfil", middleware=[Skip.when(lambda job: shop.noted)], backoff=0)
     def fulfil(order):
         order.state = "processing"

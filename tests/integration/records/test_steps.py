@@ -155,7 +155,7 @@ def test_cursors_and_steps_keep_their_values_through_a_retry(jobs):
 
 
 @on(*EVERYWHERE)
-def test_the_writes_of_a_failed_step_are_not_committed_by_the_next(shop, jobs):
+def test_the_writes_of_a_failed_step_are_not_committed_by_the_next_step(shop, jobs):
     def broken():
         add(shop, "flushed")
         shop.session.flush()
@@ -287,7 +287,7 @@ def test_async_steps_resume_and_cannot_overlap(jobs):
 @on(*SQL, "fake")
 @pytest.mark.parametrize("atomic", [False, True])
 @pytest.mark.parametrize("pages", [[["a", None], ["b"]], [["b"], ["a", None]], [[None], ["b"]]], ids=str)
-def test_a_caught_cursor_error_fails_the_attempt_if_other_rows_were_lost(shop, jobs, atomic, pages):
+def test_a_caught_cursor_commit_error_fails_the_attempt_if_it_rolled_back_valid_rows(shop, jobs, atomic, pages):
     key = shop.add_order("seed").id
 
     @jobs.task("import", atomic=atomic, max_attempts=1)
@@ -367,7 +367,7 @@ def test_step_dispatches_a_batch_once_and_returns_it_on_every_attempt(shop, jobs
 
 @on(*SQL, "fake")
 @pytest.mark.parametrize("atomic", [False, True])
-def test_a_dispatch_deferred_only_by_a_set_statement_does_not_block_a_step(shop, jobs, store, atomic):
+def test_a_step_can_start_after_a_dispatch_deferred_by_a_sql_set_statement(shop, jobs, store, atomic):
     @jobs.task("tenant", atomic=atomic)
     def tenant():
         shop.session.execute(sa.text(SETTINGS[shop.engine.dialect.name]))
@@ -403,7 +403,7 @@ def test_the_first_step_runs_with_the_settings_and_locks_taken_before_it(shop, j
         (True, {"crash_at": "pages"}, "h01", 2),
     ],
 )
-def test_run_simulates_yields_and_crashes(shop, jobs, atomic, options, rows, attempts):
+def test_run_helper_simulates_yields_and_crashes(shop, jobs, atomic, options, rows, attempts):
     starts = []
 
     def write_pages():

@@ -159,7 +159,7 @@ def test_a_stopped_job_whose_lease_expired_does_not_start_again(shop, jobs, trav
 
 
 @on(*QUEUED)
-def test_a_job_released_between_cancel_and_stop_is_still_stopped(shop, jobs):
+def test_stop_works_on_a_job_that_was_released_after_a_failed_cancellation(shop, jobs):
     sent = jobs.dispatch(Burst("x"))
     reservation = pop_one(jobs.driver())
 
@@ -273,7 +273,7 @@ def test_cancel_accepts_the_original_id_of_a_retried_job(shop, jobs, first_id, i
 
 
 @on(*QUEUED)
-def test_stop_and_run_now_accept_the_original_id_of_a_retried_job(jobs, first_id):
+def test_stop_and_run_now_actions_accept_the_original_id_of_a_retried_job(jobs, first_id):
     release(jobs, pop_one(jobs.driver()))
 
     assert jobs.run_now(first_id)

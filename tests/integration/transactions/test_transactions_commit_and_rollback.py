@@ -41,7 +41,7 @@ def test_jobs_are_pushed_once_the_data_is_visible_and_the_session_is_usable(shop
     assert seen == [(["paid"], ["paid"])]
 
 
-def test_rollback_discards_jobs_in_one_call_with_a_reason(shop):
+def test_rollback_discards_all_jobs_at_once_and_reports_the_reason(shop):
     shop.add("paid")
     shop.dispatch("A")
     shop.dispatch("B")
@@ -164,7 +164,7 @@ def test_dispatch_after_the_commit_is_immediate(shop):
     assert not shop.dispatch("A")
 
 
-def test_read_only_transaction_does_not_defer(shop, model):
+def test_read_only_transaction_does_not_defer_a_dispatch(shop, model):
     shop.add("paid")
     shop.session.commit()
     order = shop.session.scalars(sa.select(model)).one()
@@ -410,7 +410,7 @@ def test_deferring_block_applies_before_a_transaction_begins(shop):
     assert shop.outbox.log == [("after", ["A", "B"])]
 
 
-def test_deferring_block_overrides_the_default_but_not_the_call(shop):
+def test_deferring_block_overrides_the_default_but_not_an_explicit_argument(shop):
     with transactions.deferring(shop.outbox):
         assert transactions.must_wait(shop.session, shop.outbox, call=None, default=False)
         assert not transactions.must_wait(shop.session, shop.outbox, call=False, default=True)

@@ -146,7 +146,7 @@ def test_garbage_collected_session_reports_its_jobs_as_discarded(make_shop, make
     assert outbox.reasons == [Reason.DROPPED]
 
 
-def test_transaction_begun_before_watching_defers_dispatches(make_shop, make_outbox, model):
+def test_dispatch_is_deferred_if_the_transaction_began_before_the_session_was_watched(make_shop, make_outbox, model):
     shop, outbox = make_shop("sessionmaker"), make_outbox()
     with Session(shop.engine) as session:
         session.add(model(state="paid"))
@@ -163,7 +163,7 @@ def test_transaction_begun_before_watching_defers_dispatches(make_shop, make_out
     assert outbox.log == [("discarded", ["lost"]), ("after", ["A"])]
 
 
-def test_savepoint_is_tracked_in_a_transaction_begun_before_watching(make_shop, make_outbox, model):
+def test_savepoint_is_tracked_if_the_transaction_began_before_the_session_was_watched(make_shop, make_outbox, model):
     shop, outbox = make_shop("sessionmaker"), make_outbox()
     with Session(shop.engine) as session:
         session.add(model(state="paid"))
@@ -176,7 +176,9 @@ def test_savepoint_is_tracked_in_a_transaction_begun_before_watching(make_shop, 
     assert outbox.log == [("after", ["A"])]
 
 
-def test_transaction_begun_before_watching_pushes_after_commit(make_shop, make_outbox, model, old_model):
+def test_jobs_are_pushed_after_commit_if_the_session_was_watched_mid_transaction(
+    make_shop, make_outbox, model, old_model
+):
     shop = make_shop("sessionmaker")
     outbox = make_outbox(shop.archive)
     with Session(shop.engine, binds={old_model: shop.archive}) as session:
@@ -189,7 +191,9 @@ def test_transaction_begun_before_watching_pushes_after_commit(make_shop, make_o
     assert outbox.log == [("after", ["A"])]
 
 
-def test_joined_transaction_begun_before_watching_pushes_after_commit(make_shop, make_outbox, model, old_model):
+def test_jobs_are_pushed_after_commit_if_a_joined_session_was_watched_mid_transaction(
+    make_shop, make_outbox, model, old_model
+):
     shop = make_shop("sessionmaker")
     outbox = make_outbox(shop.archive)
     with shop.archive.connect() as connection, connection.begin() as outer:
@@ -204,7 +208,7 @@ def test_joined_transaction_begun_before_watching_pushes_after_commit(make_shop,
     assert outbox.log == [("after", ["A"])]
 
 
-def test_deferring_before_begin_tracks_the_whole_transaction(make_shop, make_outbox, model):
+def test_whole_transaction_is_tracked_if_a_job_is_deferred_before_it_begins(make_shop, make_outbox, model):
     shop = make_shop("sessionmaker")
     outbox = make_outbox(shop.engine)
     with Session(shop.engine) as session:
@@ -215,7 +219,7 @@ def test_deferring_before_begin_tracks_the_whole_transaction(make_shop, make_out
     assert outbox.log == [("within", ["A"]), ("committed", ["A"])]
 
 
-def test_next_transaction_of_a_late_watched_session_is_fully_tracked(make_shop, make_outbox, model):
+def test_session_watched_mid_transaction_is_fully_tracked_in_its_next_transaction(make_shop, make_outbox, model):
     shop, outbox = make_shop("sessionmaker"), make_outbox()
     with Session(shop.engine) as session:
         session.scalars(sa.select(model)).all()
@@ -263,7 +267,7 @@ def test_unwatched_session_is_not_modified(make_shop, model):
     assert shop.orders == ["paid", "more"]
 
 
-def test_transaction_end_hidden_by_a_listener_is_handled_at_the_next_begin(make_shop, make_outbox, model):
+def test_jobs_are_pushed_in_the_next_transaction_if_a_transaction_end_listener_raises(make_shop, make_outbox, model):
     shop, outbox = make_shop("sessionmaker"), make_outbox()
     factory = sessionmaker(shop.engine)
     session_events.watch(factory)

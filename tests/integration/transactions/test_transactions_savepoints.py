@@ -39,7 +39,7 @@ def pushed_jobs(shop):
     return [job for event in ("within", "after") for jobs in shop.outbox.calls(event) for job in jobs]
 
 
-def test_commit_pushes_jobs_in_order_except_from_a_rolled_back_savepoint(stored):
+def test_commit_pushes_jobs_in_order_and_omits_jobs_from_a_rolled_back_savepoint(stored):
     dispatch_tree(stored)
     assert pushed_jobs(stored) == []
     assert (stored.orders, stored.jobs) == ([], [])
@@ -84,7 +84,7 @@ def test_request_teardown_discards_all_jobs_in_one_call(stored):
     assert (stored.orders, stored.jobs) == ([], [])
 
 
-def test_write_to_a_second_engine_pushes_jobs_after_commit(shop, old_model):
+def test_jobs_are_pushed_after_commit_if_a_second_engine_was_written_to(shop, old_model):
     shop.share()
     dispatch_tree(shop)
     shop.session.add(old_model())
@@ -199,7 +199,7 @@ def test_closing_a_savepoint_discards_its_jobs(shop):
     assert shop.outbox.log == [("discarded", ["A"])]
 
 
-def test_write_in_a_rolled_back_savepoint_does_not_defer(shop):
+def test_write_in_a_rolled_back_savepoint_does_not_defer_a_dispatch(shop):
     savepoint = shop.session.begin_nested()
     shop.add("undone")
     shop.session.flush()
@@ -208,7 +208,7 @@ def test_write_in_a_rolled_back_savepoint_does_not_defer(shop):
     assert not shop.dispatch("A")
 
 
-def test_write_in_a_released_savepoint_defers(shop):
+def test_write_in_a_released_savepoint_defers_a_dispatch(shop):
     with shop.session.begin_nested():
         shop.add("kept")
 
@@ -232,7 +232,7 @@ def test_job_dispatched_after_a_savepoint_fails_waits_for_the_outer_commit(shop)
     assert shop.outbox.calls("discarded") == [["lost"]]
 
 
-def test_failed_savepoint_in_a_read_only_transaction_does_not_defer(shop, model):
+def test_failed_savepoint_in_a_read_only_transaction_does_not_defer_a_dispatch(shop, model):
     shop.add("paid")
     shop.session.commit()
     shop.session.scalars(sa.select(model)).all()

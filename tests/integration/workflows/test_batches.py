@@ -24,7 +24,7 @@ def counts(batch: Batch) -> tuple[int, int, int, int]:
     return state.pending, state.done, state.failed, state.skipped
 
 
-def test_then_and_finally_run_once_when_all_members_succeed(stage: Stage) -> None:
+def test_then_and_finally_callbacks_run_once_when_all_members_succeed(stage: Stage) -> None:
     batch = stage.batch([Step("1"), Step("2"), Step("3")], name="statements", **CALLBACKS)
     stage.work()
 
@@ -240,7 +240,7 @@ def test_batch_is_deferred_until_commit(stage: Stage) -> None:
 
 
 @pytest.mark.parametrize("call", [lambda batch: batch.add([Step("2")]), Batch.cancel], ids=["add", "cancel"])
-def test_add_and_cancel_on_an_uncommitted_batch_fail_fast(stage: Stage, call: Any) -> None:
+def test_adding_to_or_cancelling_an_uncommitted_batch_fails_fast(stage: Stage, call: Any) -> None:
     session = stage.shop.session
     session.add(Order())
     session.flush()
@@ -258,7 +258,9 @@ def test_add_and_cancel_on_an_uncommitted_batch_fail_fast(stage: Stage, call: An
 
 
 @pytest.mark.parametrize("call", [lambda batch: batch.add([Step("2")]), Batch.cancel], ids=["add", "cancel"])
-def test_add_and_cancel_fail_fast_if_the_caller_holds_the_sqlite_lock(queued: Stage, call: Any) -> None:
+def test_adding_to_or_cancelling_a_batch_fails_fast_if_the_caller_holds_the_sqlite_lock(
+    queued: Stage, call: Any
+) -> None:
     batch = queued.batch([Step("1")])
     session = queued.shop.session
     session.add(Order())

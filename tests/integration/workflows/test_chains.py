@@ -56,7 +56,7 @@ def test_chain_continues_after_a_link_is_discarded_for_a_missing_row(queued: Sta
     assert queued.noted == ["1", "3"]
 
 
-def test_a_failure_stops_the_chain_and_runs_catch_once(stage: Stage) -> None:
+def test_a_failure_stops_the_chain_and_runs_the_catch_job_once(stage: Stage) -> None:
     stage.chain(steps("1", "2", "3", at=1, does="fail"), catch=Step("sorry"))
     stage.work()
 
@@ -206,7 +206,7 @@ def test_duplicate_link_drops_the_rest_of_the_chain_and_is_logged(
 
 
 @pytest.mark.parametrize("how", ["cancel", "clear"])
-def test_cancel_and_clear_end_the_chain(queued: Stage, how: str) -> None:
+def test_cancelling_or_clearing_a_link_ends_its_chain(queued: Stage, how: str) -> None:
     result = queued.chain([Step("1"), Step("2")], catch=Step("sorry"))
     if how == "cancel":
         queued.driver.cancel(result.id)

@@ -37,7 +37,7 @@ def test_reusing_an_id_cancelled_in_the_same_transaction_is_reported_on_commit(
     assert "the id belongs to a cancelled job" in caplog.text
 
 
-def test_reusing_the_id_of_a_finished_job_reports_pushed(queued: Stage) -> None:
+def test_reusing_the_id_of_a_finished_job_returns_the_pushed_status(queued: Stage) -> None:
     ids = [queued.dispatch(Step("a", does)).id for does in ("", "fail")]
     queued.work()
 

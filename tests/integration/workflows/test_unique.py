@@ -136,7 +136,7 @@ def test_exception_in_a_request_releases_the_unique_key(queued: Stage) -> None:
     assert queued.dispatch(Once("a")).status is Status.PUSHED
 
 
-def test_deferred_dispatch_detects_deferred_and_stored_duplicates(queued: Stage) -> None:
+def test_deferred_dispatch_detects_duplicates_of_deferred_and_stored_jobs(queued: Stage) -> None:
     stored = queued.dispatch(Once("stored"))
     session = queued.shop.session
     session.add(Order())

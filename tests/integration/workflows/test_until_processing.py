@@ -60,7 +60,7 @@ def test_job_is_a_duplicate_if_the_holder_is_still_queued_after_the_commit(
 
 
 @pytest.mark.parametrize("queued", ["database", "postgresql", "mariadb"], indirect=True)
-def test_a_joined_session_does_not_wait_for_a_key_of_its_outer_transaction(queued: Stage) -> None:
+def test_a_joined_session_does_not_block_on_a_key_held_by_its_outer_transaction(queued: Stage) -> None:
     results = []
     with queued.shop.engine.connect() as connection, connection.begin(), Session(connection) as session:
         for _ in range(2):
