@@ -25,7 +25,7 @@ def server_of_kind(kind: str) -> Iterator[ServerProcess]:
 @pytest.fixture
 def store(server_of_kind: ServerProcess, site: Site) -> Iterator[Store]:
     """A fresh store for the site, on a running server."""
-    if not server_of_kind.answers():
+    if not server_of_kind.is_ready():
         server_of_kind.start()
     store = store_on(server_of_kind)
     store.serve(site)

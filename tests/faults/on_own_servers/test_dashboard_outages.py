@@ -39,7 +39,7 @@ class ProxiedDashboard:
 
 @pytest.fixture
 def shop(kind: str, server_of_kind: ServerProcess) -> Iterator[ProxiedDashboard]:
-    if not server_of_kind.answers():  # an earlier test may have stopped it
+    if not server_of_kind.is_ready():  # an earlier test may have stopped it
         server_of_kind.start()
     if kind == "redis":
         url = str(server_of_kind.url)
