@@ -177,7 +177,7 @@ class Cursor(Generic[T]):
         return self._value
 
     def commit(self, value: T) -> None:
-        """Commit the app's session and store the position. The job may yield here and later rerun from the start."""
+        """Commit the app's session and save the cursor's position. The job may be interrupted and resumed here."""
         self._checkpoint(value)
         self._value = value
 

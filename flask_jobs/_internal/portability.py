@@ -21,7 +21,7 @@ def can_supervise() -> bool:
 
 
 def can_fork_workers() -> bool:
-    """Whether the system supports forking, and detecting the threads and connections that would make it unsafe."""
+    """Whether workers can be forked safely. That requires `fork()` and a way to list threads and open connections."""
     return can_supervise() and hasattr(os, "fork") and os.path.isdir("/proc/self/task")
 
 

@@ -98,8 +98,7 @@ class FindsStoppedPartitions(Driver):
     def stopped_partitions(self) -> list[StoppedPartition]:
         """Return the blocked partitions that have waiting jobs, in any order.
 
-        The cost may grow with the number of jobs waiting in partitions, but not with the number of other or failed
-        jobs.
+        The cost may grow with the number of jobs waiting in partitions, but must not depend on any other jobs.
         """
 
     @abstractmethod

@@ -69,7 +69,7 @@ def desired_processes(
 
 
 def saturating_jobs(rules: PoolRules, seconds: float, *, threads: int = 1) -> int:
-    """Return how many due jobs of this duration saturate the pool. There is no need to count beyond that."""
+    """Return the number of due jobs needed to saturate the pool, given their duration."""
     return math.ceil(rules.max_processes * threads / max(_MIN_THREAD_FRACTION, _threads_per_job(rules, seconds)))
 
 

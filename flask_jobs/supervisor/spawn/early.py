@@ -18,7 +18,7 @@ from .fork_server import ForkedProcess, receive_request
 
 
 class EarlyWorker:
-    """The supervisor's connection to the waiting child."""
+    """The supervisor's connection to a worker process that was forked before the app was loaded."""
 
     def __init__(self, pid: int, connection: socket.socket) -> None:
         self._pid = pid
@@ -53,7 +53,7 @@ _waiting: list[EarlyWorker] = []
 
 
 def import_early(name: str) -> None:
-    """Have the waiting child, if any, import a module in advance."""
+    """Preload a module in the early worker process, if there is one."""
     for worker in _waiting:
         worker.import_module(name)
 

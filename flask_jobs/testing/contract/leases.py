@@ -37,7 +37,7 @@ class LeaseContract(Contract):
 
         assert second.size("default") == Sizes(ready=2)
 
-    def test_an_expired_lease_uses_an_attempt_if_only_one_job_was_prefetched(
+    def test_an_expired_lease_counts_as_an_attempt_if_only_one_job_was_prefetched(
         self, driver: Driver, advance: Advance
     ) -> None:
         push(driver)
@@ -46,7 +46,7 @@ class LeaseContract(Contract):
 
         assert [reclaimed.charged for reclaimed in pop(driver).reclaimed] == [True]
 
-    def test_an_expired_lease_uses_no_attempt_if_several_jobs_were_prefetched(
+    def test_an_expired_lease_is_not_an_attempt_if_several_jobs_were_prefetched(
         self, driver: Driver, second: Driver, advance: Advance
     ) -> None:
         ids = push(driver, 3)
@@ -61,7 +61,7 @@ class LeaseContract(Contract):
         assert first.counters == Counters(attempts=1, interruptions=1)
         assert [entry.event for entry in first.history] == [Event.INTERRUPTED]
 
-    def test_an_interrupted_job_uses_an_attempt_if_its_lease_expires_again(
+    def test_an_interrupted_job_counts_as_an_attempt_if_its_lease_expires_again(
         self, driver: Driver, second: Driver, advance: Advance
     ) -> None:
         push(driver, 2)

@@ -275,7 +275,7 @@ def test_job_skipped_by_outer_middleware_frees_its_slot(shop):
         (False, WithoutOverlapping("k", spend_attempt=True), True),
     ],
 )
-def test_release_uses_an_attempt_if_configured_on_the_app_or_middleware(open_on, setting, layer, spends):
+def test_release_counts_as_an_attempt_if_configured_on_the_app_or_middleware(open_on, setting, layer, spends):
     shop = open_on(JOBS_RELEASES_SPEND_ATTEMPTS=setting)
 
     class Busy:
@@ -297,7 +297,7 @@ def test_release_uses_an_attempt_if_configured_on_the_app_or_middleware(open_on,
         last.assert_released()
 
 
-def test_releasing_a_job_from_its_handle_method_always_uses_an_attempt(shop):
+def test_releasing_a_job_from_its_handle_method_always_counts_as_an_attempt(shop):
     def body(job):
         raise ReleaseJob(3, spend_attempt=False)
 

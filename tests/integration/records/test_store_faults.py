@@ -75,7 +75,7 @@ def test_an_outage_shorter_than_the_lease_does_not_rerun_the_job(shop, jobs, out
 
 @on(*STORES)
 @pytest.mark.parametrize("shape", [with_result, in_step, before_step])
-def test_an_outage_longer_than_the_lease_uses_an_attempt(shop, jobs, outage, shape):
+def test_an_outage_longer_than_the_lease_counts_as_an_attempt(shop, jobs, outage, shape):
     sent = dispatch(jobs, shape, lambda: outage(150), max_attempts=1)
     drain(jobs)
 

@@ -131,7 +131,7 @@ def test_worker_stopped_during_a_pop_returns_the_job(harness: WorkerHarness) -> 
     assert harness.store.size("default") == Sizes(ready=1)
 
 
-def test_job_that_releases_itself_during_shutdown_uses_no_attempt(harness: WorkerHarness) -> None:
+def test_job_that_releases_itself_during_shutdown_is_not_an_attempt(harness: WorkerHarness) -> None:
     workers: list[Worker] = []
 
     def handle(self: Job) -> None:

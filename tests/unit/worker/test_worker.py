@@ -163,7 +163,7 @@ def test_skipped_job_sends_job_processed_with_the_reason(harness: WorkerHarness)
     assert facts["reason"] == "deleted by the job"
 
 
-def test_release_uses_an_attempt_only_if_handle_started(harness: WorkerHarness) -> None:
+def test_release_counts_as_an_attempt_only_if_handle_started(harness: WorkerHarness) -> None:
     class Full:
         def handle(self, job: Job, call_next: Callable[[], None]) -> None:
             raise ReleaseJob(5)

@@ -373,7 +373,7 @@ class IntervalWatch:
         self._pause = _MIN_POLL_INTERVAL
 
     def is_current(self) -> bool:
-        """Always true, because this watch holds no connection."""
+        """Return True, because there is no connection that could become stale."""
         return True
 
     def count(self, queues: Sequence[str]) -> int | None:
