@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Generic, NoReturn, ParamSpec, Protocol, T
 from werkzeug.local import LocalProxy
 
 from ._internal.redaction import redact
-from .driver.envelope import Progress, Reservation
+from .driver.envelope import Line, Progress, Reservation
 from .driver.locks import Store
 from .driver.validation import seconds
 from .errors import InvalidArgument, JobsError, NoCurrentJob
@@ -34,6 +34,8 @@ class ReleaseJob(BaseException):
     If `handle()` has not started yet, the release counts as an attempt only if `spend_attempt` is true. `spend_attempt`
     defaults to the JOBS_RELEASES_SPEND_ATTEMPTS setting.
     """
+
+    line: Line | None = None
 
     def __init__(
         self, delay: Duration = 0, reason: str = "released by the job", *, spend_attempt: bool | None = None
@@ -124,13 +126,15 @@ class Run(Protocol):
 
     Functions in `cleanups` are called in reverse order after each attempt, when the job's sessions are removed. The
     job's time limit does not apply to them. Functions in `undo` are called when the attempt ends, unless the job is
-    released. Errors in these functions are logged and ignored.
+    released. Errors in these functions are logged and ignored. `line_limit` is set by the lock that the job waited in
+    line for.
     """
 
     reservation: Reservation
     services: MiddlewareServices
     cleanups: list[Callable[[], object]]
     undo: list[Callable[[], object]]
+    line_limit: int | None
 
     @property
     def has_started(self) -> bool:

@@ -37,7 +37,7 @@ from ..execution.executor import AttemptScope, Executor, JobLoader
 from ..execution.inline import run_inline
 from ..execution.pipeline import AppRuntime
 from ..execution.timeouts import SignalTimer
-from ..job import Job
+from ..job import Job, Middleware
 from ..middleware.rate_limited import RateLimited
 from ..middleware.services import AppServices, LocalServices
 from ..records.checkpoints import Checkpoints, Simulation
@@ -305,27 +305,26 @@ class AppState:
             fixture.release_savepoint()
         return self.sessions.set_aside()
 
-    def check_job(self, job: Job, connection: NamedConnection) -> None:
-        """Raise if a worker of this connection could not run the job."""
+    def check_job(self, job: Job, connection: NamedConnection) -> Sequence[Middleware]:
+        """Raise if a worker of this connection could not run the job. Return the job's middleware, if known."""
         cls = type(job)
-        if cls.middleware is not Job.middleware or self.config.middleware:
-            self.check_limiters(job)
+        layers = self.check_limiters(job) if cls.middleware is not Job.middleware or self.config.middleware else ()
         if record_options(cls) is not None:
             self.records.check(cls, connection.settings, connection.driver)
+        return layers
 
-    def check_limiters(self, job: Job) -> None:
-        """Raise if the job's middleware refers to an unknown limiter or has an invalid argument."""
-        if type(job).middleware is Job.middleware and not self.config.middleware:
-            return
+    def check_limiters(self, job: Job) -> Sequence[Middleware]:
+        """Return the job's middleware. Raise if it refers to an unknown limiter or has an invalid argument."""
         try:
             layers = [*self.config.middleware, *job.middleware()]
         except InvalidArgument:
             raise
         except Exception:  # middleware() may work only in a worker, where it is called again
-            return
+            return ()
         for layer in layers:
             if isinstance(layer, RateLimited):
                 self.registry.require_limiter(layer.limiter)
+        return layers
 
     def new_signer(self, salt: bytes) -> Signer | Unsigned:
         """Create a signer with the app's current keys."""

@@ -226,6 +226,8 @@ def _tie_facts(ties: Ties, chain: StoredChain | None) -> Iterator[tuple[str, obj
         yield ("callback of batch" if ties.is_callback else "batch"), ties.batch
     if ties.partition is not None:
         yield "partition", ties.partition.said
+    if ties.line is not None:
+        yield "line", ties.line.key
 
 
 def _result_facts(job: AnyJob) -> Iterator[tuple[str, object]]:

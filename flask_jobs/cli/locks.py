@@ -8,9 +8,19 @@ import click
 
 from .. import clock
 from ..app_state import current_state
-from ..driver.stored import StoredJob
-from ..operations.formatting import relative
-from ..operations.locks import LockStatus, TurnStatus, find_locks, free_locks, lock_connection, read_locks, read_turns
+from ..driver.stored import StoredJob, StoredLine
+from ..operations import documents
+from ..operations.formatting import duration, relative
+from ..operations.locks import (
+    LockStatus,
+    TurnStatus,
+    find_locks,
+    free_locks,
+    lock_connection,
+    read_lines,
+    read_locks,
+    read_turns,
+)
 from ..serializer.metadata import named
 from . import output, parameters
 from .group import jobs_cli, without_command
@@ -35,24 +45,26 @@ from .target import CommandTarget, connection_option
 @json_option
 @without_command
 def locks(*, limit: int, connection: str | None, as_json: bool) -> None:
-    """Show which locks are held by which jobs, and which jobs are waiting for a rate limit.
+    """Show which locks are held by which jobs, and which jobs are waiting for a lock or a rate limit.
 
     Without --connection it shows those of JOBS_STORE. The subcommand releases a lock.
     """
     target = _target(connection)
     held = read_locks(target, limit=limit)
     waiting = read_turns(target, limit=limit)
+    lines = read_lines(target, limit=limit)
     if as_json:
         document = {"connection": target.name, "locks": [_lock(lock) for lock in held]}
-        show_json({**document, "waiting": [_turn(turn) for turn in waiting]})
+        show_json({**document, "waiting": [_turn(turn) for turn in waiting], "lines": [*map(documents.line, lines)]})
         return
-    if not held and not waiting:
+    if not (held or waiting or lines):
         say("No locks are held, and no jobs are waiting for a rate limit.")
         return
     now = clock.now()
     rows = [
         ("lock", lock.key, lock.hold.job_id, _name(lock.job), f"ends {relative(lock.hold.until, now)}") for lock in held
     ]
+    rows += [_line_row(line, now) for line in lines]
     rows += [
         ("limit", turn.key, turn.turn.job_id, _name(turn.job), f"its turn ends {relative(turn.turn.until, now)}")
         for turn in waiting
@@ -95,6 +107,11 @@ def _holders(found: list[LockStatus]) -> str:
 
 def _name(job: StoredJob | None) -> str | None:
     return None if job is None else named(job.envelope)
+
+
+def _line_row(line: StoredLine, now: float) -> tuple[str, str, str, str | None, str]:
+    state = f"{line.waiting:,} waiting, the next for {duration(now - line.since)}"
+    return "line", line.line.key, line.next_job.envelope.id, _name(line.next_job), state
 
 
 def _lock(lock: LockStatus) -> dict[str, Any]:

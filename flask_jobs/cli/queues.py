@@ -147,7 +147,7 @@ def run_now(*, ids: Sequence[str], connection: str | None, as_json: bool) -> Non
     for job_id in running:
         print_error(f"{job_id} is already running.")
     for job_id in waiting:
-        print_error(f"{job_id} is waiting for another job in its partition: see `flask jobs explain {job_id}`.")
+        print_error(f"{job_id} is waiting for other jobs in its partition or line: see `flask jobs explain {job_id}`.")
     exit_with(output.ERROR if report.unknown or report.kept else output.OK)
 
 

@@ -59,7 +59,7 @@ def _show(status: StoreStatus) -> None:
     columns: tuple[str, ...] = ("Queue", "Ready", "Latency", "Delayed", "Running", "Paused", "Workers")
     rows = [_row(queue) for queue in status.queues]
     extra = {"In broker": [queue.size.in_broker for queue in status.queues]}
-    extra["In partitions"] = [queue.size.waiting for queue in status.queues]
+    extra["In line"] = [queue.size.waiting for queue in status.queues]
     for column, counts in extra.items():
         if any(counts):
             columns = (*columns, column)
@@ -119,7 +119,7 @@ def _watch(target: CommandTarget) -> None:
 
 def _row(queue: QueueStatus) -> tuple[str, ...]:
     ready, delayed, running = (f"{count:,}" for count in (queue.size.ready, queue.size.delayed, queue.size.reserved))
-    oldest = duration(queue.waiting) if queue.size.ready else "-"
+    oldest = duration(queue.waiting) if queue.has_latency else "-"
     return queue.name, ready, oldest, delayed, running, _pause(queue), _WORKERS[queue.is_served]
 
 

@@ -174,7 +174,7 @@ def job(current: DashboardRequest, job_id: str) -> Response:
     found = None if id_ is None else find_stored_job(driver, id_)
     if found is None:
         return _missing_job(current, driver, job_id, id_)
-    found = found if current.access.may_act else _hide_partition_key(found)
+    found = found if current.access.may_act else _hide_keys(found)
     report = report_on(driver, found)
     details = documents.job_details(found, current.state.serializer.describe(found.envelope))
     if found.envelope.partition is not None and isinstance(driver, FindsStoppedPartitions):
@@ -206,12 +206,12 @@ def job(current: DashboardRequest, job_id: str) -> Response:
     )
 
 
-def _hide_partition_key(job: AnyJob) -> AnyJob:
-    """Return the job with its partition key hidden, because the job's explanation would otherwise quote the key."""
-    ties = job.envelope.ties
-    if ties is None or ties.partition is None:
+def _hide_keys(job: AnyJob) -> AnyJob:
+    """Return the job with the key of its partition or line hidden, because the explanation would quote the key."""
+    if (ties := job.envelope.ties) is None:
         return job
-    hidden = replace(ties, partition=replace(ties.partition, said=HIDDEN))
+    partition = ties.partition and replace(ties.partition, said=HIDDEN)
+    hidden = replace(ties, partition=partition, line=ties.line and replace(ties.line, key=HIDDEN))
     return replace(job, envelope=replace(job.envelope, ties=hidden))
 
 

@@ -120,7 +120,7 @@ class DashboardRequest:
         """Return a job's document with its field values and keys hidden, unless the user may see them."""
         if self.access.may_act:
             return document
-        hidden: dict[str, Any] = {key: HIDDEN for key in ("unique_key", "partition") if key in document}
+        hidden: dict[str, Any] = {key: HIDDEN for key in ("unique_key", "partition", "line") if key in document}
         if "fields" in document:
             hidden["fields"] = dict.fromkeys(document["fields"], HIDDEN)
         return {**document, **hidden}

@@ -24,7 +24,7 @@ from ..operations.health.partitions import check_queue_partitions
 from ..operations.health.status import STATUS_NOTES, read_status
 from ..operations.jobs.browsing import listed_jobs
 from ..operations.jobs.selection import Selection
-from ..operations.locks import read_locks, read_turns
+from ..operations.locks import read_lines, read_locks, read_turns
 from ..operations.notes.audit_log import read_actions
 from ..operations.notes.deploys import READ_DEPLOYS, read_deploys
 from ..operations.notes.heartbeats import SupervisorReport, read_heartbeats
@@ -170,11 +170,13 @@ def locks(current: DashboardRequest) -> Response:
     """Show the locks and rate limits that block jobs."""
     held = read_locks(current.bound, limit=_LOCKS)
     waiting = read_turns(current.bound, limit=_LOCKS)
+    lines = read_lines(current.bound, limit=_LOCKS)
     document = {
+        "lines": [documents.line(line) for line in lines],
         "locks": [_held(lock.key, lock.hold, lock.job) for lock in held],
         "waiting": [_held(turn.key, turn.turn, turn.job) for turn in waiting],
     }
-    return current.show("locks.html", document, locks=held, turns=waiting)
+    return current.show("locks.html", document, locks=held, turns=waiting, lines=lines)
 
 
 def log(current: DashboardRequest) -> Response:

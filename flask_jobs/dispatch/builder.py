@@ -9,14 +9,15 @@ from dataclasses import replace
 from .. import clock
 from .._internal.ids import derived_id, new_id
 from ..config import ConnectionSettings
-from ..driver import Driver, HoldsKeys, RunsPartitions
+from ..driver import Driver, HoldsKeys, RunsLines, RunsPartitions
 from ..driver.envelope import NOW, After, At, Envelope, Ties, When, fast_dataclass, instant
 from ..driver.pushes import BatchPush, ChainPush, Push, Role
 from ..driver.validation import job_id, queue_name, when
 from ..drivers.connections import Connections, Subject
 from ..drivers.fake import FakeDriver
 from ..errors import CapabilityMissing, InvalidArgument
-from ..job import Job, require_body, require_job
+from ..job import Job, Middleware, require_body, require_job
+from ..middleware.locks import line_at_dispatch
 from ..registry.options import (
     Checker,
     class_expiry,
@@ -58,14 +59,15 @@ class NamedConnection:
 class EnvelopeBuilder:
     """Builds the envelopes for an app's jobs without sending them.
 
-    `serializer` returns the serializer to use with a driver. `check` raises if the app cannot run a given job.
+    `serializer` returns the serializer to use with a driver. `check` raises if the app cannot run a given job, and
+    returns the job's middleware.
     """
 
     def __init__(
         self,
         connections: Connections,
         serializer: Callable[[Driver], Serializer],
-        check: Callable[[Job, NamedConnection], None],
+        check: Callable[[Job, NamedConnection], Sequence[Middleware]],
     ) -> None:
         self._check = check
         self._check_options = Checker()
@@ -92,17 +94,19 @@ class EnvelopeBuilder:
         due, overrides = _due(options), options.overrides
         if expires := _own_expiry(job) if options.expires is None else expiry(options.expires):
             overrides = {**(overrides or {}), **_expiry_option(expires, due, connection)}
-        envelope = self._envelope(job, connection, queue, None, id_, overrides)
+        envelope, layers = self._envelope(job, connection, queue, None, id_, overrides)
         # Pass the arguments positionally, because keyword arguments would allocate a dictionary for every job.
         push = Push(envelope, due, options.front, deadline(job), False, not is_named, is_named)
         if (recorded := record_options(type(job))) is not None and recorded.keep_result:
             push = replace(push, is_named=True)  # bypass the broker, because `find_job` cannot see jobs in it
+        if layers:
+            push = self._with_line(push, job, layers, connection)
         return push if envelope.ties is None else _require_order(push)
 
     def build_scheduled(self, job: Job, connection: NamedConnection, tick: JobTick | None, id_: str) -> Push:
         """Build the push for a job created by a schedule tick or by a message consumer."""
         overrides = _expiry_option(_own_expiry(job), NOW if tick is None else At(tick.at), connection)
-        envelope = self._envelope(job, connection, read_option(job, "queue"), None, id_, overrides, tick)
+        envelope, _ = self._envelope(job, connection, read_option(job, "queue"), None, id_, overrides, tick)
         return Push(envelope, retry_until=deadline(job))
 
     def build_changed(self, job: Job, connection: NamedConnection, before: Envelope) -> Push:
@@ -111,7 +115,7 @@ class EnvelopeBuilder:
         The new id is derived from the failed job's id, so submitting a form twice stores only one job.
         """
         id_ = derived_id(f"{before.id}\0changed", milliseconds=uuid.UUID(before.id).int >> 80)
-        envelope = self._envelope(job, connection, before.queue, None, id_, options_of(before), tick_of(before))
+        envelope, _ = self._envelope(job, connection, before.queue, None, id_, options_of(before), tick_of(before))
         return Push(replace(envelope, retried_from=before.id), retry_until=deadline(job), is_named=True)
 
     def build_chain(
@@ -169,8 +173,24 @@ class EnvelopeBuilder:
                 "would continue without it. Remove expires, or check the deadline in the job."
             )
         queue = read_option(job, "queue") or (None if options.queue is None else queue_name(options.queue))
-        envelope = self._envelope(job, connection, queue, ties, new_id(), _expiry_option(expires, due, connection))
-        return _require_order(Push(envelope, due, retry_until=deadline(job), has_new_id=True))
+        envelope, layers = self._envelope(
+            job, connection, queue, ties, new_id(), _expiry_option(expires, due, connection)
+        )
+        push = _require_order(Push(envelope, due, retry_until=deadline(job), has_new_id=True))
+        is_member = ties.batch is not None and not ties.is_callback
+        return self._with_line(push, job, layers, connection) if layers and is_member else push
+
+    def _with_line(self, push: Push, job: Job, layers: Sequence[Middleware], connection: NamedConnection) -> Push:
+        """Add the job to the line of its `ConcurrencyLimit`, so that a backlog under one key never enters the queue."""
+        envelope, settings = push.envelope, connection.settings
+        uses_broker = "store" in settings.options and envelope.ties is None and not push.is_named
+        must_poll = envelope.partition or push.retry_until or read_option(job, "max_releases") is not None
+        if uses_broker or must_poll or not _is_due_in_order(push) or not isinstance(connection.driver, RunsLines):
+            return push
+        redactor = self._serializer(connection.driver).redactor(envelope) if job.sensitive else None
+        if (line := line_at_dispatch(layers, envelope, settings.name, self._config, redactor or str)) is None:
+            return push
+        return replace(push, envelope=replace(envelope, ties=replace(envelope.ties or Ties(), line=line)))
 
     def _envelope(
         self,
@@ -181,9 +201,9 @@ class EnvelopeBuilder:
         id_: str,
         overrides: Metadata | None = None,
         tick: JobTick | None = None,
-    ) -> Envelope:
+    ) -> tuple[Envelope, Sequence[Middleware]]:
         self._check_options(job)
-        self._check(job, connection)
+        layers = self._check(job, connection)
         queue = queue or connection.settings.queue
         serializer = self._serializer(connection.driver)
         name, body = serializer.encode(job, overrides, tick, queue, id_)
@@ -196,18 +216,23 @@ class EnvelopeBuilder:
         if (partition := partition_of(job, queue, redactor or str)) is not None:
             connection.require_partitions()
             ties = replace(ties or Ties(), partition=partition)
-        return Envelope(id_, name, queue, body, None, ties)
+        return Envelope(id_, name, queue, body, None, ties), layers
 
 
 def _require_order(push: Push) -> Push:
     """Return the push. Raises `InvalidArgument` if a delay or `front` would break its partition's FIFO order."""
     partition = push.envelope.partition
-    if partition is None or (not push.front and isinstance(push.due, After) and push.due.seconds <= 0):
+    if partition is None or _is_due_in_order(push):
         return push
     raise InvalidArgument(
         f"{push.envelope.name} has the partition {partition.said!r}, whose jobs run in dispatch order: remove "
         f"{'front=True' if push.front else 'the delay'}, or let partition_key() return None for this job."
     )
+
+
+def _is_due_in_order(push: Push) -> bool:
+    """Whether the job has no delay and goes to the end of its queue."""
+    return not push.front and isinstance(push.due, After) and push.due.seconds <= 0
 
 
 def _own_expiry(job: Job) -> When | None:

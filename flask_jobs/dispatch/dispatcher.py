@@ -30,7 +30,7 @@ from ..driver.validation import job_id as checked_id
 from ..drivers.connections import Connections
 from ..errors import CapabilityMissing, InvalidArgument, StoreError, StoreRefused
 from ..events import JobEvents
-from ..job import Job, require_job
+from ..job import Job, Middleware, require_job
 from ..serializer.serializer import Serializer
 from . import cancellation, transactions
 from .builder import EnvelopeBuilder, NamedConnection
@@ -79,7 +79,7 @@ class Dispatcher:
         connections: Connections,
         sessions: Callable[[], Sessions],
         events: Callable[[str], JobEvents],
-        check: Callable[[Job, NamedConnection], None],
+        check: Callable[[Job, NamedConnection], Sequence[Middleware]],
         find_rollback_fixture: Callable[[], RollbackFixture | None],
     ) -> None:
         self._sessions = sessions

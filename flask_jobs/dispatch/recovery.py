@@ -117,6 +117,7 @@ def _row_of(item: PendingPush, push: Push, place: int, *, at: float, may_be_stor
         record["retry_for"] = _seconds(push.retry_until, at)
     if envelope.ties is not None:
         ties = asdict(envelope.ties)
+        del ties["line"]  # the job joins its line again if it is blocked
         if envelope.partition is None:
             del ties["partition"]  # earlier releases do not know this field
         record["ties"] = ties

@@ -12,7 +12,7 @@ from .envelope import Hook, Progress, Reservation
 from .locks import Store
 from .notes import Note, ScheduleStep
 from .pushes import BatchPush, ChainPush, Package, Push, Pushed
-from .stored import FailedJob, State, StoredBatch, StoredChain, StoredJob, StoredNote, StoredRecord
+from .stored import FailedJob, State, StoredBatch, StoredChain, StoredJob, StoredLine, StoredNote, StoredRecord
 
 if TYPE_CHECKING:
     import sqlalchemy as sa
@@ -133,6 +133,21 @@ class RunsPartitions(Driver):
     After a failure the next job runs, unless the partition sets `stops`. In that case the partition is blocked until
     the failed job is forgotten, or retried at the front. Any other retried job goes to the end of its partition.
     """
+
+
+class RunsLines(Driver):
+    """Keeps the jobs of a line (see `envelope.Line`) out of their queue, except for at most `limit` heads.
+
+    A job joins a line when it is pushed or released with one. Whenever a line has fewer heads than its limit, its
+    oldest waiting job is atomically enqueued. A head leaves when it is settled in any way, or cancelled. A retried job
+    goes directly into its queue. The limit comes from the settlement, or else from the next waiting job.
+
+    A line only decides which jobs are fetched. Locks enforce the limit, so a line that is wrong can only cost time.
+    """
+
+    @abstractmethod
+    def lines(self, queue: str, *, limit: int = 50) -> list[StoredLine]:
+        """Return up to `limit` of the queue's lines that have waiting jobs, starting with the oldest next job."""
 
 
 class TracksProgress(Driver):

@@ -5,7 +5,7 @@ Timestamps are epoch seconds on the store's clock. Durations are in seconds.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
 from typing import TypeVar, dataclass_transform
@@ -80,12 +80,38 @@ class Partition:
     stops: bool = False
 
 
+LINE_NUMBERS = range(1 << 51, 1 << 52, 1 << 10)
+"""The numbers of lines. They lie between timestamps and partition numbers, and their low ten bits number the heads."""
+
+MAX_LINE_LIMIT = 1_000
+"""The largest number of heads that a line can have."""
+
+
+@fast_dataclass
+class Line:
+    """The jobs of one queue that need the same lock. At most `limit` of them, the heads, are in the queue at a time.
+
+    `number` is one of `LINE_NUMBERS`, derived from the queue and the lock key. `key` is the lock key's display text.
+    """
+
+    queue: str
+    number: int
+    key: str
+    limit: int
+
+
+def is_line_number(number: float) -> bool:
+    """Whether this is the number of a line or of one of its heads, as opposed to a partition."""
+    return LINE_NUMBERS.start <= number < LINE_NUMBERS.stop
+
+
 @fast_dataclass
 class Ties:
-    """A job's unique key, chain, batch and partition, which the store updates when the job finishes.
+    """A job's unique key, chain, batch and partition or line, which the store updates when the job finishes.
 
     `link` is the job's 1-based position in its chain. `is_callback` marks a callback of the chain or batch, as opposed
-    to a member. When the job finishes, the next job of its `partition` can run.
+    to a member. When the job finishes, the next job of its `partition` can run. `line` is the line that the job joined
+    most recently, which it may since have left. A job never has both a partition and a line.
     """
 
     key: Key | None = None
@@ -94,6 +120,7 @@ class Ties:
     batch: str | None = None
     is_callback: bool = False
     partition: Partition | None = None
+    line: Line | None = None
 
 
 @fast_dataclass
@@ -125,6 +152,16 @@ class Envelope:
     def partition(self) -> Partition | None:
         """The partition of the job, or None."""
         return None if self.ties is None else self.ties.partition
+
+    @property
+    def line(self) -> Line | None:
+        """The line that the job joined most recently, or None."""
+        return None if self.ties is None else self.ties.line
+
+    @property
+    def partition_or_line(self) -> Partition | Line | None:
+        """The group in which the job waits when it is pushed, or None if it goes directly into its queue."""
+        return None if self.ties is None else self.ties.partition or self.ties.line
 
 
 @fast_dataclass
@@ -177,6 +214,11 @@ class Entry:
     seconds: float | None = None
 
 
+def queued_since(pushed_at: float, history: Sequence[Entry]) -> float:
+    """Return when a job fell due after it was last pushed or released."""
+    return max(pushed_at, history[-1].until or history[-1].at) if history else pushed_at
+
+
 @fast_dataclass
 class ErrorRecord:
     """A failure in storable form: see `history.describe`."""
@@ -212,26 +254,36 @@ class Reservation:
 
     @property
     def due_since(self) -> float:
-        """The time at which the job became due: when its delay ended, or when it was pushed."""
+        """When the job became due: when its delay ended, or when it was pushed. Time in a line counts as being due."""
+        if self.envelope.ties is not None and self.envelope.ties.line is not None:
+            return min(self.now, queued_since(self.pushed_at, self.history))
         return self.pushed_at if self.due is None else max(self.due, self.pushed_at)
 
 
 @fast_dataclass
 class Ack:
-    """A settlement that removes a finished job from the store. `skipped` means that the job did not do its work."""
+    """A settlement that removes a finished job from the store. `skipped` means that the job did not do its work.
+
+    `line_limit` is the current limit of the job's line, which a deploy may have changed since the job was stored.
+    """
 
     reservation: Reservation
     skipped: bool = False
+    line_limit: int | None = None
 
 
 @fast_dataclass
 class Release:
-    """A settlement that requeues the job to run at `due`, with updated counters and a new history entry."""
+    """A settlement that requeues the job to run at `due`, with updated counters and a new history entry.
+
+    With a `line`, the job also waits for its turn in that line.
+    """
 
     reservation: Reservation
     due: When
     counters: Counters
     entry: Entry
+    line: Line | None = None
 
 
 @fast_dataclass

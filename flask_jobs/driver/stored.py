@@ -5,11 +5,11 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from enum import Enum
 
-from .envelope import Counters, Entry, Envelope, ErrorRecord, Hook, Progress
+from .envelope import Counters, Entry, Envelope, ErrorRecord, Hook, Line, Progress, queued_since
 
 
 class State(Enum):
-    """A stored job's state: ready, delayed, reserved by a worker, or waiting for an earlier job in its partition.
+    """A stored job's state: ready, delayed, reserved by a worker, or waiting in a partition or a line.
 
     A job whose lease has expired counts as ready, because the next pop reclaims it.
     """
@@ -22,7 +22,7 @@ class State(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Sizes:
-    """The number of jobs in a queue that are ready, delayed, reserved, and waiting in partitions.
+    """The number of jobs in a queue that are ready, delayed, reserved, and waiting in partitions or lines.
 
     `in_broker` is how many of the ready jobs are still in the connection's message broker.
     """
@@ -90,6 +90,20 @@ class StoredJob:
     def name(self) -> str:
         """The registered name."""
         return self.envelope.name
+
+
+@dataclass(frozen=True, slots=True)
+class StoredLine:
+    """A line with waiting jobs. `waiting` counts them, without the heads, and `next_job` is the oldest of them."""
+
+    line: Line
+    waiting: int
+    next_job: StoredJob
+
+    @property
+    def since(self) -> float:
+        """When the next job began to wait."""
+        return queued_since(self.next_job.pushed_at, self.next_job.history)
 
 
 @dataclass(frozen=True, slots=True)

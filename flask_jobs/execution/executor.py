@@ -102,7 +102,9 @@ class Executor:
         options = run.options or resolve_retries(self._loader.retry_options(reservation.envelope), defaults)
         assert run.outcome is not None
         seconds, undo = clock.monotonic() - began, run.undo_calls()
-        return Attempt(run.outcome, options, run.job, seconds, undo, now, run.redactor, run.checkpoints, scope)
+        return Attempt(
+            run.outcome, options, run.job, seconds, undo, now, run.redactor, run.checkpoints, scope, run.line_limit
+        )
 
     def _attempt(self, run: JobRun, defaults: WorkerDefaults, now: float) -> BaseException | None:
         """Rebuild the job, check whether it may start, and run it. Returns the error that ended the attempt."""
@@ -237,6 +239,7 @@ class Attempt:
     redactor: Redactor | None = None
     checkpoints: AttemptRecord | None = None
     sentry_scope: sentry.SentryScope | None = None
+    line_limit: int | None = None
 
     def run_undo(self) -> None:
         """Free the slots reserved for a retry that will not happen. Never raises, as the slots expire anyway."""

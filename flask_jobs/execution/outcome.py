@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ..driver.envelope import fast_dataclass
+from ..driver.envelope import Line, fast_dataclass
 from ..errors import MaxAttemptsExceeded, WorkerDied
 
 
@@ -23,13 +23,14 @@ class Released:
     """The job was released back to its queue.
 
     `started` indicates that `handle()` had started and the worker was not stopping. `spends` indicates that the release
-    counts as an attempt even if `handle()` had not started.
+    counts as an attempt even if `handle()` had not started. `line` is the line of the lock that blocked the job.
     """
 
     delay: float
     reason: str
     started: bool
     spends: bool = False
+    line: Line | None = None
 
 
 @fast_dataclass

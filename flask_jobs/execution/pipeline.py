@@ -19,7 +19,7 @@ from .._internal import log
 from .._internal.cron import time_zone
 from .._internal.redaction import Redactor, redact
 from ..control import DiscardJob, FailJob, JobInterrupted, JobStopped, JobTimeout, MiddlewareServices, ReleaseJob, Steps
-from ..driver import Driver, HoldsKeys
+from ..driver import Driver, HoldsKeys, RunsLines
 from ..driver.envelope import Envelope, Event, Progress, Reservation
 from ..errors import ConfigurationError, ModelNotFound
 from ..events import log_fields
@@ -120,6 +120,7 @@ class JobRun:
     outcome: Outcome | None = None
     redactor: Redactor | None = None
     progress: Progress | None = None
+    line_limit: int | None = None
     checkpoints: AttemptRecord | None = None
     writes: WriteTracker | None = None
     _body_error: BaseException | None = None
@@ -411,7 +412,8 @@ class JobRun:
                 spends = self.services.releases_spend_attempts if error.spend_attempt is None else error.spend_attempt
                 # As with an interruption, a job that releases itself because the worker is stopping uses no attempt.
                 has_run = self.has_started and not self._worker.is_stopping()
-                return Released(error.delay, redact(error.reason), has_run, spends)
+                line = error.line if isinstance(self.driver, RunsLines) else None
+                return Released(error.delay, redact(error.reason), has_run, spends, line)
             case DiscardJob():
                 return Skipped(redact(str(error)) or "discarded by the job")
             case FailJob():

@@ -7,6 +7,7 @@ The store counts an attempt when the job is popped, so that crashes are counted 
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
+from itertools import takewhile
 from typing import assert_never
 
 from ..driver import history
@@ -58,6 +59,12 @@ NEWER_VERSION_DELAYS = (5.0, 10.0, 20.0, 40.0, 80.0, 160.0, 320.0, 600.0, 600.0,
 YIELDED = "yielded at a checkpoint"
 """The reason recorded in a job's history when it yields."""
 
+FIRST_LINE_DELAY = 0.05
+"""How soon a blocked job tries again if it is at the front of its line, in seconds. It doubles with each try."""
+
+# The number of heads for a line whose jobs no longer need its lock, because a deploy has removed or changed the lock.
+_UNLOCKED_LINE_LIMIT = 100
+
 _NOT_REBUILT = {Event.UNKNOWN_JOB, Event.NEWER_VERSION}
 
 # This many doublings exceed LONGEST_DELAY. Capping the exponent avoids huge numbers.
@@ -72,16 +79,21 @@ def decide(
     now: float,
     jitter: float,
     seconds: float | None = None,
+    line_limit: int | None = None,
 ) -> Settlement:
     """Decide how to settle the job after this outcome.
 
     `now` is the store's time. `jitter` is a number from 0 to 1. `seconds` is the attempt's duration, if known.
+    `line_limit` is the limit of the lock that the job waited in line for, if the attempt acquired that lock.
     """
     match outcome:
         case Done():
-            return Ack(reservation)
+            ties = reservation.envelope.ties
+            if ties is not None and ties.line is not None and line_limit is None:
+                line_limit = max(ties.line.limit, _UNLOCKED_LINE_LIMIT)
+            return Ack(reservation, False, line_limit)
         case Skipped():
-            return Ack(reservation, skipped=True)
+            return Ack(reservation, True, line_limit)
     case = _Case(reservation, options, now, jitter, seconds if _has_run(outcome) else None)
     match outcome:
         case Raised(error):
@@ -276,7 +288,18 @@ def _after_release(case: _Case, outcome: Released) -> Settlement:
     why = _why_not_released(case, outcome, counters)
     if why is not None:
         return case.fail_exceeded(why, counters, Event.RELEASED, outcome.reason)
-    return case.release(After(outcome.delay), counters, Event.RELEASED, outcome.reason)
+    if outcome.line is None or not _may_wait_in_line(case, outcome):
+        return case.release(After(outcome.delay), counters, Event.RELEASED, outcome.reason)
+    # The lock's holder may be outside the line, in which case nothing tells the line that the lock is free.
+    tries = sum(1 for _ in takewhile(_is_blocked, reversed(case.reservation.history)))
+    delay = min(outcome.delay, FIRST_LINE_DELAY * 2**tries)
+    return replace(case.release(After(delay), counters, Event.RELEASED, outcome.reason), line=outcome.line)
+
+
+def _may_wait_in_line(case: _Case, outcome: Released) -> bool:
+    """Whether the job can wait indefinitely without being fetched. Its limits are only checked when it is released."""
+    has_limit = outcome.spends or case.options.max_releases is not None or case.reservation.retry_until is not None
+    return not has_limit and case.reservation.envelope.partition is None
 
 
 def _why_not_released(case: _Case, outcome: Released, counters: Counters) -> str | None:

@@ -118,6 +118,7 @@ class JobRunner:
             now=held_job.store_time(),
             jitter=self._jitter(),
             seconds=attempt.seconds,
+            line_limit=attempt.line_limit,
         )
 
 

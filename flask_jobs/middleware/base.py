@@ -7,6 +7,7 @@ from typing import NoReturn, Self
 
 from .. import clock
 from ..control import DiscardJob, ReleaseJob, Run, current_job
+from ..driver.envelope import Line
 from ..driver.validation import seconds as as_seconds
 from ..driver.validation import stable_text
 from ..errors import InvalidArgument
@@ -60,12 +61,13 @@ class ReleasingMiddleware:
     def _may_drop(self) -> bool:
         return self._drops and not current_run().has_checkpoint()
 
-    def _release_or_drop(self, delay: float, reason: str) -> NoReturn:
+    def _release_or_drop(self, delay: float, reason: str, line: Line | None = None) -> NoReturn:
         if self._may_drop():
             raise DiscardJob(f"dropped: {reason}")
-        raise ReleaseJob(
-            delay if self._release_after is None else self._release_after, reason, spend_attempt=self._spend_attempt
-        )
+        delay = delay if self._release_after is None else self._release_after
+        release = ReleaseJob(delay, reason, spend_attempt=self._spend_attempt)
+        release.line = line
+        raise release
 
 
 def current_run() -> Run:

@@ -3,30 +3,41 @@
 from __future__ import annotations
 
 import copy
-from collections.abc import Callable
+import hashlib
+from collections.abc import Callable, Sequence
 from typing import Any, Self
 
 from .._internal.redaction import redact
+from ..config import Config
 from ..control import LockBackend, Run
+from ..driver.envelope import LINE_NUMBERS, MAX_LINE_LIMIT, Envelope, Line
 from ..driver.locks import Holder, Taken
 from ..driver.validation import count
 from ..driver.validation import seconds as as_seconds
 from ..errors import InvalidArgument
-from ..job import Duration
+from ..job import Duration, Middleware
 from ..registry.limits import MAX_AMOUNT
+from ..registry.options import shown_key
 from .base import ReleasingMiddleware, current_run, key_text, utc_text
 
-# The fallback delay, in seconds, for when `release_after` is None but the job must not be dropped.
-_RELEASE_AFTER = 5
+
+class _Default(int):
+    """A default value that can be distinguished from the same number passed explicitly."""
+
+
+# How often a blocked job tries again if it cannot wait in line, in seconds.
+_RELEASE_AFTER = _Default(5)
 
 
 class ConcurrencyLimit(ReleasingMiddleware):
     """Allows at most `limit` jobs with this key to run concurrently.
 
-    Additional jobs are released for `release_after` seconds. With `release_after=None` or `drop` they finish without an
-    error instead. Keys are scoped to the job name unless `shared` is set. The lock is freed when the job's reservation
-    ends. If the lock is stored on a different connection, the worker extends it while the job runs, and it expires
-    within `expire_after` seconds if the worker is killed.
+    Additional jobs wait in line until a slot is free. If `release_after` is given, they try again at that interval
+    instead, and with `release_after=None` or `drop` they finish without an error.
+
+    Keys are scoped to the job name unless `shared` is set. The lock is freed when the job's reservation ends. If the
+    lock is stored on a different connection, the worker extends it while the job runs, and it expires within
+    `expire_after` seconds if the worker is killed.
     """
 
     kind = "concurrency"
@@ -36,7 +47,7 @@ class ConcurrencyLimit(ReleasingMiddleware):
         key: object,
         limit: int,
         *,
-        release_after: Duration | None = 5,
+        release_after: Duration | None = _RELEASE_AFTER,
         shared: bool = False,
         expire_after: Duration | None = None,
         drop: bool = False,
@@ -44,7 +55,7 @@ class ConcurrencyLimit(ReleasingMiddleware):
         store: str | None = None,
     ) -> None:
         super().__init__(
-            release_after=release_after,
+            release_after=None if release_after is _RELEASE_AFTER else release_after,
             drop=drop or release_after is None,
             spend_attempt=spend_attempt,
             store=store,
@@ -78,12 +89,16 @@ class ConcurrencyLimit(ReleasingMiddleware):
         """Acquire a lock, reload the job's model instances and run it. If no lock is free, release or drop the job."""
         run = current_run()
         backend = run.services.lock_backend(self._store)
-        key = self.lock_key(run.services.name_of(job))
+        name, envelope = run.services.name_of(job), run.reservation.envelope
+        key = self.lock_key(name)
         holder = _holder(run, backend)
         lock_seconds = backend.lock_seconds if self._expire_after is None else self._expire_after
         result = backend.store.acquire(key, holder, places=self._limit, seconds=lock_seconds)
         if isinstance(result, Taken):
-            self._release_or_drop(_RELEASE_AFTER, self._reason(result))
+            line = _line_of(self, name, envelope.queue) if backend.shares_connection else None
+            self._release_or_drop(_RELEASE_AFTER, self._reason(result), line)
+        if envelope.line and (line := _line_of(self, name, envelope.queue)) and line.number == envelope.line.number:
+            run.line_limit = line.limit
         run.cleanups.append(lambda: backend.store.release(key, holder))
         if not backend.shares_connection:
             run.cleanups.append(_keep_extending(run, backend, key, holder, lock_seconds))
@@ -98,7 +113,7 @@ class ConcurrencyLimit(ReleasingMiddleware):
 
 
 class WithoutOverlapping(ConcurrencyLimit):
-    """Allows only one job with this key to run at a time. Additional jobs are released for `release_after` seconds.
+    """Allows only one job with this key to run at a time. Additional jobs wait in line.
 
     The other options are the same as for `ConcurrencyLimit`. Without a key, one job of each name runs at a time.
     """
@@ -109,7 +124,7 @@ class WithoutOverlapping(ConcurrencyLimit):
         self,
         key: object = "all",
         *,
-        release_after: Duration | None = 5,
+        release_after: Duration | None = _RELEASE_AFTER,
         shared: bool = False,
         expire_after: Duration | None = None,
         drop: bool = False,
@@ -126,6 +141,30 @@ class WithoutOverlapping(ConcurrencyLimit):
             spend_attempt=spend_attempt,
             store=store,
         )
+
+
+def line_at_dispatch(
+    layers: Sequence[Middleware], envelope: Envelope, connection: str, config: Config, redact: Callable[[str], str]
+) -> Line | None:
+    """Return the line that a job with this middleware joins when it is dispatched, or None.
+
+    A `WithoutOverlapping` key is usually free, so such a job avoids the cost of a line until it is blocked.
+    """
+    for layer in layers:
+        if isinstance(layer, ConcurrencyLimit) and not isinstance(layer, WithoutOverlapping):
+            spends = config.releases_spend if layer._spend_attempt is None else layer._spend_attempt
+            if not spends and (layer._store or config.store or connection) == connection:
+                return _line_of(layer, envelope.name, envelope.queue, redact)
+    return None
+
+
+def _line_of(limit: ConcurrencyLimit, name: str, queue: str, redact: Callable[[str], str] = redact) -> Line | None:
+    """Return the line for jobs with this name and queue, or None if the options require polling or dropping."""
+    if limit._release_after is not None or limit._drops or limit._limit > MAX_LINE_LIMIT:
+        return None
+    key = limit.lock_key(name)
+    digest = hashlib.sha256(f"{queue}\0{key}".encode("utf-8", "surrogatepass")).digest()
+    return Line(queue, LINE_NUMBERS[int.from_bytes(digest) % (1 << 41)], shown_key(redact(key)), limit._limit)
 
 
 def _holder(run: Run, backend: LockBackend) -> Holder:

@@ -7,7 +7,7 @@ from typing import Any
 
 from ..driver.causes import place_of
 from ..driver.envelope import Counters, Entry, Envelope, Event, Progress, Ties
-from ..driver.stored import FailedJob, FailureCause, State, StoredBatch, StoredChain, StoredJob
+from ..driver.stored import FailedJob, FailureCause, State, StoredBatch, StoredChain, StoredJob, StoredLine
 from ..execution.attempt_log import OUTCOMES
 from ..execution.stop_requests import StopRequest
 from ..scheduling.state import Tick
@@ -169,7 +169,7 @@ def queue(read: QueueStatus) -> dict[str, Any]:
         "delayed": read.size.delayed,
         "running": read.size.reserved,
         "waiting": read.size.waiting,
-        "oldest_seconds": round(read.waiting, 3) if read.size.ready else None,
+        "oldest_seconds": round(read.waiting, 3) if read.has_latency else None,
         "paused": read.is_paused,
         "paused_until": iso(read.paused_until),
         "served": read.is_served,
@@ -243,14 +243,27 @@ def schedule(status: ScheduleStatus, outcomes: Mapping[Tick, str], *, last: int 
 
 
 def ties(held: Ties | None) -> dict[str, object]:
-    """Serialize a job's unique key, chain, batch and partition, omitting any that do not apply."""
+    """Serialize a job's unique key, chain, batch, partition and line, omitting any that do not apply."""
     if held is None:
         return {}
     chain = None if held.chain is None else {"chain": held.chain, "link": "catch" if held.is_callback else held.link}
     batch = None if held.batch is None else {"batch": held.batch, "callback": held.is_callback}
     key = None if held.key is None else {"unique_key": held.key.said}
     partition = None if held.partition is None else {"partition": held.partition.said}
-    return {**(key or {}), **(chain or {}), **(batch or {}), **(partition or {})}
+    line = None if held.line is None else {"line": held.line.key}
+    return {**(key or {}), **(chain or {}), **(batch or {}), **(partition or {}), **(line or {})}
+
+
+def line(stored: StoredLine) -> dict[str, object]:
+    """Serialize a line that has waiting jobs."""
+    held = stored.line
+    return {
+        "key": held.key,
+        "queue": held.queue,
+        "limit": held.limit,
+        "waiting": stored.waiting,
+        "since": iso(stored.since),
+    }
 
 
 def counters(counted: Counters) -> dict[str, int]:

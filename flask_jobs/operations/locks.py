@@ -8,9 +8,9 @@ from dataclasses import dataclass
 from .._internal.redaction import HIDDEN
 from ..app_state import AppState, BoundConnection
 from ..config import MEMORY
-from ..driver import Inspectable, KeepsLocks
+from ..driver import Inspectable, KeepsLocks, RunsLines
 from ..driver.locks import BookedTurn, Hold, InspectableStore, stored_key
-from ..driver.stored import StoredJob
+from ..driver.stored import StoredJob, StoredLine
 from ..errors import CapabilityMissing
 from ..job import Job
 from ..middleware.locks import ConcurrencyLimit
@@ -71,6 +71,15 @@ def read_turns(bound: BoundConnection, *, limit: int = 50) -> list[TurnStatus]:
     turns = inspectable_store(bound).turns(limit=limit)
     found = [(turn, _find(bound, turn.job_id)) for turn in turns]
     return [TurnStatus(_display_key(bound.state, turn.key, job), turn, job) for turn, job in found]
+
+
+def read_lines(bound: BoundConnection, *, limit: int = 50) -> list[StoredLine]:
+    """Return the lines in which jobs are waiting for a lock, oldest first."""
+    driver = bound.driver
+    if not isinstance(driver, RunsLines) or not isinstance(driver, Inspectable):
+        return []
+    lines = [line for queue in driver.queues() for line in driver.lines(queue, limit=limit)]
+    return sorted(lines, key=lambda line: line.since)[:limit]
 
 
 def find_locks(bound: BoundConnection, key: str) -> list[LockStatus]:

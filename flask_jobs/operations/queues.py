@@ -5,12 +5,13 @@ from __future__ import annotations
 import difflib
 import re
 from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from types import MappingProxyType
 
-from ..driver import Driver, Inspectable, KeepsLocks, Pausable
-from ..driver.stored import Sizes, State, StoredJob
+from ..driver import Driver, Inspectable, KeepsLocks, Pausable, RunsLines
+from ..driver.envelope import queued_since
+from ..driver.stored import Sizes, State, StoredJob, StoredLine
 from .findings import Finding
 from .formatting import duration
 from .notes.audit_log import Action, latest_pauses
@@ -54,7 +55,7 @@ class QueueStatus:
     worker serves the queue, and is None if the driver cannot tell. `paused_until` is None for an indefinite pause.
     `paused_by` says who paused the queue and why, if known. `has_paused_workers` is true if all of the queue's workers
     are paused, and `has_draining_workers` if some are finishing their last jobs. If the queue has no workers, `similar`
-    suggests a similarly named queue that does.
+    suggests a similarly named queue that does. `line` is the queue's oldest line, if it determines the latency.
     """
 
     name: str
@@ -67,6 +68,12 @@ class QueueStatus:
     paused_by: str = ""
     similar: str | None = None
     has_draining_workers: bool = False
+    line: StoredLine | None = None
+
+    @property
+    def has_latency(self) -> bool:
+        """Whether any job is due, either in the queue or in a line."""
+        return bool(self.size.ready) or self.line is not None
 
 
 def read_queues(
@@ -97,7 +104,7 @@ def _read(
     paused = read_pauses(driver)
     draining = {queue for one in supervisors if one.is_draining and not one.is_silent for queue in one.queues}
     measured, are_served = measure_queues(driver, queues, levels), _are_served(driver, queues, supervisors)
-    return [
+    statuses = [
         QueueStatus(
             queue,
             size := driver.size(queue) if (level := measured[queue]) is None else level.sizes,
@@ -112,6 +119,15 @@ def _read(
         )
         for queue in queues
     ]
+    return [_with_line(driver, status) if status.size.waiting else status for status in statuses]
+
+
+def _with_line(driver: Driver, status: QueueStatus) -> QueueStatus:
+    """Include the time that jobs have spent in line in the queue's latency."""
+    for line in driver.lines(status.name, limit=1) if isinstance(driver, RunsLines) else ():
+        if (waited := max(0.0, store_time(driver) - line.since)) >= status.waiting:
+            return replace(status, waiting=waited, line=line)
+    return status
 
 
 def read_pauses(driver: Driver) -> Mapping[str, Pause]:
@@ -163,6 +179,12 @@ def _check_queue(queue: QueueStatus, late_after: float, rates: QueueRates | None
         if queue.similar is not None:
             advice = f"Did you mean the queue {queue.similar!r}, which has workers? If not, start {worker}"
         return unserved(f"No worker serves queue {name}: {wait}.", advice)
+    if queue.waiting > late_after and queue.line is not None:
+        line, count = queue.line.line, queue.line.waiting
+        jobs = "1 job is" if count == 1 else f"{count:,} jobs are"
+        problem = f"Queue {name} is backed up: {wait}. {jobs} in line for a lock with a limit of {line.limit}."
+        advice = "`flask jobs locks` shows the lock and its holders. Raise its limit, or start more workers."
+        return finding("late-queue", problem, advice, title=f"High latency in queue {name}", affected=count)
     if queue.waiting > late_after:
         problem = f"Queue {name} is backed up: {wait}.{_outlook(queue, rates)}"
         advice = f"Start more workers, or look for slow jobs with `flask jobs list --queue {name} --state running`."
@@ -231,4 +253,4 @@ def _due_since(job: StoredJob) -> float:
         return job.leased_until
     if job.due is not None:
         return job.due
-    return max([job.pushed_at, *(entry.until or entry.at for entry in job.history[-1:])])
+    return queued_since(job.pushed_at, job.history)

@@ -459,7 +459,7 @@ def unique_key_of(job: Job, name: str, redact: Callable[[str], str] = str) -> Ke
     return Key(
         # A registered name contains no zero byte, so two different pairs of name and id never give the same text.
         digest=hashlib.sha256(f"{name}\0{id_}".encode("utf-8", "surrogatepass")).hexdigest(),
-        said=_shown(shown),
+        said=shown_key(shown),
         until_processing=unique == UNTIL_PROCESSING,
         seconds=read_option(job, "unique_for"),
     )
@@ -483,12 +483,13 @@ def partition_of(job: Job, queue: str, redact: Callable[[str], str] = str) -> Pa
         # A 52-bit hash, offset so that it exceeds every timestamp but is still exact as a double. If two keys ever
         # collided, their jobs would share a partition.
         number=(1 << 52) + int(digest[:13], 16),
-        said=_shown(redact(str(key))),
+        said=shown_key(redact(str(key))),
         stops=read_option(job, "partition_stops"),
     )
 
 
-def _shown(text: str) -> str:
+def shown_key(text: str) -> str:
+    """Shorten a key for display."""
     return text if len(text) <= _MAX_SHOWN_LENGTH else f"{text[: _MAX_SHOWN_LENGTH - 1]}…"
 
 

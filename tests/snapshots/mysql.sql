@@ -1074,6 +1074,100 @@ FROM (
 WHERE found.number IS NOT NULL
 ORDER BY found.number;
 
+-- The same: reads the heads of the line, and whether their jobs still exist.
+-- [Lines._heads]
+--   :partition  number of the partition
+SELECT flask_jobs_partitions.number, (
+    SELECT flask_jobs.id
+    FROM flask_jobs
+    WHERE flask_jobs.id = flask_jobs_partitions.first
+    LIMIT 0, 1
+) AS anon_1
+FROM flask_jobs_partitions
+WHERE flask_jobs_partitions.number >= :partition
+    AND flask_jobs_partitions.number < :partition + 1024;
+
+-- The same: finds the oldest waiting jobs.
+-- [Lines._waiting]
+--   :queue      name of the queue
+--   :partition  number of the partition
+--   :limit      how many rows at most
+SELECT flask_jobs.seq, flask_jobs.id, flask_jobs.ties
+FROM flask_jobs
+WHERE flask_jobs.state = 3
+    AND flask_jobs.queue = :queue
+    AND flask_jobs.at >= :partition
+    AND flask_jobs.at <= :partition
+ORDER BY flask_jobs.at, flask_jobs.seq
+LIMIT 0, :limit
+FOR UPDATE SKIP LOCKED;
+
+-- The same: records a new head.
+-- [Lines._set_head]
+--   :partition  number of the partition
+--   :queue      name of the queue
+--   :job_id     id of the job
+INSERT INTO flask_jobs_partitions (number, queue, first)
+VALUES (:partition, :queue, :job_id)
+ON DUPLICATE KEY UPDATE queue = VALUES(queue), first = VALUES(first);
+
+-- The same: puts a new head into its queue.
+-- [Lines._enqueue]
+--   :not_before  the due time of a retried job that waited in its partition; otherwise 0
+--   :row_seq     number of the row
+UPDATE flask_jobs
+SET state=1,
+    at=CASE WHEN (:not_before > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01',
+    UTC_TIMESTAMP(6)) / 1e6)) THEN :not_before ELSE (TIMESTAMPDIFF(MICROSECOND, '1970-01-01',
+    UTC_TIMESTAMP(6)) / 1e6) END
+WHERE flask_jobs.seq = :row_seq;
+
+-- pop, every 5 seconds, for each line with waiting jobs: reads whether it has room for another head.
+-- [Lines._room]
+--   :partition  number of the partition
+--   :queue      name of the queue
+SELECT (
+    SELECT count(*) AS count_1
+    FROM flask_jobs_partitions
+    WHERE flask_jobs_partitions.number >= :partition
+        AND flask_jobs_partitions.number < :partition + 1024
+        AND (
+            SELECT flask_jobs.id
+            FROM flask_jobs
+            WHERE flask_jobs.id = flask_jobs_partitions.first
+            LIMIT 0, 1
+        ) IS NOT NULL
+) AS anon_1, (
+    SELECT flask_jobs.ties
+    FROM flask_jobs
+    WHERE flask_jobs.state = 3
+        AND flask_jobs.queue = :queue
+        AND flask_jobs.at >= :partition
+        AND flask_jobs.at <= :partition
+    ORDER BY flask_jobs.at, flask_jobs.seq
+    LIMIT 0, 1
+) AS anon_2;
+
+-- lines: counts the waiting jobs of a queue's oldest lines.
+-- [Lines._oldest]
+--   :queue  name of the queue
+--   :limit  how many rows at most
+SELECT (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6), counted.waiting, flask_jobs.seq,
+    flask_jobs.state, flask_jobs.at, flask_jobs.alone, flask_jobs.progress, flask_jobs.id, flask_jobs.name,
+    flask_jobs.queue, flask_jobs.attempts, flask_jobs.errors, flask_jobs.releases, flask_jobs.interruptions,
+    flask_jobs.pushed_at, flask_jobs.retry_until, flask_jobs.retried_from, flask_jobs.history, flask_jobs.ties,
+    flask_jobs.body
+FROM (
+    SELECT min(flask_jobs.seq) AS first, count(*) AS waiting
+    FROM flask_jobs
+    WHERE flask_jobs.state = 3
+        AND flask_jobs.queue = :queue
+        AND flask_jobs.at < 4503599627370496 GROUP BY flask_jobs.at
+    ORDER BY first
+    LIMIT 0, :limit
+) AS counted INNER JOIN flask_jobs ON flask_jobs.seq = counted.first
+ORDER BY flask_jobs.seq;
+
 -- push_batch: stores a batch.
 -- [_BatchStatements.insert]
 --   :batch   id of the batch

@@ -115,6 +115,16 @@ STATEMENTS: Mapping[str, str] = {
     "Partitions._next_queue": "pop, every 5 seconds: gives the next queue in which a job waits for its partition.",
     "Partitions._next_rows": "pop, every 5 seconds, if there have been partitions: reads whether each has a first job.",
     "Partitions._stopped": "pop, every 5 seconds, if such a job waits: reads whether each partition has a first job.",
+    # lines
+    "Lines._lock": "push, settle and all that ends a job of a line: locks the line.",
+    "Lines._heads": "The same: reads the heads of the line, and whether their jobs still exist.",
+    "Lines._waiting": "The same: finds the oldest waiting jobs.",
+    "Lines._set_head": "The same: records a new head.",
+    "Lines._enqueue": "The same: puts a new head into its queue.",
+    "Lines._remove_head": "The same: removes a head that has left and has no successor.",
+    "Lines._join": "settle: lets a blocked job wait in a line.",
+    "Lines._room": "pop, every 5 seconds, for each line with waiting jobs: reads whether it has room for another head.",
+    "Lines._oldest": "lines: counts the waiting jobs of a queue's oldest lines.",
     # batches
     "_BatchStatements.insert": "push_batch: stores a batch.",
     "_BatchStatements.find": "batch: reads a batch.",

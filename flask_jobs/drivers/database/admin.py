@@ -123,7 +123,9 @@ class AdminQueries(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promota
             if not rows:
                 return None
             job = job_row(rows[0]).stored_job(self.current_time(transaction))
-            return replace(job, line=self.partitions.line(transaction, job_id)) if job.state is State.WAITING else job
+            if job.state is State.WAITING and job.envelope.line is None:
+                return replace(job, line=self.partitions.line(transaction, job_id))
+            return job
 
     @retry_on_conflict
     def cancel(self, job_id: str) -> bool:

@@ -63,6 +63,7 @@ class DatabaseBase(Driver):
 
     partitions: Partitions
     direct_url: DirectUrl | None = None
+    has_lines = False
 
     def __init__(
         self,
@@ -177,6 +178,12 @@ class DatabaseBase(Driver):
         if table.name not in self._required and self.dialect.creates_tables and self.has_tables():
             self.dialect.ensure_app_transaction(connection)
             self._create_tables(connection)
+
+    def check_lines(self, connection: sa.Connection | None = None, schema_name: str | None = None) -> None:
+        """Set `has_lines` if the partitions table exists. An app that has never used partitions may lack it."""
+        if not self.has_lines:
+            with self.translating(), self._connecting() if connection is None else nullcontext(connection) as found:
+                self.has_lines = sa.inspect(found).has_table(schema.partitions.name, schema_name)
 
     def close(self) -> None:
         """Close the driver's own connections."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import cached_property
 from typing import NamedTuple
 
@@ -20,7 +21,19 @@ from ...driver import (
     Renewable,
     TracksProgress,
 )
-from ...driver.envelope import Exchange, Partition, Popped, Progress, Reservation, Room, Settled, Settlement
+from ...driver.envelope import (
+    Exchange,
+    Line,
+    Partition,
+    Popped,
+    Progress,
+    Release,
+    Reservation,
+    Room,
+    Settled,
+    Settlement,
+    is_line_number,
+)
 from ...driver.pushes import Package, Push, Pushed, pushes_in
 from ...driver.stored import StoredJob
 from ...driver.validation import checked_queues
@@ -163,6 +176,7 @@ class TableDriver(
             return Settled()
         if self._single_round_trip is not None and self._single_round_trip.can_settle(settlements):
             return self._single_round_trip.settle(settlements)
+        settlements = self._with_available_lines(settlements)
         with self.writing() as transaction:
             return self.settlement_writer.settle(transaction, settlements)()
 
@@ -246,12 +260,22 @@ class TableDriver(
             if popped is not None:
                 return settled, popped if popped.reservations else self._summarize(queues).popped()
             settlements = ()
+        settlements = self._with_available_lines(settlements)
         with self.writing(durable=bool(settlements)) as transaction:
             settle = self.settlement_writer.settle(transaction, settlements) if settlements else lambda: settled
             if transaction.partitions:
                 self.partitions.advance(transaction)
             popped = self._reserver.take(transaction, queues, token, room)
             return settle(), popped
+
+    def _with_available_lines(self, settlements: Sequence[Settlement]) -> Sequence[Settlement]:
+        """Return the settlements. If the schema does not support lines, blocked jobs are only delayed."""
+        if self.has_lines or not any(isinstance(one, Release) and one.line for one in settlements):
+            return settlements
+        self.check_lines()
+        return [
+            replace(one, line=None) if isinstance(one, Release) and not self.has_lines else one for one in settlements
+        ]
 
     def _advance_stopped_partitions(self) -> None:
         """Periodically advance partitions that have stalled after their first job was removed."""
@@ -270,10 +294,10 @@ class TableDriver(
 
     @retry_on_conflict
     def _advance(self, changed: Mapping[int, str]) -> None:
-        if self._single_round_trip is not None and len(changed) <= PORTION:
+        if self._single_round_trip is not None and len(changed) <= PORTION and not any(map(is_line_number, changed)):
             self._single_round_trip.advance(changed)
             return
-        with self.writing() as transaction:
+        with self.writing(durable=False) as transaction:
             transaction.partitions.update(changed)
 
     def _summarize(self, queues: Sequence[str]) -> QueueSummary:
@@ -325,9 +349,11 @@ class DatabaseDriver(TableDriver, CancelsWithin):
             check_names(pushes_in(package))
         if not packages:
             return []
-        if partitions_of(packages):
+        if groups := partitions_of(packages):
             self.require_table_within(connection, partitions)
         with self.within(connection) as transaction:
+            if any(isinstance(group, Line) for group in groups):
+                self.check_lines(connection, transaction.schema)
             return self.workflows.push(transaction, packages)
 
     def holder_within(self, connection: sa.Connection, digest: str) -> str | None:
@@ -354,16 +380,16 @@ class DatabaseDriver(TableDriver, CancelsWithin):
         # Skip this on a shared engine, because an outer app transaction may hold the pool's only connection.
         if self._owns_engine:
             envelopes = [push.envelope for package in packages for push in pushes_in(package)]
-            # For partitioned jobs, workers are woken when the partition advances.
-            self.wake({envelope.queue for envelope in envelopes if envelope.partition is None})
+            # For the other jobs, workers are woken when the partition or line advances.
+            self.wake({envelope.queue for envelope in envelopes if envelope.partition_or_line is None})
         self._advance_committed(partitions_of(packages))
 
     def cancellation_committed(self, job: StoredJob) -> None:
-        """Advance a job's partition after the app's transaction has committed the job's deletion."""
-        if job.envelope.partition is not None:
-            self._advance_committed([job.envelope.partition])
+        """Advance a job's partition or line after the app's transaction has committed the job's deletion."""
+        if (group := job.envelope.partition_or_line) is not None:
+            self._advance_committed([group])
 
-    def _advance_committed(self, changed: Sequence[Partition]) -> None:
+    def _advance_committed(self, changed: Sequence[Partition | Line]) -> None:
         joined = {one.number: one.queue for one in changed}
         if not joined or self.has_one_writer:
             return

@@ -17,12 +17,12 @@ from typing import Any
 import sqlalchemy as sa
 
 from ...driver import PORTION
-from ...driver.envelope import Partition, Ties
+from ...driver.envelope import Partition, Ties, is_line_number
 from ...driver.stored import PlaceInLine
+from .lines import Lines
 from .notifier import QueueNotifier
 from .rows import dump_waiting_ties, load_not_before, load_ties
 from .schema import DELAYED, WAITING, failed, jobs, partitions
-from .servers.dialect import Parameters, Statement
 from .statements import (
     Compiler,
     OwnTransaction,
@@ -34,6 +34,7 @@ from .statements import (
     padded,
     parameter,
     placeholders,
+    run_for_each,
 )
 
 _NUMBER = partitions.c.number == parameter("partition", sa.Double)
@@ -49,6 +50,7 @@ class Partitions:
 
     def __init__(self, compile_: Compiler, notifier: QueueNotifier) -> None:
         self._notifier = notifier
+        self.lines = Lines(compile_, notifier)
         row = {"number": parameter("partition", sa.Double), "queue": parameter("queue", sa.String)}
         self._lock = compile_(compile_.dialect.insert_or_replace(partitions, row))
         self._vacant = cache(lambda size: compile_(_vacant(size)))
@@ -87,9 +89,11 @@ class Partitions:
         self._is_used = False
 
     def advance(self, transaction: Transaction) -> None:
-        """Enqueue the next job of each partition that the transaction changed, unless its first job is unfinished."""
-        changed, transaction.partitions = sorted(transaction.partitions.items()), {}
+        """Enqueue the next jobs of the partitions and lines that the transaction changed, if they have room."""
+        noted, transaction.partitions = transaction.partitions, {}
         self._is_used = True
+        self.lines.advance(transaction, {number: queue for number, queue in noted.items() if is_line_number(number)})
+        changed = sorted((number, queue) for number, queue in noted.items() if not is_line_number(number))
         for start in range(0, len(changed), PORTION):
             self._advance(transaction, dict(changed[start : start + PORTION]))
 
@@ -115,16 +119,18 @@ class Partitions:
         return PlaceInLine(str(rows[0][0]), int(rows[0][1]) + 2, bool(rows[0][2])) if rows else None
 
     def find_stopped(self, transaction: OwnTransaction) -> tuple[dict[int, str], bool]:
-        """Scan the next chunk of partitions. Return the stalled partitions, and whether more chunks remain."""
+        """Scan the next chunk of partitions. Return the stalled partitions and lines, and whether more remain."""
         after, self._scan_cursor, queue = self._scan_cursor, 0.0, ""
         stopped: dict[int, str] = {}
         while (queue := transaction.rows(self._next_queue, {"after": queue})[0][0]) is not None:
             rows = transaction.rows(self._stopped, {"queue": queue, "number_after": after, "limit": _SCAN_CHUNK_SIZE})
-            stopped |= {int(number): queue for number, has_first in rows if not has_first}
+            lines = [int(number) for number, _ in rows if is_line_number(number)]
+            stopped |= dict.fromkeys(self.lines.with_room(transaction, lines, queue), str(queue))
+            stopped |= {int(number): queue for number, has_first in rows if not (has_first or is_line_number(number))}
             if len(rows) == _SCAN_CHUNK_SIZE:
                 self._scan_cursor = min(self._scan_cursor or rows[-1][0], rows[-1][0])
         # Also scan partitions without waiting jobs. Their table may not exist until partitions are first used.
-        if stopped or self._is_used:
+        if stopped or self._is_used or self.lines.is_used:
             rows = transaction.rows(self._next_rows, {"number_after": self._row_cursor, "limit": _SCAN_CHUNK_SIZE})
             stopped |= {int(number): of_queue for number, of_queue, has_first in rows if not has_first}
             self._row_cursor = rows[-1][0] if len(rows) == _SCAN_CHUNK_SIZE else 0.0
@@ -134,12 +140,12 @@ class Partitions:
         rows: Sequence[dict[str, object]] = [
             {"partition": float(number), "queue": queue} for number, queue in changed.items()
         ]
-        _run_for_each(transaction, self._lock, rows)
+        run_for_each(transaction, self._lock, rows)
         remaining = list(map(float, changed))
         while remaining:
             found = [row for chunk in chunked(remaining) for row in self._find_vacant(transaction, chunk)]
             if ended := [{"partition": number} for number, seq, *_ in found if seq is None]:
-                _run_for_each(transaction, self._remove, ended)
+                run_for_each(transaction, self._remove, ended)
             following = [_first_parameters(*row) for row in found if row[1] is not None]
             # If another transaction has deleted the next job meanwhile, the partition must advance again.
             all_exist = self._enqueue(transaction, following)
@@ -154,7 +160,7 @@ class Partitions:
         """Move the waiting jobs into their queues. Return whether all of them still existed."""
         if not rows:
             return True
-        _run_for_each(transaction, self._set_first, rows)
+        run_for_each(transaction, self._set_first, rows)
         if len(rows) == 1:
             return transaction.run(self._run, rows[0]) == 1
         return transaction.run_many(self._run, rows) == len(rows)
@@ -162,14 +168,6 @@ class Partitions:
 
 # Partitions read per `find_stopped` query.
 _SCAN_CHUNK_SIZE = 500
-
-
-def _run_for_each(transaction: Transaction, statement: Statement, rows: Sequence[Parameters]) -> None:
-    """Run the statement once per row. A single row is deferred, so that it shares the next round trip."""
-    if len(rows) == 1 and isinstance(transaction, OwnTransaction):
-        transaction.run_later(statement, rows[0])
-    else:
-        transaction.run_many(statement, rows)
 
 
 def _first_parameters(number: float, seq: int, job_id: str, text: object) -> dict[str, Any]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from functools import cache
 from typing import Any
 
@@ -67,6 +68,8 @@ class JobInserter:
 
     def store(self, transaction: Transaction, pushes: Sequence[Push]) -> list[Pushed]:
         """Store the new jobs in chunks, and return whether each push was stored."""
+        if not self._database.has_lines:
+            pushes = [*map(_without_line, pushes)]
         # Write first, because on SQLite a transaction that starts with a read fails if another transaction then writes.
         self._prune(transaction, pushes)
         if isinstance(transaction, OwnTransaction):
@@ -220,8 +223,8 @@ def push_row(push: Push, push_token: str, heads: Mapping[str, float]) -> dict[st
         "push": push_token,
         **timestamp_parameters("retry", push.retry_until),
     }
-    if envelope.ties is not None and (partition := envelope.ties.partition) is not None:
-        return {**row, "state": WAITING, "due_amount": float(partition.number), "due_relative": 0}
+    if envelope.ties is not None and (group := envelope.partition_or_line) is not None:
+        return {**row, "state": WAITING, "due_amount": float(group.number), "due_relative": 0}
     if not _is_due_now(push):
         return {**row, "state": DELAYED, **timestamp_parameters("due", push.due)}
     position = heads[envelope.queue] if push.front else 0.0
@@ -238,11 +241,17 @@ def push_rows(
 
 
 def join_partitions(transaction: Transaction, pushes: Sequence[Push]) -> None:
-    """Record which partitions the stored jobs have joined, for `Partitions.advance`."""
+    """Record which partitions and lines the stored jobs have joined, for `Partitions.advance`."""
     for push in pushes:
-        ties = push.envelope.ties
-        if ties is not None and (partition := ties.partition) is not None:
-            transaction.partitions[partition.number] = partition.queue
+        if push.envelope.ties is not None and (group := push.envelope.partition_or_line) is not None:
+            transaction.partitions[group.number] = group.queue
+
+
+def _without_line(push: Push) -> Push:
+    ties = push.envelope.ties
+    if ties is None or ties.line is None:
+        return push
+    return replace(push, envelope=replace(push.envelope, ties=replace(ties, line=None)))
 
 
 def have_ties(pushes: Sequence[Push]) -> bool:

@@ -20,11 +20,13 @@ from ...driver.envelope import (
     ErrorRecord,
     Hook,
     Key,
+    Line,
     Partition,
     Progress,
     Reservation,
     Ties,
     When,
+    is_line_number,
 )
 from ...driver.pushes import Push
 from ...driver.stored import FailedJob, State, StoredJob
@@ -311,19 +313,27 @@ def _ties_object(ties: Ties) -> dict[str, object]:
     if ties.partition is not None:
         partition = ties.partition
         row["partition"] = [partition.queue, partition.number, partition.said, partition.stops]
+    elif (line := ties.line) is not None:  # stored as a partition, which earlier releases can advance
+        row["partition"] = [line.queue, line.number, line.key, False]
+        row["limit"] = line.limit
     return row
 
 
 def _read_ties(row: dict[str, Any]) -> Ties:
     key = row.get("key")
-    chain, batch, partition = row.get("chain"), row.get("batch"), row.get("partition")
+    chain, batch, stored = row.get("chain"), row.get("batch"), row.get("partition")
+    partition, line = None if stored is None else _read_partition(*stored), None
+    if partition is not None and is_line_number(partition.number):
+        limit = _require_int(row.get("limit", 1))  # an earlier release drops the limit when it retries the job
+        line = Line(partition.queue, partition.number, partition.said, limit)
     return Ties(
         key=None if key is None else _read_key(*key),
         chain=None if chain is None else _require_text(chain),
         link=_require_int(row.get("link", 0)),
         batch=None if batch is None else _require_text(batch),
         is_callback=bool(row.get("callback")),
-        partition=None if partition is None else _read_partition(*partition),
+        partition=None if line else partition,
+        line=line,
     )
 
 

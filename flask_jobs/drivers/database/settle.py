@@ -76,10 +76,14 @@ class SettlementWriter:
         if tied := [ack for ack in acks if _is_tied(ack)]:
             ended += self.end_with_ties(transaction, tied)
             stale += self.unapplied(transaction, _without(tied, ended))
+        released: list[Release] = []
         for settlement in settlements:
             match settlement:
-                case Release() if not self._release(transaction, settlement):
-                    stale.append(settlement)
+                case Release():
+                    if self._release(transaction, settlement):
+                        released.append(settlement)
+                    elif not self._was_applied(transaction, settlement):
+                        stale.append(settlement)
                 case Fail():
                     if self._fail(transaction, settlement):
                         ended.append(settlement)
@@ -90,6 +94,7 @@ class SettlementWriter:
         followed = self._workflows.handle_ends(
             transaction, [one for one in map(JobEnd.of_settlement, ended) if one is not None]
         )
+        self._workflows.lines.settled(transaction, [*ended, *released])
         self._notifier.wake_after_commit(
             transaction, {one.reservation.envelope.queue for one in settlements if isinstance(one, Release)}
         )
@@ -135,6 +140,7 @@ class SettlementWriter:
         return [ack for ack in acks if not self._was_applied(transaction, ack)]
 
     def _release(self, transaction: OwnTransaction, release: Release) -> bool:
+        """Return the job to its queue. Return False if the reservation has ended."""
         row = {
             **settlement_parameters("release", release.reservation),
             **timestamp_parameters("due", release.due),
@@ -142,7 +148,7 @@ class SettlementWriter:
             "past": history_after(release.reservation, release.entry),
         }
         if not transaction.run(self._record_release, row):
-            return self._was_applied(transaction, release)
+            return False
         transaction.run_later(self._put_back, row)
         return True
 

@@ -159,7 +159,7 @@ class Transaction(Protocol):
     """Runs statements in one transaction. With a local clock, they all share the same value for the `now` parameter."""
 
     partitions: dict[int, str]
-    """The partitions that this transaction changed, as a mapping of number to queue. See `Partitions.advance`."""
+    """Maps the partitions and lines that this transaction changed to their queues. See `Partitions.advance`."""
 
     def run(self, statement: Statement, parameters: Parameters) -> int:
         """Run the statement, and return how many rows it changed."""
@@ -242,6 +242,14 @@ class OwnTransaction:
         self._dialect.restart_timeout(self._connection)
 
 
+def run_for_each(transaction: Transaction, statement: Statement, rows: Sequence[Parameters]) -> None:
+    """Run the statement once per row. A single row is deferred, so that it shares the next round trip."""
+    if len(rows) == 1 and isinstance(transaction, OwnTransaction):
+        transaction.run_later(statement, rows[0])
+    else:
+        transaction.run_many(statement, rows)
+
+
 PARAMETER_STYLES = frozenset({"format", "pyformat", "qmark"})
 """The DBAPI parameter styles that a statement can be adapted to."""
 
@@ -258,7 +266,7 @@ class AppTransaction(ExitStack):
         self.connection = connection
         self._dialect = dialect
         self._has_settings = False
-        self._schema = schema
+        self.schema = schema
         self._by_position = connection.dialect.paramstyle == "format"
         self.partitions: dict[int, str] = {}
         self._now = clock.now()
@@ -282,7 +290,7 @@ class AppTransaction(ExitStack):
         if not self._has_settings and _SEARCH.search(statement.text):
             self.enter_context(self._dialect.overriding_settings(self.connection))
             self._has_settings = True
-        return _adapt(statement.text, statement.names, self._schema, by_position=self._by_position)
+        return _adapt(statement.text, statement.names, self.schema, by_position=self._by_position)
 
 
 # Matches the job table names, but not the channel 'flask_jobs' or longer names that contain a table name.

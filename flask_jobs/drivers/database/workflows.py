@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 
-from ...driver import PORTION, HoldsKeys, RunsBatches, RunsChains, RunsPartitions
-from ...driver.envelope import Followed, Partition
+from ...driver import PORTION, HoldsKeys, RunsBatches, RunsChains, RunsLines, RunsPartitions
+from ...driver.envelope import Followed, Line, Partition
 from ...driver.pushes import BatchPush, ChainPush, Package, Push, Pushed, pushes_in
-from ...driver.stored import StoredBatch, StoredChain
-from ...driver.validation import seconds
+from ...driver.stored import StoredBatch, StoredChain, StoredLine
+from ...driver.validation import queue_name, seconds
 from ..transitions import End
 from .base import DatabaseBase
 from .batches import Batches
@@ -21,7 +21,7 @@ from .servers.errors import retry_on_conflict
 from .statements import Compiler, Transaction
 
 
-class WorkflowOperations(DatabaseBase, HoldsKeys, RunsChains, RunsBatches, RunsPartitions):
+class WorkflowOperations(DatabaseBase, HoldsKeys, RunsChains, RunsBatches, RunsPartitions, RunsLines):
     """Operations on unique keys, chains and batches. Each runs in one transaction."""
 
     keys: UniqueKeys
@@ -97,9 +97,17 @@ class WorkflowOperations(DatabaseBase, HoldsKeys, RunsChains, RunsBatches, RunsP
             return self.workflows.batches.prune(transaction, age, min(limit, PORTION))
 
     def require_partitions(self, packages: Sequence[Package]) -> None:
-        """Ensure that the partitions table exists if any job has a partition."""
-        if partitions_of(packages):
+        """Ensure that the partitions table exists if any job has a partition or a line."""
+        if groups := partitions_of(packages):
             self.require_table(partitions)
+            if any(isinstance(group, Line) for group in groups):
+                self.check_lines()
+
+    def lines(self, queue: str, *, limit: int = 50) -> list[StoredLine]:
+        """Return the queue's lines that have waiting jobs, oldest first."""
+        queue_name(queue)
+        with self.reading() as transaction:
+            return self.partitions.lines.oldest(transaction, queue, limit)
 
 
 class _BatchFinished(Exception):
@@ -112,6 +120,7 @@ class Workflows:
     def __init__(self, compile_: Compiler, inserter: JobInserter, partitions: Partitions) -> None:
         self._inserter = inserter
         self._partitions = partitions
+        self.lines = partitions.lines
         planned = PlannedJobs(compile_, inserter)
         self.chains = Chains(compile_, inserter, planned)
         self.batches = Batches(compile_, inserter, planned)
@@ -134,8 +143,8 @@ class Workflows:
     def handle_ends(self, transaction: Transaction, job_ends: Sequence[JobEnd]) -> list[Followed]:
         """Advance the chains and batches of finished jobs, and return what was pushed or dropped.
 
-        All transactions lock rows in the same order to avoid deadlocks: jobs, chains by id, batches by id, partitions
-        by number.
+        All transactions lock rows in the same order to avoid deadlocks: jobs, chains by id, batches by id, lines and
+        partitions by number.
         """
         links: list[tuple[str, JobEnd]] = []
         members: dict[str, list[JobEnd]] = defaultdict(list)
@@ -146,6 +155,8 @@ class Workflows:
                 members[ended.ties.batch].append(ended)
             if ended.ties.partition is not None:
                 self._leave_partition(transaction, ended.ties.partition, ended.end)
+            elif (line := ended.ties.line) is not None:
+                transaction.partitions[line.number] = line.queue
         found = [self.chains.handle_end(transaction, *link) for link in sorted(links, key=lambda link: link[0])]
         followed = [one for one in found if one is not None]
         for batch_id in sorted(members):
@@ -159,10 +170,10 @@ class Workflows:
             transaction.partitions[partition.number] = partition.queue
 
 
-def partitions_of(packages: Sequence[Package]) -> list[Partition]:
-    """Return the partitions of these jobs."""
+def partitions_of(packages: Sequence[Package]) -> list[Partition | Line]:
+    """Return the partitions and lines of these jobs."""
     pushes = [push for package in packages for push in pushes_in(package) if push.envelope.ties is not None]
-    return [partition for push in pushes if (partition := push.envelope.partition) is not None]
+    return [group for push in pushes if (group := push.envelope.partition_or_line) is not None]
 
 
 def not_stored(pushes: Sequence[Push]) -> list[Pushed]:

@@ -317,10 +317,9 @@ class MemoryDriver(MemoryAdminQueries, FailedJobs, Notes, Renewable, TracksProgr
         match settlement:
             case Ack():
                 self.remove(job, now)
-                followed += self.job_ended(job.envelope, End.of(settlement))
-            case Release(due=due, counters=counters, entry=entry):
-                job.counters, job.history = counters, history.extended(reservation.history, entry)
-                self.requeue(job, State.DELAYED, instant(due, now))
+                followed += self.job_ended(job.envelope, End.of(settlement), settlement.line_limit)
+            case Release():
+                self._release(job, settlement, now)
             case Fail(error=error, counters=counters, entry=entry):
                 job.counters = counters
                 job.history = history.extended(reservation.history, *([entry] if entry else []))
@@ -328,6 +327,15 @@ class MemoryDriver(MemoryAdminQueries, FailedJobs, Notes, Renewable, TracksProgr
                 self.failures[job.envelope.id] = FailedRecord(job, storable(error), now, position=next(self.serial))
                 followed += self.job_ended(job.envelope, End.FAILED)
         return True
+
+    def _release(self, job: JobRecord, release: Release, now: float) -> None:
+        job.counters, job.history = release.counters, history.extended(release.reservation.history, release.entry)
+        job.due, left = instant(release.due, now), job.envelope.line
+        self.requeue(job, State.DELAYED, job.due)
+        if left is not None and (release.line is None or release.line.number != left.number):
+            self.advance_line(left, left=job.envelope.id)
+        if release.line is not None:
+            self.join_line(job, release.line, release.line.limit)
 
     def _forget_settled(self, now: float) -> None:
         # Evict the oldest entries first. No worker repeats a settlement after its lease has expired.

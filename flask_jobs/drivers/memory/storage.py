@@ -5,11 +5,11 @@ from __future__ import annotations
 import threading
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import count
 from typing import NamedTuple
 
-from ...driver import KeepsLocks, RunsPartitions
+from ...driver import KeepsLocks, RunsLines, RunsPartitions
 from ...driver.envelope import (
     After,
     Counters,
@@ -17,13 +17,16 @@ from ...driver.envelope import (
     Envelope,
     ErrorRecord,
     Hook,
+    Line,
     Partition,
     Progress,
     Reservation,
+    Ties,
     instant,
 )
 from ...driver.pushes import Push, Pushed
-from ...driver.stored import FailedJob, PlaceInLine, State, StoredJob, StoredNote
+from ...driver.stored import FailedJob, PlaceInLine, State, StoredJob, StoredLine, StoredNote
+from ...driver.validation import queue_name
 from .store import MemoryStore
 
 
@@ -35,7 +38,7 @@ class _KeyHold:
     until: float
 
 
-class MemoryBase(KeepsLocks, RunsPartitions):
+class MemoryBase(KeepsLocks, RunsLines, RunsPartitions):
     """Holds the stored jobs. Callers must hold `lock`, a condition that is also used to wake waiting workers."""
 
     def __init__(self, now: Callable[[], float], *, remember_ids: float) -> None:
@@ -54,6 +57,8 @@ class MemoryBase(KeepsLocks, RunsPartitions):
         self._keys: dict[str, _KeyHold] = {}
         # The head job of each partition, by partition number.
         self.first: dict[int, str] = {}
+        # The heads of each line, by line number.
+        self._heads: dict[int, set[str]] = {}
 
     @property
     def store(self) -> MemoryStore:
@@ -83,6 +88,8 @@ class MemoryBase(KeepsLocks, RunsPartitions):
         job.retry_until = None if push.retry_until is None else instant(push.retry_until, now)
         if envelope.ties is not None and envelope.ties.partition is not None:
             self.join_partition(job, envelope.ties.partition)
+        elif envelope.line is not None:
+            self.join_line(job, envelope.line)
         elif not isinstance(push.due, After) or push.due.seconds > 0:
             self.requeue(job, State.DELAYED, instant(push.due, now))
         else:
@@ -139,6 +146,33 @@ class MemoryBase(KeepsLocks, RunsPartitions):
         before = self.table.count_before(job)
         first = self.first[partition.number]
         return PlaceInLine(first, before + 2, first in self.failures)
+
+    def join_line(self, job: JobRecord, line: Line, limit: int | None = None) -> None:
+        """Add the job to the line. It is queued immediately if the line has room."""
+        job.envelope = replace(job.envelope, ties=replace(job.envelope.ties or Ties(), line=line))
+        self.requeue(job, State.WAITING, line.number)
+        self.advance_line(line, limit, left=job.envelope.id)
+
+    def advance_line(self, line: Line, limit: int | None = None, *, left: str = "") -> None:
+        """Enqueue waiting jobs until the line has `limit` heads. The job `left` is no longer a head."""
+        heads = {head for head in self._heads.pop(line.number, ()) if head in self.table.jobs and head != left}
+        while job := self.table.first_at(line.queue, State.WAITING, line.number):
+            limit = limit or (job.envelope.line or line).limit
+            if len(heads) >= limit:
+                break
+            heads.add(job.envelope.id)
+            self.requeue(job, State.DELAYED, max(self.now(), job.due or 0.0))
+        if heads:
+            self._heads[line.number] = heads
+
+    def lines(self, queue: str, *, limit: int = 50) -> list[StoredLine]:
+        """Return the queue's lines that have waiting jobs, oldest first."""
+        with self.lock:
+            waiting: dict[int, list[JobRecord]] = {}
+            for job in sorted(self.table.in_state(queue_name(queue), State.WAITING), key=lambda job: job.seq):
+                waiting.setdefault(int(job.at), []).append(job)
+            found = [(jobs[0].to_stored(self.now()), len(jobs)) for jobs in waiting.values()]
+            return [StoredLine(job.envelope.line, size, job) for job, size in found if job.envelope.line][:limit]
 
     def front(self, queue: str) -> float:
         """Return a sort position that places a job ahead of all ready jobs in the queue."""

@@ -129,13 +129,15 @@ class Workflows(MemoryBase, HoldsKeys, RunsChains, RunsBatches):
                 del self._batches[id_]
             return len(pruned)
 
-    def job_ended(self, envelope: Envelope, end: End) -> list[Followed]:
-        """Update a finished job's partition, chain and batch. Returns the follow-up jobs, including dropped ones."""
+    def job_ended(self, envelope: Envelope, end: End, line_limit: int | None = None) -> list[Followed]:
+        """Update a finished job's partition, line, chain and batch. Returns the follow-up jobs, even dropped ones."""
         ties = envelope.ties
         if ties is None:
             return []
         if ties.partition is not None:
             self.advance_partition(ties.partition)
+        elif ties.line is not None:
+            self.advance_line(ties.line, line_limit)
         followed: list[Followed] = []
         if ties.chain is not None and not ties.is_callback:
             followed += self._advance_chain(ties.chain, ties.link, end)

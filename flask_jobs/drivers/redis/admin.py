@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, cast
 
-from ...driver import PORTION, Clearable, Pausable
-from ...driver.envelope import Envelope
+from ...driver import PORTION, Clearable, Pausable, RunsLines
+from ...driver.envelope import LINE_NUMBERS, Envelope
 from ...driver.operator_capabilities import (
     FindsStoppedPartitions,
     JobState,
@@ -16,7 +16,7 @@ from ...driver.operator_capabilities import (
     RemembersEnds,
     ReportsJobStates,
 )
-from ...driver.stored import Levels, Sizes, State, StoppedPartition, StoredJob
+from ...driver.stored import Levels, Sizes, State, StoppedPartition, StoredJob, StoredLine
 from ...driver.validation import queue_name
 from ...driver.validation import seconds as length
 from ...errors import InvalidArgument
@@ -46,6 +46,7 @@ class RedisAdminQueries(
     Promotable,
     Clearable,
     Pausable,
+    RunsLines,
 ):
     """Lists queues and jobs, deletes waiting jobs, and pauses queues."""
 
@@ -147,6 +148,17 @@ class RedisAdminQueries(
         if (partition := envelope.partition) is None:
             return 0
         return int(self._scripts.run("waiting_behind", envelope.id, partition.queue, partition.number))
+
+    def lines(self, queue: str, *, limit: int = 50) -> list[StoredLine]:
+        """Return the queue's lines that have waiting jobs, oldest first. Scans in chunks to avoid blocking workers."""
+        found = rows = self._scripts.run("find_lines", queue_name(queue), LINE_NUMBERS.start - 1, PORTION)
+        while len(rows) == PORTION:
+            rows = self._scripts.run("find_lines", queue, rows[-1][0], PORTION)
+            found = [*found, *rows]
+        oldest = sorted((member, waiting) for _, member, waiting in found)[:limit]
+        sizes = {decoded(member)[WAITING_PREFIX:]: waiting for member, waiting in oldest}
+        jobs = self._find_jobs(list(sizes)) if sizes else []
+        return [StoredLine(job.envelope.line, sizes[job.envelope.id], job) for job in jobs if job.envelope.line]
 
     def cancel(self, job_id: str) -> bool:
         """Delete a waiting job. Returns whether the job was waiting."""

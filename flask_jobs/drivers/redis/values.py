@@ -11,6 +11,7 @@ from __future__ import annotations
 import json
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 from itertools import groupby
 
 from ...driver import PORTION, history
@@ -25,6 +26,7 @@ from ...driver.envelope import (
     Followed,
     Hook,
     Key,
+    Line,
     Partition,
     Progress,
     Reclaimed,
@@ -34,6 +36,7 @@ from ...driver.envelope import (
     Settlement,
     Ties,
     When,
+    is_line_number,
 )
 from ...driver.history import extended
 from ...driver.pushes import Push
@@ -98,6 +101,8 @@ def _label_text(ties: Ties) -> str:
     No real label starts with that character. Earlier releases treat the whole field as the label, and so preserve it.
     """
     key, partition = ties.key, ties.partition
+    if (line := ties.line) is not None:  # stored as a partition, which earlier releases can advance
+        partition = Partition(line.queue, line.number, f"{line.limit}:{line.key}")
     if partition is None:
         return "" if key is None else json.dumps(key.said)
     prefix = f"{partition.number}:{1 if partition.stops else ''}:{partition.said.replace(SEPARATOR, ' ')}"
@@ -267,7 +272,7 @@ def _ties(text: str, queue: str) -> Ties | None:
     # The scripts have validated the format. If parsing still fails, the job runs without its key, chain and batch.
     try:
         digest, label_text, until_processing, bound, chain, link, batch, callback = text.split(_TIE_SEPARATOR)
-        said, partition = _parse_label(label_text, queue)
+        said, partition, line = _parse_label(label_text, queue)
         return Ties(
             key=Key(digest, said, bool(until_processing), _number(bound)) if digest else None,
             chain=chain or None,
@@ -275,18 +280,22 @@ def _ties(text: str, queue: str) -> Ties | None:
             batch=batch or None,
             is_callback=bool(callback),
             partition=partition,
+            line=line,
         )
     except ValueError:
         return None
 
 
-def _parse_label(text: str, queue: str) -> tuple[str, Partition | None]:
+def _parse_label(text: str, queue: str) -> tuple[str, Partition | None, Line | None]:
     said = str(json.loads(text)) if text else ""
     if not said.startswith(SEPARATOR):
-        return said, None
+        return said, None, None
     _, prefix, said = said.split(SEPARATOR, 2)
     number, stops, name = prefix.split(":", 2)
-    return said, Partition(queue, int(number), name, bool(stops))
+    if is_line_number(int(number)):
+        limit, name = name.split(":", 1)
+        return said, None, Line(queue, int(number), name, int(limit))
+    return said, Partition(queue, int(number), name, bool(stops)), None
 
 
 def _history(text: str) -> tuple[Entry, ...]:
@@ -365,13 +374,15 @@ def pop_arguments(queues: Sequence[str], token: str, room: Room) -> list[Argumen
 
 def settle_arguments(settlements: Sequence[Settlement]) -> tuple[list[Argument], list[Settlement]]:
     """Build the settle script's arguments. Also returns the settlements, ordered to match the script's indexes."""
-    acks: defaultdict[tuple[str, str, str], list[Settlement]] = defaultdict(list)
+    acks: defaultdict[tuple[str, str, str, int], list[Settlement]] = defaultdict(list)
     others: list[Release | Fail] = []
     for settlement in settlements:
         match settlement:
             case Ack():
                 held = settlement.reservation
-                acks[held.envelope.queue, held.receipt, _end_text(settlement)].append(settlement)
+                acks[held.envelope.queue, held.receipt, _end_text(settlement), settlement.line_limit or 0].append(
+                    settlement
+                )
             case Release() | Fail():
                 others.append(settlement)
     arguments: list[Argument] = [len(acks)]
@@ -397,7 +408,9 @@ def _settlement_arguments(settlement: Release | Fail) -> list[Argument]:
     history_text = _history_text(extended(reservation.history, *entries))
     match settlement:
         case Release():
-            return ["release", *target, time_text(settlement.due), *_numbers(settlement.counters), history_text]
+            line = settlement.line
+            ties = "" if line is None else _ties_text(replace(reservation.envelope.ties or Ties(), line=line))
+            return ["release", *target, time_text(settlement.due), ties, *_numbers(settlement.counters), history_text]
         case Fail():
             return ["fail", *target, _error_text(settlement.error), *_numbers(settlement.counters), history_text]
 

@@ -24,7 +24,7 @@ from ..notes.control_commands import request_stops
 RUNS = "The job is running."
 """The reason why `cancel_jobs` or `promote_jobs` skips a job."""
 
-IN_PARTITION = "The job is waiting for another one in its partition."
+IN_PARTITION = "The job is waiting for other jobs in its partition or line."
 """The reason why `promote_jobs` skips a job that is not running."""
 
 

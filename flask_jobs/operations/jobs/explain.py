@@ -171,6 +171,9 @@ def _delayed(job: StoredJob, pause: Pause | None, now: float) -> str:
 
 
 def _in_line(job: StoredJob) -> str:
+    if (line := job.envelope.line) is not None:
+        allows = "one job" if line.limit == 1 else f"{line.limit} jobs"
+        return f"it is waiting in line for the lock {plain(line.key)}, which allows {allows} at a time"
     said = "its partition" if job.envelope.partition is None else plain(job.envelope.partition.said)
     if job.line is None:
         return f"it is waiting for its turn in {said}"

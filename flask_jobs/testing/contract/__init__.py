@@ -40,6 +40,7 @@ _PARTS = (
     "unique_keys",
     "chains",
     "batches",
+    "lines",
     "partitions",
 )
 pytest.register_assert_rewrite(*(f"{__name__}.{part}" for part in _PARTS))

@@ -15,6 +15,7 @@ from ...driver import (
     Inspectable,
     RunsBatches,
     RunsChains,
+    RunsLines,
     RunsPartitions,
     StoresFailedJobs,
 )
@@ -22,9 +23,9 @@ from ...driver.envelope import Ack, After, Key, Partition, Reservation, Ties
 from ...driver.operator_capabilities import FindsStoppedPartitions, MeasuresQueues, RetriesInPlace, SpreadsRetries
 from ...driver.pushes import BatchPush, ChainPush, Push, Role
 from ...driver.stored import PlaceInLine, Sizes, State
+from .lines import LinesContract
 from .support import (
     Advance,
-    Contract,
     envelope,
     fail,
     id_list,
@@ -65,11 +66,11 @@ def run_all(driver: Driver, *queues: str) -> list[str]:
     return ran
 
 
-class RunsPartitionsContract(Contract):
-    """The tests for the capability `RunsPartitions`."""
+class RunsPartitionsContract(LinesContract):
+    """The tests for the capability `RunsPartitions`, and for `RunsLines` if the driver has it."""
 
     capability = RunsPartitions
-    extensions = (FindsStoppedPartitions, RetriesInPlace)
+    extensions = (FindsStoppedPartitions, RetriesInPlace, RunsLines)
 
     def test_the_next_job_in_a_partition_waits_until_the_first_is_acked(self, driver: Driver, second: Driver) -> None:
         jobs = [partitioned() for _ in range(3)]

@@ -3,7 +3,7 @@
 -- Arguments: count, job ids.
 -- Returns for each job 1 if it was deleted, else 0.
 -- uses: common job_fields ended_keys ended_jobs notify
--- uses: workflows(failed_indexes unique_keys(unique_keys) partitions(partitions) store_job enqueue workflows)
+-- uses: workflows(failed_indexes unique_keys(unique_keys) partitions(partitions) lines(lines) store_job enqueue workflows)
 -- uses: rate_limit_bookings partition_places
 local LOOKAHEAD = 1000
 
@@ -40,7 +40,7 @@ local function remove_listed(id, key)
 end
 
 local function remove_waiting(id, queue, value)
-  local member = string.match(value, TIED_JOB) and waiting_member(queue, id)
+  local member = string.match(value, TIED_JOB) and (member_in_line(queue, id, value) or waiting_member(queue, id))
   return member and call('ZREM', key_prefix .. 'waiting:' .. queue, member) == 1
 end
 

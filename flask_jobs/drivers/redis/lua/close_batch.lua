@@ -3,7 +3,7 @@
 -- Arguments: batch id.
 -- Returns 1 if the batch was waiting for such members, else 0.
 -- uses: common job_fields ended_keys ended_jobs notify
--- uses: workflows(failed_indexes unique_keys(unique_keys) partitions(partitions) store_job enqueue workflows)
+-- uses: workflows(failed_indexes unique_keys(unique_keys) partitions(partitions) lines(lines) store_job enqueue workflows)
 local batch = workflows().batch(next_argument())
 if not batch or workflows().close_pushes(batch, now) == 0 then
   return 0

@@ -38,7 +38,10 @@ local function stored_job(id)
     return {id, value, tonumber(due) > now and 'delayed' or 'ready', due, progress}
   end
   local partition = string.match(select(2, string.match(value, TIED_JOB)) or '', PARTITION_PATTERN)
-  local first = partition and first_in_partition(partition) or id
+  if partition and is_line(partition) and member_in_line(queue, id, value) then
+    return {id, value, 'waiting', '', progress}
+  end
+  local first = partition and not is_line(partition) and first_in_partition(partition) or id
   if first ~= id then
     local has_failed = call('HEXISTS', key_prefix .. 'failed', first)
     return {id, value, 'waiting', '', progress, first, has_failed, count == 1 and position_of(queue, id, partition) or ''}

@@ -3,7 +3,7 @@
 -- Arguments: whether to discard the `then` callback of each member's batch (empty for no), count, job ids.
 -- Returns the number of deleted jobs.
 -- uses: common job_fields ended_keys ended_jobs notify failed_indexes failed_causes failed_records
--- uses: workflows(unique_keys(unique_keys) partitions(partitions) store_job enqueue workflows)
+-- uses: workflows(unique_keys(unique_keys) partitions(partitions) lines(lines) store_job enqueue workflows)
 local MAX_BYTES = 8000000
 local is_flushed = next_argument() ~= ''
 local forgotten, bytes = 0, 0

@@ -11,6 +11,6 @@
 --   for each job whose lease had expired: id, stored job, and whether the attempt counts
 --   when each reserved job was due (empty if it was not delayed)
 -- uses: common job_fields ended_keys ended_jobs notify
--- uses: workflows(failed_indexes unique_keys(unique_keys) partitions(partitions) store_job enqueue workflows)
+-- uses: workflows(failed_indexes unique_keys(unique_keys) partitions(partitions) lines(lines) store_job enqueue workflows)
 -- uses: queue_state reserve
 return pop()

@@ -2,14 +2,18 @@
 --
 -- Arguments: job id, queue, front flag, due time (empty for now), deadline, job name, rest of the stored job.
 -- Returns the result of `store_job`.
--- uses: common ended_keys notify unique_keys(unique_keys) partitions(partitions) store_job
+-- uses: common ended_keys notify unique_keys(unique_keys) partitions(partitions) lines(lines) store_job
 local id, queue, front, due, deadline, name, rest = next_arguments(7)
 local result = store_job(id, queue, deadline, name, rest)
 if result ~= 1 then
   return result
 end
 local partition, stops = partition_in(rest)
-if partition then
+if partition and is_line(partition) then
+  lines().join(id, queue, partition, now)
+  lines().advance()
+  return result
+elseif partition then
   partitions().join(id, queue, partition, stops)
   return result
 end

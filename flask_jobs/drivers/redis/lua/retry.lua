@@ -49,7 +49,7 @@ local function retry(old, new, fields)
   call('HSET', JOBS, new, value)
   local partition, stops = string.match(fields[TIES], PARTITION_PATTERN)
   local due = delay and now + delay + every * #done
-  if partition and not partitions().replace_head(partition, old, new) then
+  if partition and not is_line(partition) and not partitions().replace_head(partition, old, new) then
     partitions().join(new, queue, partition, stops, due)
   elseif due then
     call('ZADD', key_prefix .. 'delayed:' .. queue, to_text(due), new)

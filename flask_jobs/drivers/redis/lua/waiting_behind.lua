@@ -2,6 +2,6 @@
 --
 -- Arguments: job id, queue, number of the partition.
 -- Returns the count, or 0 if the job is not the head.
--- uses: common partition_places
+-- uses: common job_fields partition_places
 local id, queue, number = next_arguments(3)
 return first_in_partition(number) == id and call('ZCOUNT', key_prefix .. 'waiting:' .. queue, number, number) or 0

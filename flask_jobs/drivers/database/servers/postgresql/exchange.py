@@ -44,8 +44,9 @@ class SingleRoundTrip:
         }
 
     def can_exchange(self, settlements: Sequence[Settlement]) -> bool:
-        """Whether all settlements are acks of jobs outside chains and batches."""
-        return all(isinstance(one, Ack) and one.reservation.envelope.owner is None for one in settlements)
+        """Whether all settlements are acks of jobs outside chains, batches and lines."""
+        envelopes = [one.reservation.envelope for one in settlements if isinstance(one, Ack)]
+        return len(envelopes) == len(settlements) and not any(one.ties and (one.owner or one.line) for one in envelopes)
 
     def can_settle(self, settlements: Sequence[Settlement]) -> bool:
         """Whether all settlements are acks of jobs without ties."""

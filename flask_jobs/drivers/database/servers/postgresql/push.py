@@ -35,7 +35,7 @@ class PostgresqlJobInserter(JobInserter):
 
     def store_in_one_statement(self, pushes: Sequence[Push]) -> list[Pushed] | None:
         """Store the jobs in one statement. Return None if that is not possible."""
-        if len(pushes) > PORTION or any(push.front or push.envelope.partition is not None for push in pushes):
+        if len(pushes) > PORTION or any(push.front or push.envelope.partition_or_line is not None for push in pushes):
             return None
         tied = have_ties(pushes)
         keys = _keys(pushes) if tied else {}

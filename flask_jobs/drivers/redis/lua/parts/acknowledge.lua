@@ -20,7 +20,7 @@ local function end_reservations(queue, receipt, count)
 end
 
 -- `ending` is empty for jobs without a unique key, chain or batch.
-local function acknowledge(queue, receipt, ending, count)
+local function acknowledge(queue, receipt, ending, line_limit, count)
   local mark, live, late = mark_of('ack', receipt), end_reservations(queue, receipt, count)
   if #live > 0 then
     delete_progress(live)
@@ -28,7 +28,7 @@ local function acknowledge(queue, receipt, ending, count)
     if ending == '' then
       call('HDEL', JOBS, unpack(live))
     else
-      workflows().end_settled(queue, live, ending)
+      workflows().end_settled(queue, live, ending, line_limit > 0 and line_limit or nil)
     end
   end
   for _, reservation in ipairs(late) do
@@ -41,7 +41,7 @@ end
 -- Reads the settlement arguments, settles the jobs and returns the reply (see settle.lua).
 local function settle()
   for _ = 1, next_number() do
-    acknowledge(next_argument(), next_argument(), next_argument(), next_number())
+    acknowledge(next_argument(), next_argument(), next_argument(), next_number(), next_number())
   end
   local count = next_number()
   if count > 0 then

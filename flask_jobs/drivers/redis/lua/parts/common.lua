@@ -42,3 +42,13 @@ local function parse_time(text)
   end
   return tonumber(text)
 end
+
+-- Whether this partition number belongs to a line or one of its heads. Those are the numbers from 2^51 to below 2^52.
+local function is_line(number)
+  return math.floor(number / 2251799813685248) == 1
+end
+
+-- Returns the member of `waiting:QUEUE` for a job that waits in a line.
+local function line_member(id, pushed)
+  return string.format('%016.0f', pushed * 1000000) .. '0' .. id
+end

@@ -6,7 +6,10 @@ local new_jobs, joining = {}, {}
 
 local function add_to_queue(id, queue, front, due, rest)
   local partition, stops = partition_in(rest)
-  if partition then
+  if partition and is_line(partition) then
+    lines().join(id, queue, partition, now)
+    return
+  elseif partition then
     joining[#joining + 1] = {id, queue, partition, stops}
     return
   end
@@ -58,6 +61,9 @@ local function write_queues()
   end
   for _, job in ipairs(joining) do
     partitions().join(unpack(job))
+  end
+  if opened_lines then
+    opened_lines.advance()
   end
   new_jobs, joining = {}, {}
 end

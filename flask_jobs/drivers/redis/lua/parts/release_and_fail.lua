@@ -1,6 +1,7 @@
 -- Releases or fails `count` jobs; `number` is the index of the first. Adds the indexes of stale settlements to `stale`.
 --
--- Arguments of a release: 'release', queue, receipt, job id, due time, four counters, history.
+-- Arguments of a release: 'release', queue, receipt, job id, due time, new ties if the job joins a line, four
+-- counters, history.
 -- Arguments of a failure: 'fail', queue, receipt, job id, error, four counters, history.
 function workflows.release_and_fail(count, number, stale)
   -- Remembers a settlement of a job that stays stored. Uses a separate field, because the job id is still in use.
@@ -39,16 +40,27 @@ function workflows.release_and_fail(count, number, stale)
 
   local function release()
     local queue, receipt, id, due = next_argument(), next_argument(), next_argument(), parse_time(next_argument())
-    local mark = mark_of('release', receipt)
+    local ties, mark = next_argument(), mark_of('release', receipt)
     require_type('delayed', queue)
     local fields = end_reservation(queue, receipt, id, mark)
     if not fields then
       update_counters({})
       return
     end
+    local left = string.match(fields[TIES], PARTITION_PATTERN)
+    if left and is_line(left) then
+      lines().touch(left, queue, nil, id)
+    end
+    fields[TIES] = ties ~= '' and ties or fields[TIES]
     call('HSET', JOBS, id, value_of(update_counters(fields)))
-    call('ZADD', key_prefix .. 'delayed:' .. queue, to_text(due), id)
     remember_settlement(id, mark)
+    if ties ~= '' then
+      local line = string.match(ties, PARTITION_PATTERN)
+      lines().join(id, queue, line, fields[PUSHED], due)
+      lines().touch(line, queue, lines().limit_in(ties))
+      return
+    end
+    call('ZADD', key_prefix .. 'delayed:' .. queue, to_text(due), id)
     if due <= now then
       wake(queue, 1)
     else

@@ -212,8 +212,8 @@ local function update_batch(batch, id, queue, is_callback, ending, again)
 end
 
 -- Updates a finished job's key, chain, batch and partition. `ending` is done, skipped, failed, removed, or forgotten
--- (after a failure).
-function workflows.job_ended(id, queue, origin, tied, ending)
+-- (after a failure). `line_limit` is the current limit of the job's line, if known.
+function workflows.job_ended(id, queue, origin, tied, ending, line_limit)
   local digest, _, chain, link, batch, callback = string.match(tied, TIES_PATTERN)
   if not digest then
     return
@@ -229,15 +229,17 @@ function workflows.job_ended(id, queue, origin, tied, ending)
     update_batch(batch_state, id, queue, callback ~= '', ending, origin ~= '' or ending == 'forgotten')
   end
   local partition = string.match(tied, PARTITION_PATTERN)
-  if partition then
+  if partition and is_line(partition) then
+    lines().touch(partition, queue, line_limit)
+  elseif partition then
     partitions().advance(partition, queue)
   end
 end
 
-local function report_end(id, queue, value, ending)
+local function report_end(id, queue, value, ending, line_limit)
   local origin, tied = origin_and_ties(value)
   if tied then
-    workflows.job_ended(id, queue, origin, tied, ending)
+    workflows.job_ended(id, queue, origin, tied, ending, line_limit)
   end
 end
 
@@ -247,11 +249,11 @@ function workflows.job_removed(id, queue, value)
 end
 
 -- Deletes acknowledged jobs and reports their outcome. An id that is listed twice is reported once.
-function workflows.end_settled(queue, ids, ending)
+function workflows.end_settled(queue, ids, ending, line_limit)
   local values = call('HMGET', JOBS, unpack(ids))
   for i, id in ipairs(ids) do
     if call('HDEL', JOBS, id) == 1 then
-      report_end(id, queue, values[i], ending)
+      report_end(id, queue, values[i], ending, line_limit)
     end
   end
 end

@@ -1,0 +1,175 @@
+"""Keeps the jobs of a line out of their queue until one of the line's heads has left.
+
+A line is stored like a partition with several heads. Its jobs wait under the line's number, and each head has a row in
+the partitions table, numbered upwards from the line's number. A transaction locks the line through the first of these
+rows. Workers of earlier releases see a partition with one head.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import replace
+from typing import Any
+
+import sqlalchemy as sa
+
+from ...driver.envelope import LINE_NUMBERS, Ack, Fail, Line, Release, Ties, instant
+from ...driver.stored import StoredLine
+from .notifier import QueueNotifier
+from .rows import JOB_COLUMNS, dump_waiting_ties, job_row, load_not_before, load_ties
+from .schema import DELAYED, WAITING, jobs, partitions
+from .statements import Compiler, Transaction, constant, limited, parameter, run_for_each
+
+_NUMBER = parameter("partition", sa.Double)
+_QUEUE = parameter("queue", sa.String)
+_IS_WAITING = (jobs.c.state == constant(WAITING), jobs.c.queue == _QUEUE)
+_OF_LINE = (partitions.c.number >= _NUMBER, partitions.c.number < _NUMBER + constant(LINE_NUMBERS.step))
+
+
+class Lines:
+    """Adds jobs to lines, and moves the oldest waiting jobs into their queues when a line has room."""
+
+    def __init__(self, compile_: Compiler, notifier: QueueNotifier) -> None:
+        dialect, not_before = compile_.dialect, parameter("not_before", sa.Double)
+        self._notifier = notifier
+        self.is_used = False
+        row = {"number": _NUMBER, "queue": _QUEUE}
+        self._lock = compile_(dialect.insert_or_replace(partitions, row))
+        self._set_head = compile_(
+            dialect.insert_or_replace(partitions, {**row, "first": parameter("job_id", sa.String)})
+        )
+        self._remove_head = compile_(sa.delete(partitions).where(partitions.c.number == _NUMBER))
+        self._heads = compile_(sa.select(partitions.c.number, _head_id()).where(*_OF_LINE))
+        self._room = compile_(_select_room())
+        # Order is not guaranteed, so skip a job that an open transaction of the app is cancelling.
+        self._waiting = compile_(dialect.skip_locked(limited(_select_waiting(jobs.c.seq, jobs.c.id, jobs.c.ties))))
+        self._enqueue = compile_(
+            sa.update(jobs)
+            .where(jobs.c.seq == parameter("row_seq", sa.BigInteger))
+            .values(state=constant(DELAYED), at=sa.case((not_before > compile_.now, not_before), else_=compile_.now))
+        )
+        self._join = compile_(
+            sa.update(jobs)
+            .where(jobs.c.id == parameter("job_id", sa.String))
+            .values(state=constant(WAITING), at=_NUMBER, ties=parameter("ties_now", sa.Text))
+        )
+        self._oldest = compile_(_select_oldest(compile_))
+
+    def settled(self, transaction: Transaction, settlements: Sequence[Ack | Fail | Release]) -> None:
+        """Update the lines of jobs whose settlements this transaction has applied."""
+        changed: dict[int, str] = {}
+        limits: dict[int, int] = {}
+        for settlement in settlements:
+            if (line := settlement.reservation.envelope.line) is not None:
+                changed[line.number] = line.queue
+                if isinstance(settlement, Ack) and settlement.line_limit is not None:
+                    limits[line.number] = settlement.line_limit
+            if isinstance(settlement, Release) and (line := settlement.line) is not None:
+                self._add(transaction, settlement, line)
+                changed[line.number], limits[line.number] = line.queue, line.limit
+        released = {one.reservation.envelope.id for one in settlements if isinstance(one, Release)}
+        for number, queue in sorted(changed.items()):
+            transaction.partitions.pop(number, None)
+            self._advance(transaction, number, queue, limit=limits.get(number), released=released)
+
+    def advance(self, transaction: Transaction, changed: Mapping[int, str]) -> None:
+        """Fill the free places of these lines. `changed` maps the number of a line, or of a head, to its queue."""
+        lines = {number - number % LINE_NUMBERS.step: queue for number, queue in changed.items()}
+        for number, queue in sorted(lines.items()):
+            self._advance(transaction, number, queue)
+
+    def with_room(self, transaction: Transaction, numbers: Iterable[int], queue: str) -> list[int]:
+        """Return the lines that have waiting jobs and fewer heads than their limit."""
+        found = [(number, transaction.rows(self._room, _parameters(number, queue))[0]) for number in numbers]
+        return [number for number, (heads, ties) in found if ties is not None and heads < _stored_limit(ties)]
+
+    def oldest(self, transaction: Transaction, queue: str, limit: int) -> list[StoredLine]:
+        """Return the queue's lines that have waiting jobs, oldest first."""
+        rows = transaction.rows(self._oldest, {"queue": queue, "limit": limit})
+        found = [(job_row(row).stored_job(now), waiting) for now, waiting, *row in rows]
+        return [StoredLine(job.envelope.line, waiting, job) for job, waiting in found if job.envelope.line]
+
+    def _add(self, transaction: Transaction, release: Release, line: Line) -> None:
+        envelope = release.reservation.envelope
+        ties = dump_waiting_ties(replace(envelope.ties or Ties(), line=line), instant(release.due, release.entry.at))
+        run_for_each(
+            transaction, self._join, [{"partition": float(line.number), "job_id": envelope.id, "ties_now": ties}]
+        )
+
+    def _advance(
+        self,
+        transaction: Transaction,
+        number: int,
+        queue: str,
+        *,
+        limit: int | None = None,
+        released: Collection[str] = (),
+    ) -> None:
+        """Enqueue waiting jobs until the line has `limit` heads. The default is the limit stored with the next job."""
+        self.is_used, line = True, _parameters(number, queue)
+        run_for_each(transaction, self._lock, [line])
+        heads = {int(place): job_id for place, job_id in transaction.rows(self._heads, line)}
+        taken = {place for place, job_id in heads.items() if job_id is not None and job_id not in released}
+        waiting = self._next_jobs(transaction, line, limit, len(taken))
+        free = (place for place in range(number, number + LINE_NUMBERS.step) if place not in taken)
+        promoted = {
+            place: {**_parameters(place, queue), "row_seq": seq, "job_id": job_id, "not_before": _not_before(ties)}
+            for place, (seq, job_id, ties) in zip(free, waiting, strict=False)
+        }
+        if promoted:
+            run_for_each(transaction, self._set_head, list(promoted.values()))
+            run_for_each(transaction, self._enqueue, list(promoted.values()))
+            self._notifier.wake_after_commit(transaction, {queue})
+        if vacant := sorted(heads.keys() - taken - promoted.keys()):
+            run_for_each(transaction, self._remove_head, [_parameters(place, queue) for place in vacant])
+
+    def _next_jobs(
+        self, transaction: Transaction, line: Mapping[str, object], limit: int | None, heads: int
+    ) -> Sequence[tuple[Any, ...]]:
+        if limit is None:
+            first = transaction.rows(self._waiting, {**line, "limit": 1})
+            limit = _stored_limit(first[0][2]) if first else 0
+            if limit == heads + 1:
+                return first
+        return transaction.rows(self._waiting, {**line, "limit": limit - heads}) if limit > heads else ()
+
+
+def _parameters(number: int, queue: str) -> dict[str, object]:
+    return {"partition": float(number), "queue": queue}
+
+
+def _stored_limit(text: object) -> int:
+    ties = load_ties(text, job_id="")
+    return 1 if ties is None or ties.line is None else ties.line.limit
+
+
+def _not_before(text: object) -> float:
+    return 0.0 if load_ties(text, job_id="") is None else load_not_before(text)
+
+
+def _head_id() -> sa.ScalarSelect[Any]:
+    """Select the id of the head in a row of the partitions table, or NULL if that job has ended."""
+    found = sa.select(jobs.c.id).where(jobs.c.id == partitions.c.first).limit(constant(1)).offset(constant(0))
+    return found.correlate(partitions).scalar_subquery()
+
+
+def _select_waiting(*columns: sa.Column[Any]) -> sa.Select[Any]:
+    # With `at =` instead of a range, PostgreSQL might scan the primary key for its order.
+    of_line = (jobs.c.at >= _NUMBER, jobs.c.at <= _NUMBER)
+    return sa.select(*columns).where(*_IS_WAITING, *of_line).order_by(jobs.c.at, jobs.c.seq)
+
+
+def _select_room() -> sa.Select[Any]:
+    """Select a line's number of heads, and the ties of its next job."""
+    heads = sa.select(sa.func.count()).select_from(partitions).where(*_OF_LINE, _head_id().is_not(None))
+    next_job = _select_waiting(jobs.c.ties).limit(constant(1)).offset(constant(0))
+    return sa.select(heads.scalar_subquery(), next_job.scalar_subquery())
+
+
+def _select_oldest(compile_: Compiler) -> sa.Select[Any]:
+    """Select the size and the next job of each of a queue's oldest lines."""
+    first, is_line = sa.func.min(jobs.c.seq).label("first"), jobs.c.at < constant(LINE_NUMBERS.stop)
+    counts = sa.select(first, sa.func.count().label("waiting")).where(*_IS_WAITING, is_line).group_by(jobs.c.at)
+    lines = counts.order_by(first).limit(parameter("limit", sa.Integer)).offset(constant(0)).subquery("counted")
+    found = sa.select(compile_.now, lines.c.waiting, *JOB_COLUMNS).join_from(lines, jobs, jobs.c.seq == lines.c.first)
+    return found.order_by(jobs.c.seq)

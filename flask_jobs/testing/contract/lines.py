@@ -1,0 +1,135 @@
+"""Tests of lines. At most `limit` jobs of a line are in the queue at a time."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from ...driver import Driver, Inspectable, RunsLines, StoresFailedJobs
+from ...driver.envelope import LINE_NUMBERS, NOW, Ack, After, Line, Release, Reservation, Ties
+from ...driver.pushes import Push
+from ...driver.stored import Sizes, State
+from .support import KINDS, Advance, Contract, envelope, fail, id_list, pop, pop_one, push, release, room_for, settle
+
+
+def line(limit: int, customer: int = 7) -> Line:
+    """Build the line of the given customer's lock."""
+    return Line("default", LINE_NUMBERS[customer], f"concurrency/export/{customer}:a", limit)
+
+
+def push_in(driver: Driver, joined: Line, amount: int) -> list[str]:
+    """Push `amount` jobs into the line, and return their ids."""
+    return [pushed.id for pushed in driver.push([Push(envelope(ties=Ties(line=joined))) for _ in range(amount)])]
+
+
+def pop_all(driver: Driver) -> list[Reservation]:
+    """Pop every job that is due, ordered by id."""
+    found: list[Reservation] = []
+    while reservations := pop(driver, room=room_for()).reservations:
+        found += reservations
+    return sorted(found, key=lambda reservation: reservation.envelope.id)
+
+
+def blocked(reservation: Reservation, joined: Line, delay: float = 0) -> Release:
+    """Build the settlement of a job that found its lock taken."""
+    return replace(release(reservation, After(delay)), line=joined)
+
+
+class LinesContract(Contract):
+    """The tests for the capability `RunsLines`. They are skipped for a driver without it."""
+
+    @pytest.fixture
+    def lines(self, driver: Driver) -> RunsLines:
+        """The driver under test."""
+        if not isinstance(driver, RunsLines):
+            pytest.skip("The driver has no lines.")
+        return driver
+
+    def test_only_the_heads_of_each_line_are_popped(self, lines: RunsLines, second: Driver) -> None:
+        many, few = push_in(lines, line(3), 10), push_in(second, line(3, customer=8), 1)
+
+        popped = pop_all(lines)
+
+        assert id_list(popped) == [*many[:3], *few]
+        assert popped[0].envelope.line == line(3)
+        assert lines.size("default") == Sizes(reserved=4, waiting=7)
+
+    @pytest.mark.parametrize("kind", KINDS)
+    def test_settling_a_head_enqueues_the_next_job_once(self, lines: RunsLines, kind: str) -> None:
+        ids = push_in(lines, line(2), 5)
+        settlement = settle(kind, pop_all(lines)[1], due=After(self.delay))
+
+        lines.settle([settlement])
+        lines.settle([settlement])
+
+        assert id_list(pop_all(lines)) == [ids[2]]
+
+    def test_blocked_jobs_join_the_line_and_a_blocked_head_keeps_its_place(
+        self, lines: RunsLines, advance: Advance
+    ) -> None:
+        ids = push(lines, 3)
+        lines.settle([blocked(reservation, line(1)) for reservation in pop_all(lines)])
+
+        lines.settle([blocked(pop_one(lines), line(1), self.delay)])
+        during_the_delay = pop_all(lines)
+        advance(self.delay + 0.1)
+
+        assert during_the_delay == []
+        assert id_list(pop_all(lines)) == ids[:1]
+
+    def test_a_head_that_is_blocked_by_another_lock_changes_lines(self, lines: RunsLines) -> None:
+        first, other = push_in(lines, line(1), 2), push_in(lines, line(1, customer=8), 1)
+        moved, holder = pop_all(lines)
+
+        lines.settle([blocked(moved, line(1, customer=8))])
+        next_in_first = pop_all(lines)
+        lines.settle([Ack(holder)])
+
+        assert (id_list([holder]), id_list(next_in_first)) == (other, first[1:])
+        assert [one.envelope.line for one in pop_all(lines)] == [line(1, customer=8)]
+
+    @pytest.mark.parametrize(("limit", "enqueued"), [(10, 8), (2, 0)])
+    def test_the_limit_of_an_ack_overrides_the_stored_limit(self, lines: RunsLines, limit: int, enqueued: int) -> None:
+        push_in(lines, line(3), 20)
+
+        lines.settle([Ack(pop_all(lines)[0], line_limit=limit)])
+
+        assert len(pop_all(lines)) == enqueued
+
+    def test_cancelled_jobs_leave_the_line(self, lines: RunsLines) -> None:
+        if not isinstance(lines, Inspectable):
+            pytest.skip("The driver cannot cancel jobs.")
+        ids = push_in(lines, line(2), 5)
+        states = [job.state for job in map(lines.find, ids) if job is not None]
+
+        cancelled = [lines.cancel(ids[2]), lines.cancel(ids[1])]
+
+        assert states == [State.READY] * 2 + [State.WAITING] * 3
+        assert cancelled == [True, True]
+        assert id_list(pop_all(lines)) == [ids[0], ids[3]]
+
+    def test_a_retried_job_goes_into_the_queue_and_joins_the_line_when_blocked(self, lines: RunsLines) -> None:
+        if not isinstance(lines, StoresFailedJobs):
+            pytest.skip("The driver does not store failed jobs.")
+        ids, new_id = push_in(lines, line(1), 2), envelope().id
+        lines.settle([fail(pop_one(lines))])
+        lines.retry(ids[0], new_id)
+        head, retried = pop_all(lines)
+
+        lines.settle([blocked(retried, line(1))])
+        while_it_runs = pop_all(lines)
+        lines.settle([release(head, NOW)])
+
+        assert while_it_runs == []
+        assert id_list(pop_all(lines)) == [ids[1], new_id]
+
+    def test_lines_with_waiting_jobs_are_listed_oldest_first(self, lines: RunsLines) -> None:
+        older, newer = push_in(lines, line(2, customer=9), 5), push_in(lines, line(1), 2)
+        push_in(lines, line(1, customer=8), 1)
+
+        found = [(one.line, one.waiting, one.next_job.envelope.id) for one in lines.lines("default")]
+
+        assert found == [(line(2, customer=9), 3, older[2]), (line(1), 1, newer[1])]
+        assert [one.waiting for one in lines.lines("default", limit=1)] == [3]
+        assert lines.lines("other") == []
