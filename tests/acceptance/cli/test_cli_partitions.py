@@ -26,7 +26,7 @@ def test_waiting_jobs_are_listed_and_counted(shop: Any, waiting: list[str]) -> N
         (id_, "waiting", "customer:7") for id_ in waiting[1:]
     ]
     assert (queue["ready"], queue["waiting"]) == (1, 2)
-    assert "In partitions" in shop.invoke("status").output
+    assert "In line" in shop.invoke("status").output
 
 
 def test_cancel_and_clear_remove_waiting_jobs(shop: Any, waiting: list[str]) -> None:
@@ -49,5 +49,5 @@ def test_run_now_cannot_reorder_a_partition(shop: Any, waiting: list[str]) -> No
     result = shop.invoke("run-now", waiting[1])
 
     assert result.exit_code == 1
-    assert f"{waiting[1]} is waiting for another job in its partition" in result.stderr
+    assert f"{waiting[1]} is waiting for other jobs in its partition or line" in result.stderr
     assert shop.json("run-now", waiting[1], exit_code=1)["waiting"] == waiting[1:2]

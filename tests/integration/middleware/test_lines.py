@@ -1,0 +1,371 @@
+"""Jobs that are blocked by a lock wait in line, on each store and in the fake."""
+
+import json
+import threading
+import time
+from collections import Counter
+
+import pytest
+import sqlalchemy as sa
+import time_machine
+
+from flask_jobs import (
+    ConcurrencyLimit,
+    Job,
+    JobState,
+    Limit,
+    RateLimited,
+    WithoutOverlapping,
+    job_processing,
+    job_released,
+)
+from flask_jobs.cli import jobs_cli
+from flask_jobs.driver.envelope import Ack, Room
+from flask_jobs.driver.locks import Holder
+from flask_jobs.driver.stored import Sizes
+from flask_jobs.operations.notes.heartbeats import Marks
+from tests.support.apps import note
+from tests.support.processes import wait_until
+
+
+@pytest.fixture
+def now():
+    """A frozen clock, which the store also uses."""
+    with time_machine.travel(time.time(), tick=False) as traveller:
+        yield traveller
+
+
+@pytest.fixture
+def frozen(open_on, store, now):
+    """A test app on each store, with a clock that only moves when the test moves it."""
+    shop = open_on(store, clock="local")
+    with shop.context():
+        yield shop
+
+
+@pytest.fixture
+def releases():
+    """The ids of the released jobs, once for each release."""
+    found = []
+
+    def record(sender, *, job_id, **details):
+        found.append(job_id)
+
+    with job_released.connected_to(record):
+        yield found
+
+
+def register(shop, layers, body=None, **options):
+    """Register a job that takes a customer and a number. `layers` returns the middleware for a customer."""
+
+    class Export(Job):
+        def __init__(self, customer="big", number=0):
+            self.customer, self.number = customer, number
+
+        def middleware(self):
+            return layers(self.customer)
+
+        def handle(self):
+            if body is not None:
+                body(self)
+            note(f"{self.customer}{self.number}")
+
+    for option, value in options.items():
+        setattr(Export, option, value)
+    return shop.jobs.register("export")(Export)
+
+
+def limit_of(amount, **options):
+    return lambda customer: [ConcurrencyLimit(customer, amount, **options)]
+
+
+def hold(store, middleware):
+    """Take one slot of the middleware's lock, and return a function that releases it."""
+    key, holder = middleware.lock_key("export"), Holder("0198f000-0000-7000-8000-000000000000", "holder")
+    store.acquire(key, holder, places=1, seconds=86_400)
+    return lambda: store.release(key, holder)
+
+
+def size(shop):
+    return shop.driver().size("default")
+
+
+def run_command(shop, *arguments):
+    return shop.app.test_cli_runner().invoke(jobs_cli, arguments)
+
+
+def test_a_backlog_under_one_key_does_not_delay_another_key(shop, releases):
+    export = register(shop, limit_of(2))
+    shop.jobs.dispatch_many(export("big", number) for number in range(1_200))
+    shop.jobs.dispatch(export("small"))
+
+    for _ in range(3):
+        shop.jobs.work_one()
+
+    assert "small0" in shop.noted
+    assert releases == []
+
+
+@pytest.mark.volume
+def test_a_backlog_of_100_000_jobs_does_not_delay_another_key(shop):
+    export = register(shop, limit_of(3))
+    shop.jobs.dispatch_many(export("big", number) for number in range(100_000))
+    shop.jobs.dispatch(export("small"))
+
+    for _ in range(4):
+        shop.jobs.work_one()
+
+    assert "small0" in shop.noted
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("layers", [limit_of(3), lambda customer: [WithoutOverlapping(customer)]], ids=["3", "1"])
+def test_concurrent_workers_respect_the_limit_without_polling(shop, releases, layers):
+    running, counts, limit = set(), [], 1 if isinstance(layers("big")[0], WithoutOverlapping) else 3
+
+    def body(job):
+        running.add(job.number)
+        time.sleep(0.05)
+        counts.append(len(running))
+        running.discard(job.number)
+
+    export = register(shop, layers, body)
+    shop.jobs.dispatch_many(export("big", number) for number in range(30))
+    workers = [shop.worker(stop_when_empty=False) for _ in range(6)]
+    threads = [threading.Thread(target=worker.run) for worker in workers]
+    for thread in threads:
+        thread.start()
+    try:
+        wait_until(lambda: size(shop) == Sizes(), what="all jobs to finish")
+    finally:
+        for worker in workers:
+            worker.stop()
+        for thread in threads:
+            thread.join()
+
+    assert len(set(shop.noted)) == len(shop.noted) == 30
+    assert max(counts) <= limit
+    assert len(releases) <= (0 if limit == 3 else 60)
+
+
+def test_only_the_first_job_in_line_retries_while_the_lock_is_held(frozen, now, releases):
+    export = register(frozen, lambda customer: [WithoutOverlapping(customer)], max_attempts=1)
+    release_lock = hold(frozen.driver().store, WithoutOverlapping("big"))
+    frozen.jobs.dispatch_many(export("big", number) for number in range(40))
+
+    for _ in range(44):
+        frozen.work()
+        now.shift(0.5)
+    release_lock()
+    now.shift(5)
+    frozen.work()
+
+    assert 40 < len(releases) <= 60
+    assert Counter(releases).most_common(2)[1][1] == 1
+    assert frozen.noted == [f"big{number}" for number in range(40)]
+
+
+def test_a_job_that_backs_off_leaves_the_line(shop):
+    def body(job):
+        if job.number == 0:
+            raise ValueError("try again later")
+
+    export = register(shop, limit_of(1), body, backoff=600)
+    shop.jobs.dispatch_many(export("big", number) for number in range(3))
+
+    shop.work()
+
+    assert shop.noted == ["big1", "big2"]
+    assert size(shop) == Sizes(delayed=1)
+
+
+def test_a_job_that_books_a_rate_limit_turn_leaves_the_line(shop):
+    shop.jobs.limiter("first", lambda job: Limit.every(200_000).rolling() if job.number < 2 else None)
+    export = register(shop, lambda customer: [ConcurrencyLimit(customer, 1), RateLimited("first")])
+    shop.jobs.dispatch_many(export("big", number) for number in range(4))
+
+    shop.work()
+
+    assert shop.noted == ["big0", "big2", "big3"]
+
+
+@pytest.mark.parametrize(("deployed", "ready"), [(limit_of(10), 10), (limit_of(1), 2), (lambda customer: [], 19)])
+def test_a_deploy_that_changes_the_limit_applies_to_queued_jobs(shop, deployed, ready):
+    layers = [limit_of(3)]
+    export = register(shop, lambda customer: layers[-1](customer))
+    shop.jobs.dispatch_many(export("big", number) for number in range(20))
+
+    layers.append(deployed)
+    shop.jobs.work_one()
+
+    assert size(shop) == Sizes(ready=ready, waiting=19 - ready)
+
+
+@pytest.mark.parametrize(
+    ("middleware", "options", "config"),
+    [
+        (ConcurrencyLimit("big", 1, release_after=5), {}, {}),
+        (ConcurrencyLimit("big", 1).release_after(5), {}, {}),
+        (ConcurrencyLimit("big", 1, spend_attempt=True), {}, {}),
+        (ConcurrencyLimit("big", 1), {}, {"JOBS_RELEASES_SPEND_ATTEMPTS": True}),
+        (ConcurrencyLimit("big", 1), {"max_releases": 9}, {}),
+        (ConcurrencyLimit("big", 1), {"retry_until": 600}, {}),
+        (ConcurrencyLimit("big", 1), {"partition_key": lambda job: job.number}, {}),
+        (ConcurrencyLimit("big", 1, store="other"), {}, {}),
+        (ConcurrencyLimit("big", 1), {}, {"JOBS_STORE": "other"}),
+    ],
+)
+def test_options_that_count_or_time_releases_keep_polling(open_on, middleware, options, config):
+    shop = open_on(**config)
+    export = register(shop, lambda customer: [middleware], **options)
+    with shop.context():
+        for connection in ("main", "other"):
+            hold(shop.driver(connection).store, middleware)
+        shop.jobs.dispatch_many(export("big", number) for number in range(3))
+        dispatched = size(shop)
+
+        shop.work()
+
+        entries = [job.history[-1] for job in shop.driver().jobs("default")]
+    assert dispatched == Sizes(ready=3)
+    assert [round(entry.until - entry.at) for entry in entries] == [5, 5, 5]
+
+
+@pytest.mark.parametrize("middleware", [ConcurrencyLimit("big", 1, drop=True), ConcurrencyLimit("big", 1_001)])
+def test_jobs_that_are_dropped_or_have_a_huge_limit_do_not_join_a_line(open_on, middleware):
+    shop = open_on()
+    export = register(shop, lambda customer: [middleware])
+    with shop.context():
+        shop.jobs.dispatch_many(export("big", number) for number in range(1_002))
+
+        assert size(shop) == Sizes(ready=1_002)
+
+
+def test_delayed_and_urgent_jobs_bypass_the_line_until_they_are_blocked(frozen, now):
+    export = register(frozen, limit_of(1))
+    frozen.jobs.dispatch(export("big", 0))
+    frozen.jobs.dispatch(export("big", 1), delay=1)
+    frozen.jobs.dispatch(export("big", 2), front=True)
+    dispatched = size(frozen)
+
+    hold(frozen.driver().store, ConcurrencyLimit("big", 1))
+    now.shift(1)
+    frozen.work()
+
+    assert dispatched == Sizes(ready=2, delayed=1)
+    assert size(frozen) == Sizes(delayed=1, waiting=2)
+
+
+def test_an_uncontended_exclusive_lock_sends_no_statement_about_lines(open_on):
+    shop, statements = open_on(), []
+    export = register(shop, lambda customer: [WithoutOverlapping(customer)])
+    with shop.context():
+        shop.driver().prepare()
+        shop.driver().close()
+        sa.event.listen(shop.driver().engine, "connect", lambda raw, record: raw.set_trace_callback(statements.append))
+
+        shop.jobs.dispatch(export())
+        shop.jobs.work_one()
+
+    assert any("flask_jobs_locks" in statement for statement in statements)
+    assert not any("flask_jobs_partitions" in statement for statement in statements)
+
+
+def test_a_batch_and_a_chain_finish_although_their_jobs_wait_in_line(frozen, now):
+    export = register(frozen, limit_of(1))
+    release_lock = hold(frozen.driver().store, ConcurrencyLimit("big", 1))
+    members = [export("big", number) for number in range(3)]
+    batch = frozen.jobs.batch(members, then=export("then"), finally_=export("finally"))
+    frozen.jobs.chain([export("big", 3), export("big", 4)])
+
+    frozen.work()
+    blocked = size(frozen)
+    release_lock()
+    now.shift(5)
+    frozen.work()
+
+    assert blocked == Sizes(delayed=1, waiting=3)
+    assert sorted(frozen.noted) == ["big0", "big1", "big2", "big3", "big4", "finally0", "then0"]
+    assert frozen.jobs.find_batch(batch.id).is_finished
+
+
+def test_a_job_in_line_can_be_found_and_cancelled(shop):
+    export = register(shop, limit_of(1))
+    first, second, _ = (shop.jobs.dispatch(export("big", number)) for number in range(3))
+
+    state = shop.jobs.find_job(second.id).state
+    cancelled = [shop.jobs.cancel(second.id), shop.jobs.cancel(first.id)]
+    shop.work()
+
+    assert state is JobState.WAITING
+    assert all(cancelled)
+    assert shop.noted == ["big2"]
+
+
+def test_operators_see_the_line_and_its_latency(frozen, now):
+    export = register(frozen, limit_of(2))
+    dispatched = [frozen.jobs.dispatch(export("big", number)) for number in range(7)]
+    now.shift(3_600)
+    driver = frozen.driver()
+    driver.settle([Ack(driver.pop(["default"], "worker", Room()).reservations[0])])
+    for _ in range(2):
+        driver.pop(["default"], "worker", Room())
+    Marks(driver.store).add("default")
+
+    (line,) = json.loads(run_command(frozen, "locks", "--json").stdout)["lines"]
+    (queue,) = json.loads(run_command(frozen, "status", "--json").stdout)["queues"]
+    check = run_command(frozen, "status", "--check")
+    explanation = " ".join(run_command(frozen, "explain", dispatched[-1].id).output.split())
+
+    assert (line["key"], line["limit"], line["waiting"]) == ("concurrency/export/big", 2, 4)
+    assert "4 waiting" in run_command(frozen, "locks").output
+    assert (queue["ready"], queue["waiting"], round(queue["oldest_seconds"])) == (0, 4, 3_600)
+    assert check.exit_code != 0
+    assert "4 jobs are in line for a lock with a limit of 2" in " ".join(check.output.split())
+    assert "waiting in line for the lock concurrency/export/big, which allows 2 jobs at a time" in explanation
+
+
+def test_the_wait_time_of_a_job_includes_its_time_in_line(frozen, now):
+    waits = []
+    export = register(frozen, limit_of(1))
+    frozen.jobs.dispatch_many(export("big", number) for number in range(2))
+    now.shift(100)
+
+    with job_processing.connected_to(lambda sender, *, waited, **details: waits.append(round(waited))):
+        frozen.work()
+
+    assert waits == [100, 100]
+
+
+def test_sensitive_arguments_do_not_appear_in_the_name_of_a_line(frozen):
+    export = register(frozen, lambda customer: [ConcurrencyLimit(customer, 1)], sensitive=("customer",))
+    frozen.jobs.dispatch_many(export("ada@example.com", number) for number in range(2))
+
+    (line,) = json.loads(run_command(frozen, "locks", "--json").stdout)["lines"]
+
+    assert "ada@" not in line["key"]
+
+
+def test_jobs_dispatched_in_a_transaction_join_the_line_when_it_commits(store, open_on):
+    shop = open_on(store)
+    export = register(shop, limit_of(2))
+    with shop.context():
+        shop.add_order().state = "paid"
+        shop.session.flush()
+        for number in range(5):
+            shop.jobs.dispatch(export("big", number))
+        shop.session.commit()
+
+        assert size(shop) == Sizes(ready=2, waiting=3)
+
+
+def test_the_fake_runs_jobs_that_wait_in_line(open_on):
+    shop = open_on()
+    export = register(shop, limit_of(1))
+    with shop.context(), shop.jobs.fake() as fake:
+        shop.jobs.dispatch_many([*(export("big", number) for number in range(3)), export("small")])
+
+        fake.assert_pushed_times(export, 4)
+        fake.drain()
+
+    assert shop.noted == ["big0", "small0", "big1", "big2"]
