@@ -6,12 +6,13 @@ import pytest
 
 from ... import clock
 from ..._internal.ids import new_id
-from ...driver import PORTION, Inspectable, StoresFailedJobs
+from ...driver import PORTION, Driver, Inspectable, StoresFailedJobs
 from ...driver.envelope import Ack, After, Counters, ErrorRecord, Event, Hook
 from ...driver.operator_capabilities import GroupsFailedJobs, SpreadsRetries
 from ...driver.pushes import Push
-from ...driver.stored import FailedJob, Sizes, State
+from ...driver.stored import Sizes, State
 from ...errors import InvalidArgument
+from .arranging import existing, reserve
 from .support import BAD_NAMES, ERROR, Advance, Contract, envelope, fail, pop, pop_one, push, room_for
 
 
@@ -23,13 +24,11 @@ class StoresFailedJobsContract(Contract):
     def test_a_failed_job_is_stored_in_full_and_leaves_the_queue(
         self, driver: StoresFailedJobs, second: StoresFailedJobs
     ) -> None:
-        push(driver)
-        reservation = pop_one(driver)
+        reservation = reserve(driver)
 
         driver.settle([fail(reservation)])
 
-        failed = second.find_failed(reservation.envelope.id)
-        assert failed is not None
+        failed = existing(second.find_failed(reservation.envelope.id))
         assert (failed.envelope, failed.error, failed.hook) == (reservation.envelope, ERROR, Hook.PENDING)
         assert failed.counters == Counters(attempts=1)
         assert failed.pushed_at == reservation.pushed_at
@@ -79,7 +78,7 @@ class StoresFailedJobsContract(Contract):
         self, driver: StoresFailedJobs, second: StoresFailedJobs
     ) -> None:
         (old_id,) = failed_jobs(driver, 1)
-        old, fresh = _found(driver, old_id), new_id()
+        old, fresh = existing(driver.find_failed(old_id)), new_id()
 
         retried = driver.retry(old_id, fresh)
 
@@ -225,7 +224,10 @@ class StoresFailedJobsContract(Contract):
             driver.note_hook(first, hook)
         driver.note_hook(new_id(), Hook.RAN)
 
-        assert (_found(driver, first).hook, _found(driver, other).hook) == (Hook.RAN, Hook.PENDING)
+        assert (existing(driver.find_failed(first)).hook, existing(driver.find_failed(other)).hook) == (
+            Hook.RAN,
+            Hook.PENDING,
+        )
 
     def test_the_id_of_a_failed_job_cannot_be_reused_until_it_is_deleted(
         self, driver: StoresFailedJobs, advance: Advance
@@ -283,10 +285,10 @@ class GroupsFailedJobsContract(StoresFailedJobsContract):
         self, driver: GroupsFailedJobs, second: GroupsFailedJobs
     ) -> None:
         for number in range(3):
-            fail_with(driver, "charge", message=f"order {number}")
-        (elsewhere,) = fail_with(driver, "refund")
-        (of_other_name,) = fail_with(driver, "charge", name="shop.other")
-        (last,) = fail_with(driver, "charge", message="order 4")
+            _fail_in(driver, "charge", message=f"order {number}")
+        elsewhere = _fail_in(driver, "refund")
+        of_other_name = _fail_in(driver, "charge", name="shop.other")
+        last = _fail_in(driver, "charge", message="order 4")
 
         grouped = group_all(driver)
         causes = second.causes()
@@ -298,12 +300,8 @@ class GroupsFailedJobsContract(StoresFailedJobsContract):
         assert len(driver.causes(limit=1)) == 1
 
     def test_failed_jobs_can_be_listed_counted_retried_and_deleted_by_cause(self, driver: GroupsFailedJobs) -> None:
-        charged = [
-            *fail_with(driver, "charge"),
-            *fail_with(driver, "charge", queue="high"),
-            *fail_with(driver, "charge"),
-        ]
-        refunded = [*fail_with(driver, "refund"), *fail_with(driver, "refund")]
+        charged = [_fail_in(driver, "charge", queue=queue) for queue in ("default", "high", "default")]
+        refunded = [_fail_in(driver, "refund"), _fail_in(driver, "refund")]
         group_all(driver)
         refund, charge = (cause.key for cause in driver.causes())
 
@@ -317,9 +315,9 @@ class GroupsFailedJobsContract(StoresFailedJobsContract):
         assert [(cause.key, cause.count) for cause in driver.causes()] == [(charge, 1)]
 
     def test_an_ungrouped_failure_is_not_counted_under_any_cause(self, driver: GroupsFailedJobs) -> None:
-        fail_with(driver, "charge")
+        _fail_in(driver, "charge")
         group_all(driver)
-        fail_with(driver, "charge")
+        _fail_in(driver, "charge")
 
         before = [cause.count for cause in driver.causes()]
         group_all(driver)
@@ -327,21 +325,18 @@ class GroupsFailedJobsContract(StoresFailedJobsContract):
         assert (before, [cause.count for cause in driver.causes()]) == ([1], [2])
 
 
-def fail_with(
-    driver: StoresFailedJobs,
-    function: str,
-    *,
-    message: str = "no answer",
-    queue: str = "default",
-    name: str = "shop.send-invoice",
-) -> list[str]:
-    """Push a job and fail it with a traceback that ends in the app function `function`."""
-    (id_,) = push(driver, queue=queue, name=name, front=True)
+def _fail_in(driver: StoresFailedJobs, function: str, *, message: str = "no answer", **job: str) -> str:
+    """Push a job, fail it with a traceback that ends in the app function `function`, and return its id."""
     traceback = (
         f'Traceback (most recent call last):\n  File "/srv/shop/payments.py", line 41, in {function}\nError: x\n'
     )
-    driver.settle([fail(pop_one(driver, queue), ErrorRecord("PaymentError", message, traceback))])
-    return [id_]
+    return _fail_one(driver, ErrorRecord("PaymentError", message, traceback), **job)
+
+
+def _fail_one(driver: Driver, error: ErrorRecord, *, queue: str = "default", name: str = "shop.send-invoice") -> str:
+    (id_,) = push(driver, queue=queue, name=name, front=True)
+    driver.settle([fail(pop_one(driver, queue), error)])
+    return id_
 
 
 def group_all(driver: GroupsFailedJobs) -> int:
@@ -352,19 +347,6 @@ def group_all(driver: GroupsFailedJobs) -> int:
     return total
 
 
-def failed_jobs(
-    driver: StoresFailedJobs, amount: int, *, queue: str = "default", name: str = "shop.send-invoice"
-) -> list[str]:
-    """Push `amount` jobs one by one, fail each, and return their ids in order."""
-    ids: list[str] = []
-    for _ in range(amount):
-        (id_,) = push(driver, queue=queue, name=name, front=True)
-        driver.settle([fail(pop_one(driver, queue))])
-        ids.append(id_)
-    return ids
-
-
-def _found(driver: StoresFailedJobs, job_id: str) -> FailedJob:
-    failed = driver.find_failed(job_id)
-    assert failed is not None
-    return failed
+def failed_jobs(driver: StoresFailedJobs, amount: int, **job: str) -> list[str]:
+    """Push `amount` jobs one by one, fail each, and return their ids in order. `job` may set `queue` and `name`."""
+    return [_fail_one(driver, ERROR, **job) for _ in range(amount)]

@@ -11,8 +11,9 @@ from ...driver import Inspectable, TracksProgress
 from ...driver.envelope import Ack, After, At, Counters, Progress
 from ...driver.operator_capabilities import ListsAllJobs, ListsInOrder, MeasuresQueues, RemembersEnds, ReportsJobStates
 from ...driver.pushes import Push
-from ...driver.stored import Levels, Sizes, State, StoredJob
+from ...driver.stored import Levels, Sizes, State
 from ...errors import InvalidArgument
+from .arranging import existing, reserve
 from .support import Advance, Contract, envelope, fail, id_list, pop, pop_one, push, release, room_for
 
 
@@ -33,7 +34,7 @@ class TracksProgressContract(Contract):
         results.append(driver.note_progress(reservation, Progress(3.5, 10, "half 漢")))
 
         assert results == [True, True, True]
-        assert _found(second, job_id).progress == Progress(3.5, 10, "half 漢")
+        assert existing(second.find(job_id)).progress == Progress(3.5, 10, "half 漢")
 
     def test_progress_from_a_stale_reservation_is_not_stored(
         self, driver: _Tracked, second: _Tracked, advance: Advance
@@ -44,7 +45,7 @@ class TracksProgressContract(Contract):
         pop_one(second)
 
         assert not driver.note_progress(late, Progress(9))
-        assert _found(driver, job_id).progress is None
+        assert existing(driver.find(job_id)).progress is None
 
     def test_a_release_clears_the_progress(self, driver: _Tracked) -> None:
         (job_id,) = push(driver)
@@ -52,7 +53,7 @@ class TracksProgressContract(Contract):
         driver.note_progress(reservation, Progress(9))
         driver.settle([release(reservation, After(0.0))])
 
-        assert _found(driver, job_id).progress is None
+        assert existing(driver.find(job_id)).progress is None
 
 
 class InspectableContract(Contract):
@@ -77,8 +78,7 @@ class InspectableContract(Contract):
         assert driver.job_states([running]) == {running: "waiting"}
 
     def test_the_queue_list_includes_queues_with_jobs_in_any_state(self, driver: Inspectable) -> None:
-        push(driver, queue="c-reserved")
-        pop_one(driver, "c-reserved")
+        reserve(driver, "c-reserved")
         push(driver, 3, queue="b-delayed", due=After(self.delay))
         push(driver, 3, queue="a-ready")
         push(driver, queue="B")
@@ -92,7 +92,7 @@ class InspectableContract(Contract):
         reservation = pop_one(driver)
         (ready,), (delayed,) = push(driver), push(driver, due=After(self.delay))
 
-        found = {id_: _found(driver, id_) for id_ in (ready, delayed, reserved)}
+        found = {id_: existing(driver.find(id_)) for id_ in (ready, delayed, reserved)}
 
         states = {id_: job.state for id_, job in found.items()}
         assert states == {ready: State.READY, delayed: State.DELAYED, reserved: State.RESERVED}
@@ -101,7 +101,7 @@ class InspectableContract(Contract):
         assert found[reserved].leased_until == pytest.approx(reservation.now + self.lease, abs=0.01)
         assert found[delayed].due == pytest.approx(reservation.now + self.delay, abs=self.delay / 2)
         advance(self.delay + 0.01)
-        assert _found(driver, delayed).state is State.READY
+        assert existing(driver.find(delayed)).state is State.READY
 
     def test_find_returns_none_for_acked_and_unknown_jobs(self, driver: Inspectable) -> None:
         push(driver)
@@ -146,8 +146,7 @@ class InspectableContract(Contract):
         assert self.refuses(driver, sent)
 
     def test_cancel_many_skips_running_and_missing_jobs(self, driver: Inspectable) -> None:
-        push(driver)
-        running = pop_one(driver).envelope.id
+        running = reserve(driver).envelope.id
         waiting = push(driver, 250, due=After(self.delay))
 
         job_ids = [*waiting[::2], running, "unknown", waiting[0]]
@@ -158,8 +157,7 @@ class InspectableContract(Contract):
         assert driver.cancel_many([]) == []
 
     def test_a_reserved_job_cannot_be_cancelled(self, driver: Inspectable) -> None:
-        push(driver)
-        reservation = pop_one(driver)
+        reservation = reserve(driver)
 
         assert not driver.cancel(reservation.envelope.id)
         assert driver.settle([Ack(reservation)]).stale == ()
@@ -174,7 +172,7 @@ class InspectableContract(Contract):
 
         expected = {State.READY: ids, State.DELAYED: [], State.RESERVED: []}
         shown = {state: [job.envelope.id for job in second.jobs("default", state=state)] for state in expected}
-        found = _found(second, ids[0])
+        found = existing(second.find(ids[0]))
 
         assert shown == expected
         assert (found.state, found.due, found.counters) == (State.READY, None, Counters(attempts=1))
@@ -251,8 +249,7 @@ class ListsInOrderContract(InspectableContract):
     capability = ListsInOrder
 
     def test_jobs_are_listed_in_queue_order_from_either_end(self, driver: ListsInOrder, advance: Advance) -> None:
-        push(driver)
-        abandoned = pop_one(driver).envelope.id
+        abandoned = reserve(driver).envelope.id
         due = push(driver, due=After(self.delay))
         advance(self.lease + self.delay)
         later = push(driver, due=After(1_000.0)) + push(driver, due=After(2_000.0))
@@ -310,24 +307,15 @@ class RemembersEndsContract(Contract):
 
     capability = RemembersEnds
 
-    def test_ended_at_is_reported_only_for_finished_jobs(self, driver: RemembersEnds, advance: Advance) -> None:
-        done, released, waiting = push(driver, 3)
+    def test_ended_at_is_reported_only_for_finished_and_cancelled_jobs(self, driver: RemembersEnds) -> None:
+        done, released, waiting, cancelled = push(driver, 4)
         first, second, _ = (pop_one(driver) for _ in range(3))
-        settled_at = first.now
         driver.settle([Ack(first), release(second, After(0.0))])
-
-        ended = driver.ended_at(done)
-
-        assert ended is not None
-        assert settled_at - 1.0 <= ended <= settled_at + 10.0
-        assert (driver.ended_at(released), driver.ended_at(waiting), driver.ended_at(new_id())) == (None, None, None)
-
-    def test_ended_at_is_reported_for_cancelled_jobs(self, driver: RemembersEnds) -> None:
-        (cancelled,) = push(driver)
-
         driver.cancel(cancelled)
 
+        assert first.now - 1.0 <= existing(driver.ended_at(done)) <= first.now + 10.0
         assert driver.ended_at(cancelled) is not None
+        assert (driver.ended_at(released), driver.ended_at(waiting), driver.ended_at(new_id())) == (None, None, None)
 
     def test_only_a_cancelled_job_is_reported_as_cancelled(self, driver: RemembersEnds, advance: Advance) -> None:
         if type(driver).was_cancelled is Inspectable.was_cancelled:
@@ -339,9 +327,3 @@ class RemembersEndsContract(Contract):
         assert list(filter(driver.was_cancelled, [done, failed, released, cancelled, new_id()])) == [cancelled]
         advance(self.remember_ids + 0.01)
         assert not driver.was_cancelled(cancelled)
-
-
-def _found(driver: Inspectable, job_id: str) -> StoredJob:
-    stored = driver.find(job_id)
-    assert stored is not None
-    return stored

@@ -6,6 +6,7 @@ from ..._internal.ids import new_id
 from ...driver import Driver, Renewable
 from ...driver.envelope import Ack, After, At, Counters, Event
 from ...driver.stored import Sizes
+from .arranging import TOKEN, prefetch, reserve
 from .support import Advance, Contract, id_list, pop, pop_ids, pop_one, push, release, room_for, without_now
 
 
@@ -15,8 +16,7 @@ class LeaseContract(Contract):
     def test_a_job_with_an_expired_lease_is_reclaimed_by_the_next_pop(
         self, driver: Driver, second: Driver, advance: Advance
     ) -> None:
-        push(driver)
-        lost = pop_one(driver)
+        lost = reserve(driver)
         advance(self.lease + 0.01)
 
         popped = pop(second)
@@ -40,8 +40,7 @@ class LeaseContract(Contract):
     def test_an_expired_lease_counts_as_an_attempt_if_only_one_job_was_prefetched(
         self, driver: Driver, advance: Advance
     ) -> None:
-        push(driver)
-        pop(driver, room=room_for())
+        prefetch(driver, 1)
         advance(self.lease + 0.01)
 
         assert [reclaimed.charged for reclaimed in pop(driver).reclaimed] == [True]
@@ -49,8 +48,7 @@ class LeaseContract(Contract):
     def test_an_expired_lease_is_not_an_attempt_if_several_jobs_were_prefetched(
         self, driver: Driver, second: Driver, advance: Advance
     ) -> None:
-        ids = push(driver, 3)
-        pop(driver, room=room_for())
+        ids = id_list(prefetch(driver, 3))
         advance(self.lease + 0.01)
 
         popped = pop(second, room=room_for())
@@ -64,8 +62,7 @@ class LeaseContract(Contract):
     def test_an_interrupted_job_counts_as_an_attempt_if_its_lease_expires_again(
         self, driver: Driver, second: Driver, advance: Advance
     ) -> None:
-        push(driver, 2)
-        pop(driver, room=room_for())
+        prefetch(driver, 2)
         advance(self.lease + 0.01)
         pop(second, room=room_for())
         advance(self.lease + 0.01)
@@ -92,12 +89,10 @@ class LeaseContract(Contract):
     def test_recover_requeues_jobs_at_the_front_in_order_without_using_an_attempt(
         self, driver: Driver, second: Driver
     ) -> None:
-        ids = push(driver, 3)
-        token = new_id()
-        pop(driver, room=room_for(), token=token)
+        ids = id_list(prefetch(driver, 3))
         later = push(driver) + push(driver, due=At(5.0))
 
-        recovered = second.recover(token)
+        recovered = second.recover(TOKEN)
 
         popped = [pop_one(second) for _ in range(5)]
         assert recovered == 3
@@ -108,51 +103,41 @@ class LeaseContract(Contract):
     def test_a_job_pushed_to_the_front_is_still_first_after_recovery(self, driver: Driver) -> None:
         ids = push(driver, 2)
         front = push(driver, front=True)
-        token = new_id()
-        pop(driver, room=room_for(), token=token)
+        pop(driver, room=room_for(), token=TOKEN)
 
-        driver.recover(token)
+        driver.recover(TOKEN)
 
         assert pop_ids(driver, amount=3) == front + ids
 
     def test_recover_skips_excluded_jobs_and_jobs_popped_with_a_different_token(
         self, driver: Driver, second: Driver
     ) -> None:
-        ids = push(driver, 3)
-        token = new_id()
-        pop(driver, room=room_for(), token=token)
-        push(driver)
-        other = pop_one(second)
+        ids = id_list(prefetch(driver, 3))
+        other = reserve(second)
 
-        recovered = driver.recover(token, keep=[ids[0], ids[2]])
+        recovered = driver.recover(TOKEN, keep=[ids[0], ids[2]])
 
         assert recovered == 1
         assert driver.size("default") == Sizes(ready=1, reserved=3)
         assert second.settle([Ack(other)]).stale == ()
 
     def test_recover_is_idempotent(self, driver: Driver) -> None:
-        push(driver)
-        token = new_id()
-        pop(driver, token=token)
+        prefetch(driver, 1)
 
-        assert (driver.recover(token), driver.recover(token), driver.recover(new_id())) == (1, 0, 0)
+        assert (driver.recover(TOKEN), driver.recover(TOKEN), driver.recover(new_id())) == (1, 0, 0)
 
     def test_settling_a_recovered_job_is_reported_as_stale(self, driver: Driver) -> None:
-        push(driver)
-        token = new_id()
-        (reservation,) = pop(driver, token=token).reservations
-        driver.recover(token)
+        (reservation,) = prefetch(driver, 1)
+        driver.recover(TOKEN)
 
         assert driver.settle([Ack(reservation)]).stale == (Ack(reservation),)
         assert driver.size("default") == Sizes(ready=1)
 
     def test_recover_ignores_released_jobs(self, driver: Driver) -> None:
-        push(driver)
-        token = new_id()
-        (reservation,) = pop(driver, token=token).reservations
+        (reservation,) = prefetch(driver, 1)
         driver.settle([release(reservation, After(self.delay))])
 
-        assert driver.recover(token) == 0
+        assert driver.recover(TOKEN) == 0
         assert driver.size("default") == Sizes(delayed=1)
 
 
@@ -162,8 +147,7 @@ class RenewableContract(Contract):
     capability = Renewable
 
     def test_renewal_restarts_the_full_lease(self, driver: Renewable, second: Driver, advance: Advance) -> None:
-        push(driver)
-        reservation = pop_one(driver)
+        reservation = reserve(driver)
         advance(self.lease * 0.7)
 
         lost = driver.renew([reservation])
@@ -189,16 +173,14 @@ class RenewableContract(Contract):
         assert pop_ids(second, amount=1) == ids
 
     def test_renew_returns_only_the_lost_reservations(self, driver: Renewable) -> None:
-        push(driver, 3)
-        held = pop(driver, room=room_for()).reservations
+        held = prefetch(driver, 3)
         driver.settle([Ack(held[0]), release(held[1], After(0.0))])
 
         assert driver.renew(held) == [held[0], held[1]]
         assert driver.renew([]) == []
 
     def test_renew_rejects_a_stale_reservation(self, driver: Renewable, second: Renewable, advance: Advance) -> None:
-        push(driver)
-        late = pop_one(driver)
+        late = reserve(driver)
         advance(self.lease + 0.01)
         current = pop_one(second)
 
@@ -210,26 +192,22 @@ class RenewableContract(Contract):
     ) -> None:
         push(driver, 3)
         push(driver, front=True)
-        token = new_id()
-        popped = pop(driver, room=room_for(), token=token).reservations
+        popped = pop(driver, room=room_for(), token=TOKEN).reservations
         advance(self.lease * 0.7)
         driver.renew(popped)
         advance(self.lease * 0.7)
 
         assert len(popped) == 4
-        assert without_now(second.held(token)) == without_now(popped)
+        assert without_now(second.held(TOKEN)) == without_now(popped)
 
     def test_leases_expire_in_the_order_in_which_they_were_renewed(self, driver: Renewable) -> None:
-        push(driver, 3)
-        token = new_id()
-        popped = pop(driver, room=room_for(), token=token).reservations
+        popped = prefetch(driver, 3)
         driver.renew(popped[::-1])
 
-        assert without_now(driver.held(token)) == without_now(popped[::-1])
+        assert without_now(driver.held(TOKEN)) == without_now(popped[::-1])
 
     def test_renewal_does_not_change_counters(self, driver: Renewable) -> None:
-        push(driver)
-        reservation = pop_one(driver)
+        reservation = reserve(driver)
         driver.renew([reservation])
         driver.renew([reservation])
         driver.settle([release(reservation, After(0.0))])

@@ -9,11 +9,19 @@ import pytest
 from ... import clock
 from ..._internal import ids
 from ...driver.locks import Granted, Store, Turn
+from ...driver.rate_limits import Quota
 from .support import OWNER, THREADS, Advance, StoreFixtures, book, in_parallel
 
 
 class LimitContract(StoreFixtures):
     """Tests of rate limits. Jobs that exceed the limit reserve a slot (a `Turn`) in a later window."""
+
+    def exhausted_limit(self, store: Store, advance: Advance) -> Quota:
+        """Return a limit of one job per window, whose slot in a window that has just begun is taken."""
+        limit = self.limit(1)
+        self.wait_for_a_window(advance)
+        book(store, limit)
+        return limit
 
     def test_jobs_that_exceed_the_rate_limit_get_slots_in_later_windows(
         self, store: Store, other: Store, advance: Advance
@@ -32,9 +40,7 @@ class LimitContract(StoreFixtures):
     def test_a_reserved_slot_is_kept_until_due_and_can_be_used_only_once(
         self, store: Store, other: Store, advance: Advance
     ) -> None:
-        limit = self.limit(1)
-        self.wait_for_a_window(advance)
-        book(store, limit)
+        limit = self.exhausted_limit(store, advance)
         turns = [book(one, limit, owner=OWNER) for one in (store, other, store)]
         book(store, limit)
         self.wait_for_a_window(advance)
@@ -50,9 +56,7 @@ class LimitContract(StoreFixtures):
     def test_a_reserved_slot_is_not_given_to_a_different_job(
         self, store: Store, other: Store, advance: Advance
     ) -> None:
-        limit = self.limit(1)
-        self.wait_for_a_window(advance)
-        book(store, limit)
+        limit = self.exhausted_limit(store, advance)
         book(store, limit, owner=OWNER)
         self.wait_for_a_window(advance)
 
@@ -60,9 +64,7 @@ class LimitContract(StoreFixtures):
         assert isinstance(book(store, limit, owner=OWNER), Granted)
 
     def test_a_job_that_misses_its_slot_is_rate_limited_again(self, store: Store, advance: Advance) -> None:
-        limit = self.limit(1)
-        self.wait_for_a_window(advance)
-        book(store, limit)
+        limit = self.exhausted_limit(store, advance)
         book(store, limit, owner=OWNER)
         self.wait_for_a_window(advance)
         self.wait_for_a_window(advance)
@@ -101,9 +103,7 @@ class LimitContract(StoreFixtures):
         assert book(store, short, owner=OWNER).at == pytest.approx(start + 2 * self.window)  # type: ignore[union-attr]
 
     def test_a_freed_slot_goes_to_the_next_job(self, store: Store, other: Store, advance: Advance) -> None:
-        limit = self.limit(1)
-        self.wait_for_a_window(advance)
-        book(store, limit)
+        limit = self.exhausted_limit(store, advance)
         first = book(store, limit, owner=OWNER)
         book(store, limit)
 

@@ -30,30 +30,16 @@ class LockContract(StoreFixtures):
 
         assert results == [Held(), Held()]
 
-    def test_a_released_lock_is_free(self, store: Store, other: Store) -> None:
-        first, second = holder(), holder()
-        store.acquire("k", first, seconds=self.hold)
-
-        released = store.release("k", first)
-
-        assert released
-        assert other.acquire("k", second, seconds=self.hold) == Held()
-
-    def test_a_lock_cannot_be_released_by_a_different_holder(self, store: Store, other: Store) -> None:
-        store.acquire("k", holder(), seconds=self.hold)
-
-        released = other.release("k", holder())
-
-        assert not released
-        assert isinstance(other.acquire("k", holder(), seconds=self.hold), Taken)
-
-    def test_two_deliveries_of_a_job_count_as_different_lock_holders(self, store: Store) -> None:
+    @pytest.mark.parametrize("same_job", [False, True], ids=["another job", "another delivery"])
+    def test_a_lock_is_released_only_by_its_holder(self, store: Store, other: Store, same_job: bool) -> None:
         first = holder()
+        second = Holder(first.job_id, "another receipt") if same_job else holder()
         store.acquire("k", first, seconds=self.hold)
-        again = Holder(first.job_id, "another receipt")
 
-        assert isinstance(store.acquire("k", again, seconds=self.hold), Taken)
-        assert not store.release("k", again)
+        assert not other.release("k", second)
+        assert isinstance(other.acquire("k", second, seconds=self.hold), Taken)
+        assert store.release("k", first)
+        assert other.acquire("k", second, seconds=self.hold) == Held()
 
     def test_a_stale_holder_cannot_release_a_lock_after_expiry(
         self, store: Store, other: Store, advance: Advance

@@ -12,6 +12,7 @@ from ...driver.notes import LONGEST_NOTE, Note, ScheduleStep
 from ...driver.pushes import Push, Pushed
 from ...driver.stored import Sizes
 from ...errors import InvalidArgument
+from .arranging import existing
 from .support import THREADS, Advance, Contract, envelope, pop, pop_ids, push, until
 
 BAD_NOTES = [
@@ -45,9 +46,8 @@ class KeepsNotesContract(Contract):
         now = driver.write_notes([note("web-1:17", text, seconds=60.0)])
         advance(0.2)
 
-        found = second.find_note("roster", "web-1:17")
+        found = existing(second.find_note("roster", "web-1:17"))
 
-        assert found is not None
         assert (found.kind, found.key, found.text) == ("roster", "web-1:17", text)
         assert (found.at, found.until) == pytest.approx((now, now + 60.0), abs=0.01)
         assert 0.2 <= found.age < 30.0

@@ -10,6 +10,7 @@ from ...driver.operator_capabilities import Promotable
 from ...driver.pushes import Push
 from ...driver.stored import Sizes
 from ...errors import InvalidArgument
+from .arranging import reserve
 from .popping import seconds_waited
 from .support import Advance, Contract, envelope, pop, pop_ids, pop_one, push, release, room_for
 
@@ -21,8 +22,7 @@ class PromotableContract(Contract):
 
     def test_promote_makes_a_delayed_job_due_and_wakes_a_worker(self, driver: Promotable, second: Driver) -> None:
         (late,) = push(driver, due=After(1_000.0))
-        push(driver)
-        reservation = pop_one(driver)
+        reservation = reserve(driver)
         driver.settle([release(reservation, After(1_000.0))])
         assert pop(second).reservations == ()
 
@@ -32,8 +32,7 @@ class PromotableContract(Contract):
         assert sorted(pop_ids(second, amount=2)) == sorted([late, reservation.envelope.id])
 
     def test_promote_ignores_jobs_that_are_not_delayed(self, driver: Promotable, advance: Advance) -> None:
-        push(driver)
-        running = pop_one(driver)
+        running = reserve(driver)
         (ready,), (due,) = push(driver), push(driver, due=After(self.delay))
         advance(self.delay + 0.01)
 
@@ -48,8 +47,7 @@ class ClearableContract(Contract):
     capability = Clearable
 
     def test_clear_removes_only_the_waiting_jobs_of_its_queue(self, driver: Clearable) -> None:
-        push(driver)
-        reservation = pop_one(driver)
+        reservation = reserve(driver)
         push(driver, 3)
         push(driver, 2, due=After(self.delay))
         push(driver, 2, queue="other")
@@ -121,8 +119,7 @@ class PausableContract(Contract):
         assert driver.size("default") == Sizes(ready=1)
 
     def test_a_paused_queue_does_not_reclaim_leases_or_wake_workers(self, driver: Pausable, advance: Advance) -> None:
-        push(driver)
-        pop_one(driver)
+        reserve(driver)
         push(driver, due=After(self.delay))
         push(driver)
         driver.pause("default")

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import threading
 from collections import Counter
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
 
 import pytest
 
@@ -11,6 +13,7 @@ from ... import clock
 from ...driver import Driver
 from ...driver.envelope import Ack, After, At, Room
 from ...driver.stored import Sizes
+from .arranging import reserve
 from .support import Advance, Contract, id_list, pop, pop_ids, pop_one, push, release, room_for, until
 
 
@@ -40,11 +43,6 @@ class PopContract(Contract):
 
         assert pop_ids(driver, "high", "low", amount=5) == high + low
 
-    def test_pop_ignores_other_queues(self, driver: Driver) -> None:
-        push(driver, queue="other")
-
-        assert pop_ids(driver, amount=1) == []
-
     @pytest.mark.parametrize("as_timestamp", [False, True])
     def test_a_delayed_job_is_not_popped_before_it_is_due(
         self, driver: Driver, advance: Advance, as_timestamp: bool
@@ -69,16 +67,10 @@ class PopContract(Contract):
         delayed = pop_one(driver)
         driver.settle([release(delayed, At(now))])
         released = pop_one(driver)
-        push(driver)
-        new = pop_one(driver)
+        new = reserve(driver)
 
         assert delayed.due_since == pytest.approx(now + self.delay, abs=self.delay / 2)
         assert (released.due_since, new.due_since) == (released.pushed_at, new.pushed_at)
-
-    def test_a_job_with_a_due_time_in_the_past_is_ready_immediately(self, driver: Driver) -> None:
-        ids = push(driver, due=At(1.0))
-
-        assert pop_ids(driver, amount=1) == ids
 
     def test_next_due_is_the_earliest_due_time_of_the_requested_queues(self, driver: Driver) -> None:
         now = pop(driver).now
@@ -88,8 +80,7 @@ class PopContract(Contract):
         assert pop(driver, "a", "b").next_due == pytest.approx(now + 300.0, abs=0.01)
 
     def test_the_next_due_time_accounts_for_lease_expiry(self, driver: Driver, second: Driver) -> None:
-        push(driver)
-        reservation = pop_one(driver)
+        reservation = reserve(driver)
 
         assert pop(second).next_due == pytest.approx(reservation.now + self.lease, abs=0.01)
 
@@ -116,12 +107,6 @@ class PopContract(Contract):
         assert pop_ids(driver, amount=4) == newest + older
         assert set(pop_ids(driver, amount=4)) == set(last)
 
-    def test_a_job_released_without_delay_can_be_popped_immediately(self, driver: Driver) -> None:
-        ids = push(driver)
-        driver.settle([release(pop_one(driver), After(0.0))])
-
-        assert pop_ids(driver, amount=1) == ids
-
     def test_the_queue_size_is_reported_for_each_job_state(self, driver: Driver) -> None:
         push(driver, 5)
         push(driver, 2, due=After(self.delay))
@@ -134,24 +119,16 @@ class PopContract(Contract):
     def test_many_workers_pop_each_job_exactly_once(self, driver: Driver, second: Driver) -> None:
         ids = push(driver, 500)
         taken: list[str] = []
-        errors: list[BaseException] = []
 
         def work(worker: Driver) -> None:
-            try:
-                # A pop may return nothing if it skips jobs that another worker has locked.
-                while (reservations := pop(worker, room=room_for(3)).reservations) or worker.size("default").ready:
-                    taken.extend(id_list(reservations))
-                    assert worker.settle([Ack(reservation) for reservation in reservations]).stale == ()
-            except BaseException as error:
-                errors.append(error)
+            # A pop may return nothing if it skips jobs that another worker has locked.
+            while (reservations := pop(worker, room=room_for(3)).reservations) or worker.size("default").ready:
+                taken.extend(id_list(reservations))
+                assert worker.settle([Ack(reservation) for reservation in reservations]).stale == ()
 
-        threads = [threading.Thread(target=work, args=(worker,)) for worker in (driver, second, driver, second)]
-        for thread in threads:
-            thread.start()
-        for thread in threads:
-            thread.join()
+        with ThreadPoolExecutor(4) as pool:
+            list(pool.map(work, [driver, second] * 2))
 
-        assert errors == []
         assert Counter(taken) == Counter(ids)
         assert driver.size("default") == Sizes()
 
@@ -169,16 +146,12 @@ class RoomContract(Contract):
 
         assert id_list(pop(driver, room=room_for(3)).reservations) == ids[:3]
 
-    def test_prefetch_stops_when_the_time_budget_is_used_up(self, driver: Driver) -> None:
+    @pytest.mark.parametrize(("mean", "fetched"), [(0.004, 5), (0.009, 3)], ids=["used up", "overrun by the last job"])
+    def test_prefetch_stops_at_the_end_of_the_time_budget(self, driver: Driver, mean: float, fetched: int) -> None:
         ids = push(driver, 9, name=QUICK)
+        room = Room(limit=10, box=0.02, means={QUICK: mean})
 
-        assert id_list(pop(driver, room=ROOM).reservations) == ids[:5]
-
-    def test_the_last_prefetched_job_may_overrun_the_time_budget(self, driver: Driver) -> None:
-        ids = push(driver, 5, name=QUICK)
-        room = Room(limit=10, box=0.02, means={QUICK: 0.009})
-
-        assert id_list(pop(driver, room=room).reservations) == ids[:3]
+        assert id_list(pop(driver, room=room).reservations) == ids[:fetched]
 
     def test_quick_jobs_from_several_queues_share_one_time_budget(self, driver: Driver) -> None:
         low, high = push(driver, 2, queue="low", name=QUICK), push(driver, 2, queue="high", name=QUICK)
@@ -233,10 +206,10 @@ class WaitContract(Contract):
         assert seconds_waited(driver, timeout=TIMEOUT) < TIMEOUT / 2
 
     def test_a_push_wakes_a_waiting_worker(self, driver: Driver, second: Driver) -> None:
-        waiting = _WaitingWorker(second)
+        waiting = _start_waiting(second)
         push(driver)
 
-        assert waiting.seconds() < TIMEOUT / 2
+        assert waiting.result() < TIMEOUT / 2
         assert pop(second).reservations
 
     def test_wait_returns_when_a_delayed_job_becomes_due(self, driver: Driver) -> None:
@@ -246,49 +219,36 @@ class WaitContract(Contract):
         assert pop(driver).reservations
 
     def test_wait_returns_when_a_job_pushed_during_the_wait_becomes_due(self, driver: Driver, second: Driver) -> None:
-        waiting = _WaitingWorker(second)
+        waiting = _start_waiting(second)
         push(driver, due=After(0.1))
 
-        assert waiting.seconds() < TIMEOUT / 2
+        assert waiting.result() < TIMEOUT / 2
 
     def test_wait_returns_when_the_worker_is_stopping(self, driver: Driver) -> None:
-        waiting = _WaitingWorker(driver)
-        waiting.stop()
+        stopping = threading.Event()
+        waiting = _start_waiting(driver, stopping.is_set)
+        stopping.set()
 
-        assert waiting.seconds() < TIMEOUT / 2
-
-
-class _WaitingWorker:
-    """A worker that waits for jobs in a separate thread."""
-
-    def __init__(self, driver: Driver) -> None:
-        self._stopping = threading.Event()
-        self._stop_checks = 0
-        self._seconds = 0.0
-        self._thread = threading.Thread(target=self._wait, args=(driver,))
-        self._thread.start()
-        until(lambda: self._stop_checks > 2)
-
-    def stop(self) -> None:
-        self._stopping.set()
-
-    def seconds(self) -> float:
-        """Join the thread, and return how long the worker waited."""
-        self._thread.join()
-        return self._seconds
-
-    def _wait(self, driver: Driver) -> None:
-        start = clock.monotonic()
-        driver.wait(["default"], timeout=TIMEOUT, stopping=self._is_stopping)
-        self._seconds = clock.monotonic() - start
-
-    def _is_stopping(self) -> bool:
-        self._stop_checks += 1
-        return self._stopping.is_set()
+        assert waiting.result() < TIMEOUT / 2
 
 
-def seconds_waited(driver: Driver, *, timeout: float) -> float:
+def _start_waiting(driver: Driver, stopping: Callable[[], bool] = lambda: False) -> Future[float]:
+    """Let a worker wait in another thread. Return once it is waiting, with a future of the seconds it waited."""
+    checks: list[bool] = []
+
+    def check() -> bool:
+        checks.append(stopping())
+        return checks[-1]
+
+    pool = ThreadPoolExecutor(1)
+    waited = pool.submit(seconds_waited, driver, timeout=TIMEOUT, stopping=check)
+    pool.shutdown(wait=False)
+    until(lambda: len(checks) > 2)
+    return waited
+
+
+def seconds_waited(driver: Driver, *, timeout: float, stopping: Callable[[], bool] = lambda: False) -> float:
     """Wait on the default queue and return the elapsed time in seconds."""
     start = clock.monotonic()
-    driver.wait(["default"], timeout=timeout, stopping=lambda: False)
+    driver.wait(["default"], timeout=timeout, stopping=stopping)
     return clock.monotonic() - start

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+from typing import Any
+
 import pytest
 
 from ...driver import PORTION, Driver
@@ -25,21 +28,17 @@ class PushContract(Contract):
         assert (reservation.attempt, reservation.history, reservation.retry_until) == (1, (), None)
         assert reservation.pushed_at <= reservation.now
 
-    def test_a_large_body_round_trips_unchanged(self, driver: Driver) -> None:
-        sent = envelope()
-        large = type(sent)(sent.id, sent.name, sent.queue, body="~ é 漢 \U0001f600 \\ '\" %s :x ? " * 20_000)
+    @pytest.mark.parametrize(
+        "fields",
+        [{"body": "~ é 漢 \U0001f600 \\ '\" %s :x ? " * 20_000}, {"retried_from": envelope().id}],
+        ids=["a large body", "the id of the original job"],
+    )
+    def test_an_envelope_round_trips_unchanged(self, driver: Driver, fields: dict[str, Any]) -> None:
+        sent = replace(envelope(), **fields)
 
-        driver.push([Push(large)])
+        driver.push([Push(sent)])
 
-        assert pop_one(driver).envelope.body == large.body
-
-    def test_a_retried_job_stores_the_id_of_the_original_job(self, driver: Driver) -> None:
-        sent = envelope()
-        retry = type(sent)(sent.id, sent.name, sent.queue, sent.body, retried_from=envelope().id)
-
-        driver.push([Push(retry)])
-
-        assert pop_one(driver).envelope == retry
+        assert pop_one(driver).envelope == sent
 
     def test_a_relative_deadline_starts_at_the_push_and_uses_the_store_clock(self, driver: Driver) -> None:
         driver.push([Push(envelope(), retry_until=After(3_600.0))])

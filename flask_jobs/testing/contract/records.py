@@ -22,23 +22,20 @@ from ...driver import (
 from ...driver.envelope import NOW, Ack, After, Reservation, Ties
 from ...driver.pushes import BatchPush, ChainPush, Push, Role
 from ...driver.stored import StoredRecord
+from .arranging import existing
 from .support import Advance, Contract, envelope, fail, pop_one, push, release
 
 _DAY = 86_400.0
 
 
 def _claim(driver: KeepsRecords, reservation: Reservation) -> StoredRecord:
-    record = driver.claim_record(reservation)
-    assert record is not None
-    return record
+    return existing(driver.claim_record(reservation))
 
 
 def _checkpoint_next(driver: KeepsRecords, seconds: float = _DAY) -> tuple[Reservation, StoredRecord]:
     """Reserve the next job and write its record."""
     reservation = pop_one(driver)
-    record = driver.write_record(_claim(driver, reservation), '{"page":"100%"}', seconds)
-    assert record is not None
-    return reservation, record
+    return reservation, existing(driver.write_record(_claim(driver, reservation), '{"page":"100%"}', seconds))
 
 
 class KeepsRecordsContract(Contract):
@@ -69,10 +66,9 @@ class KeepsRecordsContract(Contract):
         push(driver)
         _, record = _checkpoint_next(driver)
 
-        written = driver.write_record(record, "x" * 100_000, _DAY)
+        written = existing(driver.write_record(record, "x" * 100_000, _DAY))
 
         assert driver.write_record(record, "late", _DAY) is None
-        assert written is not None
         assert driver.find_record(record.job_id) == replace(record, stamp=written.stamp, text="x" * 100_000)
 
     @pytest.mark.parametrize("create", [True, False])
@@ -81,9 +77,8 @@ class KeepsRecordsContract(Contract):
         reservation, record = _checkpoint_next(driver)
         driver.settle([release(reservation, NOW)])
 
-        claimed = driver.claim_record(pop_one(driver), create=create)
+        claimed = existing(driver.claim_record(pop_one(driver), create=create))
 
-        assert claimed is not None
         assert claimed.text == record.text
         assert driver.write_record(record, "late", _DAY) is None
 
@@ -107,9 +102,8 @@ class KeepsRecordsContract(Contract):
         driver.settle([fail(pop_one(driver))])
         ((_, last),) = driver.retry_many(ids.new_id, upto=driver.newest_failed())
 
-        moved = driver.find_record(first)
+        moved = existing(driver.find_record(first))
 
-        assert moved is not None
         assert moved == replace(record, job_id=last, stamp=moved.stamp) == driver.find_record(last)
         assert moved.stamp != record.stamp
 

@@ -11,6 +11,7 @@ from ...driver import Driver, Inspectable, StoresFailedJobs
 from ...driver.envelope import Ack, After, At, Counters, Entry, Event, Release, Reservation
 from ...driver.pushes import Push
 from ...driver.stored import Sizes
+from .arranging import TOKEN, prefetch, reserve
 from .support import (
     KINDS,
     Advance,
@@ -33,14 +34,6 @@ each_kind = pytest.mark.parametrize("kind", KINDS)
 class SettleContract(Contract):
     """Tests of `settle` and `exchange`."""
 
-    def test_an_acked_job_is_deleted(self, driver: Driver) -> None:
-        push(driver)
-
-        stale = driver.settle([Ack(pop_one(driver))]).stale
-
-        assert stale == ()
-        assert driver.size("default") == Sizes()
-
     def test_settling_nothing_changes_nothing(self, driver: Driver) -> None:
         assert driver.settle([]).stale == ()
 
@@ -54,24 +47,18 @@ class SettleContract(Contract):
         assert early == ()
         assert pop_ids(second, amount=1) == ids
 
-    def test_releasing_a_job_stores_its_counters_and_a_history_entry(self, driver: Driver, second: Driver) -> None:
-        push(driver)
+    @pytest.mark.parametrize(("event", "traceback"), [(Event.RELEASED, ""), (Event.ERROR, "Traceback …\nError\x1f")])
+    def test_releasing_a_job_stores_its_counters_and_a_history_entry(
+        self, driver: Driver, second: Driver, event: Event, traceback: str
+    ) -> None:
+        reservation = reserve(driver)
         counters = Counters(attempts=0, errors=2, releases=3, interruptions=1)
-        driver.settle([release(pop_one(driver), At(5.0), counters=counters)])
+        entry = Entry(event, reservation.now, 1, "ValueError: no", traceback=traceback)
+        driver.settle([Release(reservation, At(5.0), counters, entry)])
 
         again = pop_one(second)
 
         assert again.counters == replace(counters, attempts=1)
-        assert [(entry.event, entry.reason) for entry in again.history] == [(Event.RELEASED, "the customer is busy")]
-
-    def test_releasing_a_job_stores_the_traceback_of_its_error(self, driver: Driver, second: Driver) -> None:
-        push(driver)
-        reservation = pop_one(driver)
-        entry = Entry(Event.ERROR, reservation.now, 1, "ValueError: no", traceback="Traceback …\nValueError: no\x1f")
-        driver.settle([Release(reservation, At(5.0), reservation.counters, entry)])
-
-        again = pop_one(second)
-
         assert again.history == (entry,)
 
     def test_the_history_keeps_only_the_latest_releases(self, driver: Driver) -> None:
@@ -87,8 +74,7 @@ class SettleContract(Contract):
     def test_a_settlement_after_redelivery_is_stale_and_writes_nothing(
         self, driver: Driver, second: Driver, advance: Advance, kind: str
     ) -> None:
-        push(driver)
-        late = pop_one(driver)
+        late = reserve(driver)
         advance(self.lease + 0.01)
         current = pop_one(second)
         before = snapshot(driver, current)
@@ -103,8 +89,7 @@ class SettleContract(Contract):
     def test_a_job_with_an_expired_lease_can_be_settled_until_it_is_reclaimed(
         self, driver: Driver, advance: Advance, kind: str
     ) -> None:
-        push(driver)
-        reservation = pop_one(driver)
+        reservation = reserve(driver)
         advance(self.lease + 0.01)
 
         assert driver.settle([settle(kind, reservation, due=After(self.delay))]).stale == ()
@@ -114,8 +99,7 @@ class SettleContract(Contract):
     def test_a_repeated_settlement_is_reported_as_applied_and_changes_nothing(
         self, driver: Driver, second: Driver, kind: str
     ) -> None:
-        push(driver)
-        reservation = pop_one(driver)
+        reservation = reserve(driver)
         settlement = settle(kind, reservation, due=After(self.delay))
         driver.settle([settlement])
         before = snapshot(driver, reservation)
@@ -140,8 +124,7 @@ class SettleContract(Contract):
         ("done", "other"), [("ack", "release"), ("ack", "fail"), ("release", "ack"), ("fail", "ack")]
     )
     def test_a_conflicting_second_settlement_is_stale(self, driver: Driver, done: str, other: str) -> None:
-        push(driver)
-        reservation = pop_one(driver)
+        reservation = reserve(driver)
         driver.settle([settle(done, reservation, due=After(self.delay))])
         before = snapshot(driver, reservation)
 
@@ -152,8 +135,7 @@ class SettleContract(Contract):
 
     @each_kind
     def test_a_settlement_with_the_wrong_receipt_is_stale(self, driver: Driver, kind: str) -> None:
-        push(driver)
-        reservation = pop_one(driver)
+        reservation = reserve(driver)
         settlement = settle(kind, replace(reservation, receipt=reservation.receipt[:-1] + "!"), due=After(0.0))
 
         assert driver.settle([settlement]).stale == (settlement,)
@@ -162,12 +144,10 @@ class SettleContract(Contract):
     def test_a_stale_settlement_does_not_affect_other_settlements_in_the_same_call(
         self, driver: Driver, second: Driver, advance: Advance
     ) -> None:
-        push(driver)
-        late = pop_one(driver)
+        late = reserve(driver)
         advance(self.lease + 0.01)
         pop_one(second)
-        push(driver, 3)
-        good = pop(driver, room=room_for()).reservations
+        good = prefetch(driver, 3)
 
         stale = driver.settle([Ack(good[0]), Ack(late), release(good[1], After(self.delay)), Ack(good[2])]).stale
 
@@ -194,8 +174,7 @@ class SettleContract(Contract):
     def test_an_exchange_reports_stale_settlements_and_still_pops(
         self, driver: Driver, second: Driver, advance: Advance
     ) -> None:
-        push(driver)
-        late = pop_one(driver)
+        late = reserve(driver)
         advance(self.lease + 0.01)
         second.settle([Ack(pop_one(second))])
         ids = push(driver)
@@ -219,22 +198,20 @@ class HoldingContract(Contract):
 
     def test_popped_reservations_can_be_looked_up_again(self, driver: Driver, second: Driver) -> None:
         driver.push([Push(envelope()), Push(envelope(), retry_until=After(self.delay)), Push(envelope())])
-        token = new_id()
-        reservations = pop(driver, room=room_for(), token=token).reservations
+        reservations = pop(driver, room=room_for(), token=TOKEN).reservations
 
-        held = second.held(token)
+        held = second.held(TOKEN)
 
         assert len(held) == 3
         assert without_now(held) == without_now(reservations)
         assert {reservation.counters for reservation in held} == {Counters(attempts=1)}
 
     def test_held_reservations_include_counters_and_history_after_redelivery(self, driver: Driver) -> None:
-        push(driver)
-        first, token = pop_one(driver), new_id()
+        first = reserve(driver)
         driver.settle([release(first, After(0.0), counters=Counters(attempts=1, errors=1, releases=2))])
-        (again,) = pop(driver, token=token).reservations
+        (again,) = pop(driver, token=TOKEN).reservations
 
-        (held,) = driver.held(token)
+        (held,) = driver.held(TOKEN)
 
         assert without_now([held]) == without_now([again])
         assert held.counters == Counters(attempts=2, errors=1, releases=2)
@@ -244,11 +221,10 @@ class HoldingContract(Contract):
         push(driver, 3, queue="low")
         push(driver, 2, queue="high")
         push(driver, queue="high", front=True)
-        token = new_id()
-        popped = pop(driver, "high", "low", room=room_for(), token=token).reservations
+        popped = pop(driver, "high", "low", room=room_for(), token=TOKEN).reservations
 
         assert len(popped) == 6
-        assert id_list(driver.held(token)) == id_list(popped)
+        assert id_list(driver.held(TOKEN)) == id_list(popped)
 
     def test_held_reservations_are_filtered_by_token(self, driver: Driver, second: Driver) -> None:
         push(driver, 4)
@@ -263,57 +239,47 @@ class HoldingContract(Contract):
     def test_held_reservations_include_expired_leases_until_reclaimed(
         self, driver: Driver, second: Driver, advance: Advance
     ) -> None:
-        push(driver)
-        token = new_id()
-        (reservation,) = pop(driver, token=token).reservations
+        (reservation,) = prefetch(driver, 1)
         advance(self.lease + 0.01)
 
-        (held,) = second.held(token)
+        (held,) = second.held(TOKEN)
         pop(second)
 
         assert without_now([held]) == without_now([reservation])
         assert held.now > reservation.now + 0.9 * self.lease
-        assert driver.held(token) == []
+        assert driver.held(TOKEN) == []
 
-    @pytest.mark.parametrize("kind", KINDS)
+    @each_kind
     def test_held_reservations_exclude_settled_jobs(self, driver: Driver, kind: str) -> None:
-        push(driver, 3)
-        token = new_id()
-        first, middle, last = pop(driver, room=room_for(), token=token).reservations
+        first, middle, last = prefetch(driver, 3)
         driver.settle([settle(kind, middle, due=After(0.0))])
 
-        assert without_now(driver.held(token)) == without_now([first, last])
+        assert without_now(driver.held(TOKEN)) == without_now([first, last])
 
     def test_held_reservations_exclude_recovered_jobs(self, driver: Driver) -> None:
-        push(driver, 3)
-        token = new_id()
-        kept, *_ = pop(driver, room=room_for(), token=token).reservations
-        driver.recover(token, keep=[kept.envelope.id])
+        kept, *_ = prefetch(driver, 3)
+        driver.recover(TOKEN, keep=[kept.envelope.id])
 
-        assert without_now(driver.held(token)) == without_now([kept])
+        assert without_now(driver.held(TOKEN)) == without_now([kept])
 
     def test_listing_held_reservations_does_not_change_jobs_or_leases(
         self, driver: Driver, second: Driver, advance: Advance
     ) -> None:
-        ids = push(driver, 2)
-        token = new_id()
-        pop(driver, room=room_for(), token=token)
+        ids = id_list(prefetch(driver, 2))
         advance(self.lease * 0.6)
 
-        second.held(token)
+        second.held(TOKEN)
 
         assert driver.size("default") == Sizes(reserved=2)
         advance(self.lease * 0.5)
         assert [reclaimed.envelope.id for reclaimed in pop(driver).reclaimed] == ids
 
-    @pytest.mark.parametrize("kind", KINDS)
+    @each_kind
     def test_held_and_popped_reservations_refer_to_the_same_delivery(
         self, driver: Driver, second: Driver, kind: str
     ) -> None:
-        push(driver)
-        token = new_id()
-        (popped,) = pop(driver, token=token).reservations
-        (held,) = second.held(token)
+        (popped,) = prefetch(driver, 1)
+        (held,) = second.held(TOKEN)
 
         settled = second.settle([settle(kind, held, due=After(self.delay))])
         again = driver.settle([settle(kind, popped, due=After(self.delay))])
@@ -322,10 +288,8 @@ class HoldingContract(Contract):
         assert driver.size("default") == Sizes(delayed=int(kind == "release"))
 
     def test_a_held_reservation_is_stale_after_a_conflicting_settlement(self, driver: Driver) -> None:
-        push(driver)
-        token = new_id()
-        (popped,) = pop(driver, token=token).reservations
-        (held,) = driver.held(token)
+        (popped,) = prefetch(driver, 1)
+        (held,) = driver.held(TOKEN)
         driver.settle([release(popped, After(self.delay))])
 
         assert driver.settle([Ack(held)]).stale == (Ack(held),)

@@ -6,12 +6,14 @@ import pytest
 
 from ... import clock
 from ...driver import Clearable, Inspectable, KeepsLocks, Renewable, StoresFailedJobs
-from ...driver.envelope import Ack, After, Settlement
+from ...driver.envelope import Ack, After
 from ...driver.locks import Held, InspectableStore, Store, Taken, Turn, stored_key
 from ...worker import stopping
+from .arranging import existing, skip_unless
 from .limits import LimitContract
 from .locks import LockContract
 from .support import (
+    KINDS,
     OWNER,
     THREADS,
     Advance,
@@ -26,6 +28,7 @@ from .support import (
     pop_one,
     push,
     release,
+    settle,
 )
 
 
@@ -155,25 +158,18 @@ class KeepsLocksContract(StoreContract, Contract):
         driver.store.acquire("k", first, seconds=0)
         for _ in range(3):
             advance(0.6 * self.lease)
-            assert first.delivery is not None
-            driver.renew([first.delivery])
+            driver.renew([existing(first.delivery)])
 
         assert isinstance(second.store.acquire("k", holder(), seconds=60), Taken)
         assert driver.store.extend("k", first, seconds=0)
 
-    @pytest.mark.parametrize("ending", ["ack", "release", "fail"])
+    @pytest.mark.parametrize("ending", KINDS)
     def test_settling_a_job_releases_its_lock(self, driver: KeepsLocks, second: KeepsLocks, ending: str) -> None:
         push(driver)
         first = next_job_holder(driver)
         driver.store.acquire("k", first, seconds=0)
-        assert first.delivery is not None
-        settlements: dict[str, Settlement] = {
-            "ack": Ack(first.delivery),
-            "release": release(first.delivery, After(60.0)),
-            "fail": fail(first.delivery),
-        }
 
-        driver.settle([settlements[ending]])
+        driver.settle([settle(ending, existing(first.delivery), due=After(60.0))])
 
         assert second.store.acquire("k", holder(), seconds=60) == Held()
 
@@ -192,8 +188,7 @@ class KeepsLocksContract(StoreContract, Contract):
         held = [next_job_holder(driver) for _ in range(3)]
 
         results = [driver.store.acquire("k", one, places=2, seconds=0) for one in held]
-        assert held[1].delivery is not None
-        driver.settle([Ack(held[1].delivery)])
+        driver.settle([Ack(existing(held[1].delivery))])
 
         assert results[:2] == [Held()] * 2
         assert isinstance(results[2], Taken)
@@ -203,24 +198,19 @@ class KeepsLocksContract(StoreContract, Contract):
     def test_a_cancelled_cleared_or_failed_job_frees_its_rate_limit_slot(
         self, driver: KeepsLocks, second: KeepsLocks, advance: Advance, ending: str
     ) -> None:
-        limit = self.limit(1)
-        self.wait_for_a_window(advance)
+        limit = self.exhausted_limit(driver.store, advance)
         (job_id,) = push(driver)
-        book(driver.store, limit)
         first = book(driver.store, limit, owner=job_id)
 
         match ending:
             case "cancel":
-                if not isinstance(driver, Inspectable):
-                    pytest.skip("the driver cancels no job")
+                skip_unless(driver, Inspectable)
                 assert second.cancel(job_id)  # type: ignore[attr-defined]  # the same kind of driver
             case "clear":
-                if not isinstance(driver, Clearable):
-                    pytest.skip("the driver clears no queue")
+                skip_unless(driver, Clearable)
                 assert second.clear("default") == 1  # type: ignore[attr-defined]
             case "fail":
-                if not isinstance(driver, StoresFailedJobs):
-                    pytest.skip("the driver keeps no failed jobs")
+                skip_unless(driver, StoresFailedJobs)
                 reservation = pop_one(driver)
                 assert id_list([reservation]) == [job_id]
                 driver.settle([fail(reservation)])
@@ -232,10 +222,8 @@ class KeepsLocksContract(StoreContract, Contract):
         assert not driver.store.give_back(job_id)
 
     def test_a_released_job_keeps_its_rate_limit_slot(self, driver: KeepsLocks, advance: Advance) -> None:
-        limit = self.limit(1)
-        self.wait_for_a_window(advance)
+        limit = self.exhausted_limit(driver.store, advance)
         (job_id,) = push(driver)
-        book(driver.store, limit)
         first = book(driver.store, limit, owner=job_id)
 
         driver.settle([release(pop_one(driver), After(60.0))])

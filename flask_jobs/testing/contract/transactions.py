@@ -21,15 +21,20 @@ from ...driver import (
     Transactional,
 )
 from ...driver.envelope import NOW, Ack, After
-from ...driver.pushes import BatchPush, ChainPush, Package, Push, Pushed
+from ...driver.pushes import BatchPush, ChainPush, Push, Pushed
 from ...driver.stored import Sizes
 from ...errors import InvalidArgument
 from . import batches, chains, partitions, unique_keys
+from .arranging import skip_unless
 from .support import Contract, envelope, pop, pop_ids, pop_one, push, settle, until
 
 NOTES = sa.Table(
     "notes", sa.MetaData(), sa.Column("id", sa.Integer, primary_key=True), sa.Column("text", sa.String(50))
 )
+
+
+class _Capable(CancelsWithin, HoldsKeys, RunsChains, RunsBatches):
+    """The driver of a test that uses optional capabilities. The test is skipped if one that it needs is missing."""
 
 
 class TransactionalContract(Contract):
@@ -65,10 +70,12 @@ class TransactionalContract(Contract):
         assert before == Sizes()
         assert pop_ids(driver, amount=4) == ids
 
-    def test_jobs_are_discarded_when_the_app_rolls_back(self, driver: Transactional, app_engine: sa.Engine) -> None:
+    @pytest.mark.parametrize("has_written", [True, False])
+    def test_a_rollback_discards_jobs(self, driver: Transactional, app_engine: sa.Engine, has_written: bool) -> None:
         sent = Push(envelope())
         with app_engine.connect() as connection:
-            connection.execute(sa.insert(NOTES).values(text="never"))
+            if has_written:
+                connection.execute(sa.insert(NOTES).values(text="never"))
             driver.push_within(connection, [sent])
             connection.rollback()
             notes = connection.execute(sa.select(sa.func.count()).select_from(NOTES)).scalar()
@@ -80,8 +87,7 @@ class TransactionalContract(Contract):
     def test_the_jobs_of_a_partition_run_in_order_after_the_apps_commit(
         self, driver: Transactional, app_engine: sa.Engine
     ) -> None:
-        if not isinstance(driver, RunsPartitions):
-            pytest.skip("The driver has no partitions.")
+        skip_unless(driver, RunsPartitions)
         sent = [partitions.partitioned() for _ in range(4)]
         driver.push(sent[:1])
         running = pop_one(driver)
@@ -108,15 +114,6 @@ class TransactionalContract(Contract):
 
         with app_engine.connect() as connection:
             assert connection.execute(sa.select(sa.func.count()).select_from(NOTES)).scalar() == 2
-
-    def test_a_transaction_with_only_a_push_can_be_rolled_back(
-        self, driver: Transactional, app_engine: sa.Engine
-    ) -> None:
-        with app_engine.connect() as connection:
-            driver.push_within(connection, [Push(envelope())])
-            connection.rollback()
-
-        assert driver.size("default") == Sizes()
 
     def test_duplicate_ids_are_reported_in_a_transaction(self, driver: Transactional, app_engine: sa.Engine) -> None:
         known, new = Push(envelope()), Push(envelope())
@@ -153,41 +150,39 @@ class TransactionalContract(Contract):
         assert driver.size("default") == Sizes()
 
     def test_chains_and_batches_become_visible_in_order_on_commit(
-        self, driver: Transactional, app_engine: sa.Engine
+        self, driver: _Capable, app_engine: sa.Engine
     ) -> None:
-        chain, batch, alone = _chain_for(driver), _batch_for(driver), Push(envelope())
+        chain, batch, alone = *_workflows(driver), Push(envelope())
         with app_engine.connect() as connection:
             connection.execute(sa.insert(NOTES).values(text="with the jobs"))
             results = driver.push_within(connection, [alone, chain, batch])
-            before = (driver.size("default"), _stored(driver, chain), _stored(driver, batch))
+            before = (driver.size("default"), driver.chain(chain.id), driver.batch(batch.id))
             connection.commit()
 
-        assert before == (Sizes(), False, False)
+        assert before == (Sizes(), None, None)
         pushed = [alone, chain.links[0], *batch.members]
         assert results == [Pushed(push.envelope.id) for push in pushed]
-        assert (_stored(driver, chain), _stored(driver, batch)) == (True, True)
+        assert None not in (driver.chain(chain.id), driver.batch(batch.id))
         assert pop_ids(driver, amount=5) == [push.envelope.id for push in pushed]
 
-    def test_rolled_back_chains_and_batches_can_be_pushed_again(
-        self, driver: Transactional, app_engine: sa.Engine
-    ) -> None:
-        chain, batch = _chain_for(driver), _batch_for(driver)
+    def test_rolled_back_chains_and_batches_can_be_pushed_again(self, driver: _Capable, app_engine: sa.Engine) -> None:
+        chain, batch = _workflows(driver)
         with app_engine.connect() as connection:
             driver.push_within(connection, [chain, batch])
             connection.rollback()
-        after = (driver.size("default"), _stored(driver, chain), _stored(driver, batch))
+        after = (driver.size("default"), driver.chain(chain.id), driver.batch(batch.id))
 
         with app_engine.begin() as connection:
             results = driver.push_within(connection, [chain, batch])
 
-        assert after == (Sizes(), False, False)
+        assert after == (Sizes(), None, None)
         assert [result.stored for result in results] == [True] * 4
         assert driver.settle([Ack(pop_one(driver))]).followed[0].envelope == chain.links[1].envelope
 
     def test_duplicate_chains_and_batches_are_reported_within_a_transaction(
         self, driver: Transactional, app_engine: sa.Engine
     ) -> None:
-        chain, batch = _chain_for(driver), _batch_for(driver)
+        chain, batch = _workflows(driver)
         with app_engine.begin() as connection:
             driver.push_within(connection, [chain, batch])
 
@@ -218,15 +213,14 @@ class TransactionalContract(Contract):
     def test_an_empty_batch_within_a_transaction_finishes_on_commit(
         self, driver: Transactional, app_engine: sa.Engine
     ) -> None:
-        batch = _batch_for(driver, size=0)
+        skip_unless(driver, RunsBatches)
         with app_engine.begin() as connection:
-            driver.push_within(connection, [batch])
+            driver.push_within(connection, [batches.batch(0)])
 
         assert driver.size("callbacks") == Sizes(ready=2)
 
-    def test_a_unique_key_is_acquired_only_on_commit(self, driver: Transactional, app_engine: sa.Engine) -> None:
-        if not isinstance(driver, HoldsKeys):
-            pytest.skip("The driver holds no unique keys.")
+    def test_a_unique_key_is_acquired_only_on_commit(self, driver: _Capable, app_engine: sa.Engine) -> None:
+        skip_unless(driver, HoldsKeys)
         never, first, again = unique_keys.keyed(), unique_keys.keyed(), unique_keys.keyed()
         with app_engine.connect() as connection:
             driver.push_within(connection, [never])
@@ -246,8 +240,7 @@ class TransactionalContract(Contract):
     def test_a_duplicate_unique_key_does_not_abort_the_apps_transaction(
         self, driver: Transactional, app_engine: sa.Engine
     ) -> None:
-        if not isinstance(driver, HoldsKeys):
-            pytest.skip("The driver holds no unique keys.")
+        skip_unless(driver, HoldsKeys)
         holder = unique_keys.keyed()
         driver.push([holder])
 
@@ -263,8 +256,7 @@ class TransactionalContract(Contract):
     def test_transactions_that_acquire_keys_in_opposite_order_do_not_deadlock(
         self, driver: Transactional, app_engine: sa.Engine
     ) -> None:
-        if not isinstance(driver, HoldsKeys):
-            pytest.skip("The driver holds no unique keys.")
+        skip_unless(driver, HoldsKeys)
         rounds, both_ready, results = 5, threading.Barrier(2), []
 
         def commit(pushes: Sequence[Push]) -> list[Pushed]:
@@ -284,8 +276,7 @@ class TransactionalContract(Contract):
     def test_jobs_with_unique_keys_keep_their_order_within_a_transaction(
         self, driver: Transactional, app_engine: sa.Engine
     ) -> None:
-        if not isinstance(driver, HoldsKeys):
-            pytest.skip("The driver holds no unique keys.")
+        skip_unless(driver, HoldsKeys)
         pushes = [unique_keys.keyed(word) for word in ("m", "z", "a", "k")]
         pushes.insert(2, Push(envelope()))
         with app_engine.begin() as connection:
@@ -337,23 +328,22 @@ class CancelsWithinContract(TransactionalContract):
         assert driver.settle([Ack(reservation)]).stale == ()
 
     def test_cancellation_updates_unique_keys_chains_and_batches_on_commit(
-        self, driver: CancelsWithin, app_engine: sa.Engine
+        self, driver: _Capable, app_engine: sa.Engine
     ) -> None:
-        if not isinstance(driver, HoldsKeys):
-            pytest.skip("The driver holds no unique keys.")
-        chain, batch, keyed = _chain_for(driver), _batch_for(driver, size=1), unique_keys.keyed()
+        skip_unless(driver, HoldsKeys)
+        chain, batch, keyed = *_workflows(driver, members=1), unique_keys.keyed()
         with _read_committed(app_engine).begin() as connection:
             # The transaction's snapshot may begin before the following jobs are stored.
             connection.execute(sa.select(NOTES)).all()
             driver.push([keyed])
-            _push(driver, chain)
-            _push(driver, batch)
+            driver.push_chain(chain)
+            driver.push_batch(batch)
             ids = [push.envelope.id for push in (keyed, chain.links[0], *batch.members)]
             results = driver.cancel_within(connection, ids)
 
         assert results == [True] * 3
         assert driver.holder(unique_keys.digest(keyed)) is None
-        assert not _stored(driver, chain)
+        assert driver.chain(chain.id) is None
         assert driver.size("default") == Sizes()
         assert driver.size("callbacks") == Sizes(ready=2)
 
@@ -368,35 +358,10 @@ def _repeatable_read(engine: sa.Engine) -> sa.Engine:
     return engine.execution_options(isolation_level="REPEATABLE READ") if engine.name == "postgresql" else engine
 
 
-def _chain_for(driver: Driver) -> ChainPush:
-    if not isinstance(driver, RunsChains):
-        pytest.skip("The driver runs no chains.")
-    return chains.chain(2)
-
-
-def _batch_for(driver: Driver, *, size: int = 3) -> BatchPush:
-    if not isinstance(driver, RunsBatches):
-        pytest.skip("The driver runs no batches.")
-    return batches.batch(size)
-
-
-def _push(driver: Driver, package: Package) -> None:
-    match package:
-        case ChainPush() if isinstance(driver, RunsChains):
-            driver.push_chain(package)
-        case BatchPush() if isinstance(driver, RunsBatches):
-            driver.push_batch(package)
-
-
-def _stored(driver: Driver, package: Package) -> bool:
-    """Return whether the chain or batch is visible outside the transaction."""
-    match package:
-        case ChainPush(id=id_):
-            return isinstance(driver, RunsChains) and driver.chain(id_) is not None
-        case BatchPush(id=id_):
-            return isinstance(driver, RunsBatches) and driver.batch(id_) is not None
-        case _:
-            raise AssertionError("a single job is found by popping")
+def _workflows(driver: Driver, *, members: int = 3) -> tuple[ChainPush, BatchPush]:
+    """Build a chain and a batch, or skip the test if the driver cannot run them."""
+    skip_unless(driver, RunsChains, RunsBatches)
+    return chains.chain(2), batches.batch(members)
 
 
 class KeepsTablesContract(Contract):

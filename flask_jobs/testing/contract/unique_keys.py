@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import pytest
 
 from ..._internal.ids import new_id
@@ -9,6 +11,7 @@ from ...driver import Clearable, Driver, HoldsKeys, Inspectable, StoresFailedJob
 from ...driver.envelope import Ack, After, Key, Ties
 from ...driver.pushes import Push, Pushed
 from ...errors import KeyHeld
+from .arranging import TOKEN, existing
 from .support import Advance, Contract, envelope, fail, pop, pop_one, release, room_for, without_now
 
 
@@ -20,9 +23,13 @@ def keyed(text: str = "invoice:7", *, until_processing: bool = False, seconds: f
 
 def digest(push: Push) -> str:
     """Return the digest of the job's unique key."""
-    assert push.envelope.ties is not None
-    assert push.envelope.ties.key is not None
-    return push.envelope.ties.key.digest
+    return existing(existing(push.envelope.ties).key).digest
+
+
+def _push_keyed(driver: Driver, **options: Any) -> Push:
+    push = keyed(**options)
+    driver.push([push])
+    return push
 
 
 class HoldsKeysContract(Contract):
@@ -30,14 +37,8 @@ class HoldsKeysContract(Contract):
 
     capability = HoldsKeys
 
-    @pytest.fixture
-    def keys(self, driver: Driver) -> HoldsKeys:
-        """The driver, typed as `HoldsKeys`."""
-        assert isinstance(driver, HoldsKeys)
-        return driver
-
     def test_a_push_with_a_duplicate_key_stores_nothing_and_reports_the_holder(
-        self, driver: Driver, second: Driver, keys: HoldsKeys
+        self, driver: HoldsKeys, second: Driver
     ) -> None:
         first, again, other = keyed(), keyed(), keyed("invoice:8")
 
@@ -48,20 +49,19 @@ class HoldsKeysContract(Contract):
             Pushed(again.envelope.id, stored=False, holder=first.envelope.id),
             Pushed(other.envelope.id),
         ]
-        assert keys.holder(digest(first)) == first.envelope.id
+        assert driver.holder(digest(first)) == first.envelope.id
         assert driver.size("default").ready == 2
 
-    def test_acking_a_held_reservation_releases_its_unique_key(self, driver: Driver, keys: HoldsKeys) -> None:
-        job, token = keyed(seconds=self.lease), new_id()
-        driver.push([job])
-        popped = pop(driver, token=token).reservations
+    def test_acking_a_held_reservation_releases_its_unique_key(self, driver: HoldsKeys) -> None:
+        job = _push_keyed(driver, seconds=self.lease)
+        popped = pop(driver, token=TOKEN).reservations
 
-        held = driver.held(token)
+        held = driver.held(TOKEN)
         driver.settle([Ack(reservation) for reservation in held])
 
         assert without_now(held) == without_now(popped)
         assert [reservation.envelope for reservation in held] == [job.envelope]
-        assert keys.holder(digest(job)) is None
+        assert driver.holder(digest(job)) is None
 
     def test_duplicate_keys_within_one_push_are_detected(self, driver: Driver) -> None:
         first, again = keyed(), keyed()
@@ -82,69 +82,63 @@ class HoldsKeysContract(Contract):
         assert [result.stored for result in results] == [True, True]
 
     def test_a_repeated_push_does_not_conflict_with_its_own_key(self, driver: Driver) -> None:
-        push = keyed()
-        driver.push([push])
+        push = _push_keyed(driver)
 
         assert driver.push([push]) == [Pushed(push.envelope.id, stored=False)]
 
     def test_the_key_is_held_while_the_job_is_queued_running_or_released(
-        self, driver: Driver, keys: HoldsKeys, advance: Advance
+        self, driver: HoldsKeys, advance: Advance
     ) -> None:
-        push = keyed()
-        driver.push([push])
-        held = [keys.holder(digest(push))]
+        push = _push_keyed(driver)
+        held = [driver.holder(digest(push))]
         reservation = pop_one(driver)
-        held.append(keys.holder(digest(push)))
+        held.append(driver.holder(digest(push)))
         driver.settle([release(reservation, After(self.delay))])
-        held.append(keys.holder(digest(push)))
+        held.append(driver.holder(digest(push)))
         advance(self.delay + 0.01)
         again = pop_one(driver)
-        held.append(keys.holder(digest(push)))
+        held.append(driver.holder(digest(push)))
 
         assert held == [push.envelope.id] * 4
         assert again.envelope == push.envelope
 
     @pytest.mark.parametrize("kind", ["ack", "skip", "fail"])
-    def test_finishing_a_job_releases_its_key(self, driver: Driver, keys: HoldsKeys, kind: str) -> None:
-        push, following = keyed(), keyed()
-        driver.push([push])
+    def test_finishing_a_job_releases_its_key(self, driver: HoldsKeys, kind: str) -> None:
+        push, following = _push_keyed(driver), keyed()
         reservation = pop_one(driver)
 
         end = fail(reservation) if kind == "fail" else Ack(reservation, skipped=kind == "skip")
         driver.settle([end])
 
-        assert keys.holder(digest(push)) is None
+        assert driver.holder(digest(push)) is None
         assert driver.push([following]) == [Pushed(following.envelope.id)]
 
-    def test_jobs_settled_in_one_call_release_their_keys(self, driver: Driver, keys: HoldsKeys) -> None:
+    def test_jobs_settled_in_one_call_release_their_keys(self, driver: HoldsKeys) -> None:
         pushes = [keyed(f"invoice:{number}") for number in range(3)]
         driver.push([pushes[0], Push(envelope()), *pushes[1:]])
         reservations = pop(driver, room=room_for()).reservations
 
         driver.exchange([Ack(reservation) for reservation in reservations], ["default"], new_id(), room_for())
 
-        assert [keys.holder(digest(push)) for push in pushes] == [None, None, None]
+        assert [driver.holder(digest(push)) for push in pushes] == [None, None, None]
 
-    def test_a_stale_ack_does_not_release_the_key(
-        self, driver: Driver, second: Driver, keys: HoldsKeys, advance: Advance
+    def test_an_expired_lease_and_its_stale_ack_do_not_release_the_key(
+        self, driver: HoldsKeys, second: Driver, advance: Advance
     ) -> None:
-        push = keyed()
-        driver.push([push])
+        push = _push_keyed(driver)
         late = pop_one(driver)
         advance(self.lease + 0.01)
+        after_expiry = driver.holder(digest(push))
         current = pop_one(second)
 
         stale = driver.settle([Ack(late)]).stale
 
         assert stale == (Ack(late),)
-        assert keys.holder(digest(push)) == push.envelope.id
+        assert after_expiry == driver.holder(digest(push)) == current.envelope.id == push.envelope.id
         assert second.settle([Ack(current)]).stale == ()
 
-    def test_a_stale_holder_cannot_release_a_key_after_expiry(
-        self, driver: Driver, keys: HoldsKeys, advance: Advance
-    ) -> None:
-        first, following = keyed(seconds=self.delay), keyed()
-        driver.push([first])
+    def test_a_stale_holder_cannot_release_a_key_after_expiry(self, driver: HoldsKeys, advance: Advance) -> None:
+        first, following = _push_keyed(driver, seconds=self.delay), keyed()
         advance(self.delay + 0.01)
 
         results = driver.push([following])
@@ -153,16 +147,14 @@ class HoldsKeysContract(Contract):
 
         assert results == [Pushed(following.envelope.id)]
         assert reservation.envelope.id == first.envelope.id
-        assert keys.holder(digest(first)) == following.envelope.id
+        assert driver.holder(digest(first)) == following.envelope.id
 
-    def test_a_key_released_when_processing_starts_is_not_reacquired(
-        self, driver: Driver, keys: HoldsKeys, advance: Advance
-    ) -> None:
+    def test_a_key_released_when_processing_starts_is_not_reacquired(self, driver: HoldsKeys, advance: Advance) -> None:
         first, following, third = keyed(until_processing=True), keyed(), keyed()
         driver.push([first])
         reservation = pop_one(driver)
 
-        released = keys.give_back_key(reservation)
+        released = driver.give_back_key(reservation)
         results = driver.push([following])
         driver.settle([release(reservation, After(0.0))])
         advance(0.01)
@@ -171,17 +163,16 @@ class HoldsKeysContract(Contract):
         assert results == [Pushed(following.envelope.id)]
         assert driver.push([third]) == [Pushed(third.envelope.id, stored=False, holder=following.envelope.id)]
 
-    def test_a_stale_delivery_cannot_release_the_key(self, driver: Driver, keys: HoldsKeys, advance: Advance) -> None:
-        push = keyed(until_processing=True)
-        driver.push([push])
+    def test_a_stale_delivery_cannot_release_the_key(self, driver: HoldsKeys, advance: Advance) -> None:
+        push = _push_keyed(driver, until_processing=True)
         late = pop_one(driver)
         advance(self.lease + 0.01)
         pop(driver)
 
-        assert not keys.give_back_key(late)
-        assert keys.holder(digest(push)) == push.envelope.id
+        assert not driver.give_back_key(late)
+        assert driver.holder(digest(push)) == push.envelope.id
 
-    def test_a_cancelled_or_cleared_job_releases_its_key(self, driver: Driver, keys: HoldsKeys) -> None:
+    def test_a_cancelled_or_cleared_job_releases_its_key(self, driver: HoldsKeys) -> None:
         if not isinstance(driver, Inspectable) or not isinstance(driver, Clearable):
             pytest.skip("The driver offers nothing to operators.")
         first, following = keyed(), keyed("invoice:8")
@@ -190,24 +181,12 @@ class HoldsKeysContract(Contract):
         assert driver.cancel(first.envelope.id)
         assert driver.clear("default") == 1
 
-        assert [keys.holder(digest(push)) for push in (first, following)] == [None, None]
+        assert [driver.holder(digest(push)) for push in (first, following)] == [None, None]
 
-    def test_lease_expiry_does_not_release_the_key(self, driver: Driver, keys: HoldsKeys, advance: Advance) -> None:
-        push = keyed()
-        driver.push([push])
-        pop(driver)
-        advance(self.lease + 0.01)
-
-        assert keys.holder(digest(push)) == push.envelope.id
-        assert pop_one(driver).envelope.id == push.envelope.id
-
-    def test_a_failed_job_is_retried_only_if_its_unique_key_can_be_reacquired(
-        self, driver: Driver, keys: HoldsKeys
-    ) -> None:
+    def test_a_failed_job_is_retried_only_if_its_unique_key_can_be_reacquired(self, driver: HoldsKeys) -> None:
         if not isinstance(driver, StoresFailedJobs):
             pytest.skip("The driver keeps no failed jobs.")
-        push, other = keyed(), keyed()
-        driver.push([push])
+        push, other = _push_keyed(driver), keyed()
         driver.settle([fail(pop_one(driver))])
         driver.push([other])
 
@@ -219,9 +198,9 @@ class HoldsKeysContract(Contract):
         assert driver.count_failed() == 1
         driver.settle([Ack(pop_one(driver))])
         assert driver.retry(push.envelope.id, again := new_id())
-        assert keys.holder(digest(push)) == again
+        assert driver.holder(digest(push)) == again
 
-    def test_only_one_of_two_failed_jobs_with_the_same_key_is_retried(self, driver: Driver, keys: HoldsKeys) -> None:
+    def test_only_one_of_two_failed_jobs_with_the_same_key_is_retried(self, driver: HoldsKeys) -> None:
         if not isinstance(driver, StoresFailedJobs):
             pytest.skip("The driver keeps no failed jobs.")
         for _ in range(2):
