@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Sequence
-from functools import partial
 
 import click
 
@@ -13,7 +12,7 @@ from ..dispatch.results import Options
 from ..driver import KeepsLocks, KeepsTables
 from ..errors import ConnectionLost, JobsError, StoreRefused
 from ..operations.jobs.browsing import group_new_failures
-from ..operations.jobs.fields import job_class, load_model, make_job
+from ..operations.jobs.fields import job_class, make_job
 from ..operations.notes.audit_log import Action, record_action
 from ..operations.notes.control_commands import broadcast_restart
 from ..registry.options import read_option
@@ -62,8 +61,7 @@ def dispatch(
         raise click.UsageError(f"Got unexpected arguments ({' '.join(extra)}). Write fields as {form}")
     state = current_state()
     cls = job_class(state.registry, name)
-    load = partial(load_model, state.registry, lambda: state.sessions.current())
-    job = make_job(cls, name, read_fields(pairs, json_fields, load))
+    job = make_job(cls, name, read_fields(state, pairs, json_fields))
     target = CommandTarget.of(connection or read_option(job, "connection"))
     target.warn_of_misspelling(queue)
     # The command never commits, so a job deferred until commit would never be pushed.

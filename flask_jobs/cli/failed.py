@@ -27,7 +27,6 @@ from ..operations.jobs.browsing import failed_jobs, read_causes, resolve_cause
 from ..operations.jobs.bulk import forget_selected, once, retry_selected
 from ..operations.jobs.checkpoints import discarding_checkpoints
 from ..operations.jobs.edit import retry_edited
-from ..operations.jobs.fields import load_model
 from ..operations.jobs.selection import Selection, select_failed
 from ..serializer.metadata import named
 from . import lookup, output, parameters
@@ -89,20 +88,19 @@ def failed(
         return
     cause = resolve_cause(store, cause)
     target.warn_of_misspelling(queue)
-    convert = documents.failed_job if as_json else partial(_row, now=clock.now())
-    found = failed_jobs(store, queue=queue, name=name, cause=cause, before=before, limit=limit, convert=convert)
+    read = partial(failed_jobs, store, queue=queue, name=name, cause=cause, before=before, limit=limit)
     if as_json:
-        show_json_with({"connection": target.name}, "failed", found)
+        show_json_with({"connection": target.name}, "failed", read(convert=documents.failed_job))
         return
-    rows = list(found)
+    rows = list(read(convert=partial(_row, now=clock.now())))
     if not rows:
         say("No failed jobs.")
         return
-    show_table(("ID", "Job", "Failed", "Error"), [tuple(row.values())[:-1] for row in rows])
+    show_table(("ID", "Job", "Failed", "Error"), [cells for cells, _ in rows])
     if is_terminal(sys.stdout):
         say("See what happened with `flask jobs explain ID`, and run a job again with `flask jobs retry ID`.")
     if len(rows) == limit:
-        say(f"For more: --before {rows[-1]['position']}")
+        say(f"For more: --before {rows[-1][1]}")
 
 
 def _show_causes(target: CommandTarget, limit: int, *, as_json: bool) -> None:
@@ -187,10 +185,12 @@ def retry(
                 stack.enter_context(discarding_checkpoints(store, job_id))
         run = RetryRun(target, store, interruption, why)
         if has_changes:
-            load = partial(load_model, target.state.registry, lambda: target.state.sessions.current())
-            retried_ids = run.retry_edited(ids[0], read_fields(pairs, json_fields, load))
+            retried_ids = run.retry_edited(ids[0], read_fields(target.state, pairs, json_fields))
+        elif is_bulk:
+            selection = select_failed(store, queue=queue, name=name, cause=cause, spread=spread or 0.0)
+            retried_ids = run.retry_selection(selection)
         else:
-            retried_ids = run.retry_all(queue, name, cause, spread or 0.0) if is_bulk else run.retry_ids(ids)
+            retried_ids = run.retry_ids(ids)
         show_retried(run, retried_ids, is_bulk=is_bulk, as_json=as_json)
     for reason in run.result.reasons.values():
         print_error(reason)
@@ -266,11 +266,7 @@ def flush(
 
 def flush_failed(target: CommandTarget, selection: Selection, interruption: Interruption) -> int:
     """Delete the selected failed jobs in chunks and return the count. Jobs that fail in the meantime are kept."""
-
-    def should_continue(done: int) -> bool:
-        progress(f"{format_job_count(done, 'failed')} deleted")
-        return interruption.allows_next_step()
-
+    should_continue = interruption.with_progress("deleted", "failed")
     count = forget_selected(target, selection, should_continue=should_continue, by=target.operator).done
     if (
         selection.older_than is not None
@@ -316,17 +312,12 @@ class RetryRun:
         if job is None:
             self.result.unknown.append(raw_id)
             return
-        by, why = target.operator, self.why
         try:
-            new_id = retry_edited(target, job, fields, by=by, why=why)
+            new_id = retry_edited(target, job, fields, by=target.operator, why=self.why)
         except KeyHeld as error:
             self.result.keep(job.envelope.id, str(error))
         else:
             yield job.envelope.id, new_id
-
-    def retry_all(self, queue: str | None, name: str | None, cause: str | None, spread: float) -> Iterator[IdPair]:
-        """Retry all matching jobs that failed before this call, in chunks, oldest first."""
-        return self.retry_selection(select_failed(self.store, queue=queue, name=name, cause=cause, spread=spread))
 
     def retry_selection(self, selection: Selection) -> Iterator[IdPair]:
         """Retry the selected jobs in chunks."""
@@ -383,14 +374,9 @@ def _selection(age: float | None, queue: str | None, cause: str | None) -> str:
     return jobs if cause is None else f"{jobs} with the cause {cause}"
 
 
-def _row(job: FailedJob, now: float) -> dict[str, Any]:
-    return {
-        "id": job.envelope.id,
-        "name": named(job.envelope),
-        "failed": relative(job.failed_at, now),
-        "error": _error_text(job.error),
-        "position": job.position,
-    }
+def _row(job: FailedJob, now: float) -> tuple[tuple[str, ...], int]:
+    """Return the cells of the job's table row, and its position."""
+    return (job.envelope.id, named(job.envelope), relative(job.failed_at, now), _error_text(job.error)), job.position
 
 
 def _error_text(error: ErrorRecord) -> str:

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 
 import click
 
-from ..operations.jobs.fields import FieldText
+from ..app_state import AppState
+from ..operations.jobs.fields import FieldText, load_model
 
 
-def read_fields(pairs: Sequence[str], json_fields: str | None, load: Callable[[str], object]) -> dict[str, object]:
-    """Parse a job's fields. `load` resolves ``@model:key`` references. Plain values are converted by `make_job`."""
+def read_fields(state: AppState, pairs: Sequence[str], json_fields: str | None) -> dict[str, object]:
+    """Parse a job's fields, and load ``@model:key`` references. Plain values are converted by `make_job`."""
     fields = {} if json_fields is None else _json_object(json_fields)
     for pair in pairs:
         name, equals, value = pair.partition("=")
@@ -19,7 +20,7 @@ def read_fields(pairs: Sequence[str], json_fields: str | None, load: Callable[[s
             raise click.BadParameter(f"{pair!r} does not have the form KEY=VALUE.", param_hint="--field")
         if name in fields:
             raise click.BadParameter(f"The field {name!r} is given twice.", param_hint="--field")
-        fields[name] = load(value) if value.startswith("@") else FieldText(value)
+        fields[name] = load_model(state, value) if value.startswith("@") else FieldText(value)
     return fields
 
 

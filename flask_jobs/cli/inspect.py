@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import asdict
 from functools import partial
-from typing import Any, assert_never
+from typing import Any
 
 import click
 
 from .. import clock
 from ..driver import Inspectable
 from ..driver.envelope import Hook, Ties
-from ..driver.stored import FailedJob, State, StoredBatch, StoredChain, StoredJob, StoredRecord
+from ..driver.stored import FailedJob, StoredBatch, StoredChain, StoredJob, StoredRecord
 from ..driver.validation import normalized_id
 from ..operations import documents
 from ..operations.formatting import relative
@@ -44,9 +45,7 @@ class _StateChoice(click.Choice):  # type: ignore[type-arg]  # click 8.1 has no 
 
 _STATES = _StateChoice([*documents.STATES.values(), documents.FINISHED])
 
-
-def _state(word: str | None) -> State | None:
-    return next((state for state, name in documents.STATES.items() if name == word), None)
+_HOOKS = {Hook.PENDING: "has not run yet", Hook.RAN: "has run", Hook.RAISED: "raised an error"}
 
 
 @jobs_cli.command("list")
@@ -68,7 +67,8 @@ def list_jobs(
         return
     queues = driver.queues() if queue is None else [queue]
     convert = partial(_document if as_json else _row, commands=read_commands(driver))
-    found = stored_jobs(driver, queues, state=_state(state), after=after, limit=limit, convert=convert)
+    wanted = documents.STATES_BY_NAME.get(state or "")
+    found = stored_jobs(driver, queues, state=wanted, after=after, limit=limit, convert=convert)
     if as_json:
         show_json_with({"connection": target.name}, "jobs", found)
         return
@@ -201,7 +201,7 @@ def _job_facts(target: CommandTarget, job: AnyJob, now: float) -> Iterator[tuple
     if (tick := tick_of(job.envelope)) is not None:
         yield "schedule", f"{tick.schedule}, for {iso(tick.at)}"
     yield "state", documents.state_text(job, now, find_stop_request(target.driver, job))
-    yield from documents.counters(job.counters).items()
+    yield from asdict(job.counters).items()
     for name, timestamp in documents.timestamps(job).items():
         if timestamp is not None:
             yield name, f"{iso(timestamp)} ({relative(timestamp, now)})"
@@ -231,27 +231,14 @@ def _tie_facts(ties: Ties, chain: StoredChain | None) -> Iterator[tuple[str, obj
 def _result_facts(job: AnyJob) -> Iterator[tuple[str, object]]:
     """Yield the `failed()` hook status and error causes of a failed job, or the progress of a stored job."""
     if isinstance(job, FailedJob):
-        if (hook := _hook(job.hook)) is not None:
-            yield "failed()", hook
+        if job.hook is not Hook.NONE:
+            yield "failed()", _HOOKS[job.hook]
         for cause in job.error.causes:
             yield "cause", cause
     elif job.progress is not None:
         progress = job.progress
         total = "" if progress.total is None else f" of {progress.total:g}"
         yield "progress", f"{progress.done:g}{total} {progress.message}".rstrip()
-
-
-def _hook(hook: Hook) -> str | None:
-    match hook:
-        case Hook.PENDING:
-            return "has not run yet"
-        case Hook.RAN:
-            return "has run"
-        case Hook.RAISED:
-            return "raised an error"
-        case Hook.NONE:
-            return None
-    assert_never(hook)
 
 
 def _field_facts(description: Description) -> Iterator[tuple[str, object]]:

@@ -10,12 +10,12 @@ from typing import NoReturn
 import click
 
 from .. import clock
-from ..driver import PORTION, Inspectable, RunsBatches, RunsChains, StoresFailedJobs
+from ..driver import PORTION, Inspectable, RunsBatches, StoresFailedJobs
 from ..driver.stored import State, StoredBatch, StoredChain, StoredRecord
 from ..driver.validation import did_you_mean, normalized_id, split_short_id
 from ..operations.jobs.browsing import AnyJob, failed_jobs, stored_jobs
 from ..operations.jobs.explain import explain_unknown
-from ..operations.jobs.lookup import find_record, find_stored_job, first_newer, id_of_retry, trace_job
+from ..operations.jobs.lookup import find_record, find_stored_job, find_workflow, first_newer, id_of_retry, trace_job
 from ..operations.notes.finished import EndedJob, ended_at, find_finished, finished_jobs
 from ..operations.schedules import read_schedules
 from . import output
@@ -46,8 +46,7 @@ def find(target: CommandTarget, raw_id: str) -> Found:
     if id_ is None:
         _exit_with_unknown(target, raw_id, None)
     driver = target.require(Inspectable)
-    found: Found | str | None
-    found = find_job(target, id_) or _find_chain(target, id_) or _find_batch(target, id_) or trace_job(driver, id_)
+    found: Found | str | None = find_job(target, id_) or find_workflow(driver, id_) or trace_job(driver, id_)
     if isinstance(found, str):
         found = find_job(target, found) or find_finished(driver, found) or find_record(driver, found)
     return found or find_record(driver, id_) or _exit_with_unknown(target, raw_id, id_)
@@ -100,13 +99,7 @@ def stored_ids(target: CommandTarget, prefix: str) -> Iterator[str]:
         for queue in driver.queues():
             # A prefix sorts before all ids that start with it.
             rows = stored_jobs(
-                driver,
-                [queue],
-                state=None,
-                after=prefix,
-                limit=sys.maxsize,
-                convert=lambda job: {"id": job.envelope.id},
-                page=100,
+                driver, [queue], after=prefix, limit=sys.maxsize, convert=lambda job: {"id": job.envelope.id}, page=100
             )
             yield from takewhile(lambda id_: id_.startswith(prefix), (row["id"] for row in rows))
 
@@ -116,9 +109,7 @@ def failed_ids(target: CommandTarget, prefix: str) -> Iterator[str]:
     store = target.driver
     if not isinstance(store, StoresFailedJobs):
         return
-    ids = failed_jobs(
-        store, queue=None, name=None, before=None, limit=_SEARCHED_FAILED_JOBS, convert=lambda job: job.envelope.id
-    )
+    ids = failed_jobs(store, limit=_SEARCHED_FAILED_JOBS, convert=lambda job: job.envelope.id)
     for count, job_id in enumerate(ids, start=1):
         yield job_id
         if count == _SEARCHED_FAILED_JOBS:
@@ -137,17 +128,9 @@ def batch_ids(target: CommandTarget, prefix: str) -> Iterator[str]:
         yield from (batch.id for batch in target.driver.batches(before=f"{prefix}g", limit=PORTION))
 
 
-def _find_chain(target: CommandTarget, id_: str) -> StoredChain | None:
-    return target.driver.chain(id_) if isinstance(target.driver, RunsChains) else None
-
-
-def _find_batch(target: CommandTarget, id_: str) -> StoredBatch | None:
-    return target.driver.batch(id_) if isinstance(target.driver, RunsBatches) else None
-
-
 def _exit_with_unknown(target: CommandTarget, raw_id: str, id_: str | None) -> NoReturn:
     if id_ is None:
-        near = _nearest_schedule(target, raw_id)
+        near = did_you_mean(raw_id, [schedule.name for schedule in read_schedules(target)], kind="the schedule ")
         print_error(f"{raw_id!r} is neither an id nor a schedule on connection {target.name!r}.{near}")
     else:
         ended = ended_at(target.driver, id_)
@@ -155,11 +138,6 @@ def _exit_with_unknown(target: CommandTarget, raw_id: str, id_: str | None) -> N
         known = explain_unknown(ended, clock.now())
         print_error(f"There is no job {raw_id!r} on connection {target.name!r}: {known}.{hint}")
     raise click.exceptions.Exit(output.ERROR)
-
-
-def _nearest_schedule(target: CommandTarget, raw_id: str) -> str:
-    names = [schedule.name for schedule in read_schedules(target)]
-    return did_you_mean(raw_id, names, kind="the schedule ")
 
 
 def _is_catch_of(job: AnyJob, chain_id: str) -> bool:

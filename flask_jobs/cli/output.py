@@ -10,13 +10,14 @@ import sys
 import textwrap
 import threading
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from types import FrameType, TracebackType
+from types import FrameType
 from typing import TYPE_CHECKING, Any, TextIO
 
 import click
 
+from ..operations.formatting import format_job_count as format_job_count
 from ..operations.formatting import iso as iso
 from ..operations.formatting import plain as plain
 from ..operations.jobs.actions import ActionResult
@@ -30,9 +31,6 @@ OK = 0
 
 ERROR = 1
 """The command partly failed because of an unknown id, a rejected action or a library error. The rest was completed."""
-
-USAGE = 2
-"""The command line is invalid; the command did nothing."""
 
 STORE_UNAVAILABLE = StopReason.STORE_UNAVAILABLE.exit_code
 """A worker exited because the store was unavailable for too long."""
@@ -98,11 +96,6 @@ def confirm(what: str, *, force: bool) -> bool:
 def confirm_deletion(jobs: str, *, force: bool) -> bool:
     """Confirm the deletion of these jobs. The prompt warns that later jobs in their chains are deleted too."""
     return confirm(f"delete {jobs}, and the later jobs of any chain this ends", force=force)
-
-
-def format_job_count(count: int, kind: str = "") -> str:
-    """Format a job count: ``1 failed job``, ``1,200 jobs``."""
-    return " ".join(filter(None, (f"{count:,}", kind, "job" if count == 1 else "jobs")))
 
 
 def show_json(document: Row) -> None:
@@ -263,14 +256,21 @@ class Interruption:
         self._has_started = True
         return not self.requested
 
+    def with_progress(self, verb: str, kind: str = "") -> Callable[[int], bool]:
+        """Return a `should_continue` callback for a bulk action, which prints how many jobs are done."""
+
+        def should_continue(done: int) -> bool:
+            progress(f"{format_job_count(done, kind)} {verb}")
+            return self.allows_next_step()
+
+        return should_continue
+
     def __enter__(self) -> Interruption:
         if self._handles_sigint:
             self._previous = signal.signal(signal.SIGINT, self._on_interrupt)
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *exception: object) -> None:
         if self._handles_sigint:
             signal.signal(signal.SIGINT, self._previous)
 

@@ -204,11 +204,8 @@ def _opened(path: str) -> Iterator[BinaryIO]:
     with open(path, "rb") as file:
         is_compressed = file.read(2) == _GZIP
         file.seek(0)
-        if is_compressed:
-            with gzip.open(file) as decompressed:
-                yield cast("BinaryIO", decompressed)
-        else:
-            yield file
+        with gzip.open(file) if is_compressed else file as log:
+            yield cast("BinaryIO", log)
 
 
 def _records_in(file: BinaryIO) -> Iterator[tuple[int, str]]:

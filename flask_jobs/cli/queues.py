@@ -13,7 +13,7 @@ from ..driver.validation import normalized_id
 from ..operations.jobs.actions import IN_PARTITION, cancel_jobs, pause_queue, promote_jobs, resume_queue
 from ..operations.jobs.bulk import cancel_selected
 from ..operations.jobs.search import queue_typo_hint
-from ..operations.jobs.selection import Selection, select_waiting
+from ..operations.jobs.selection import select_waiting
 from . import lookup, output, parameters
 from .group import jobs_cli
 from .output import (
@@ -25,7 +25,6 @@ from .output import (
     format_job_count,
     json_option,
     print_error,
-    progress,
     say,
     show_json,
     why_option,
@@ -59,8 +58,11 @@ def clear(
             selections = []
     with Interruption() as interruption:
         cleared = dict.fromkeys(names, 0)
+        should_continue = interruption.with_progress("deleted")
         for selection in selections:
-            cleared[selection.queue or ""] = _clear(target, selection, interruption)
+            if not interruption.requested:
+                rest = cancel_selected(target, selection, should_continue=should_continue, by=target.operator)
+                cleared[selection.queue or ""] = rest.done
     if as_json:
         each = [{"queue": queue, "cleared": count} for queue, count in cleared.items()]
         document = {"connection": target.name, "queue": ",".join(cleared), "cleared": sum(cleared.values())}
@@ -166,15 +168,3 @@ def _waiting_job(driver: Inspectable, raw_id: str, report: RemovalReport) -> Sto
 
 def _named(queues: Sequence[str]) -> str:
     return f"{'queue' if len(queues) == 1 else 'queues'} {', '.join(map(repr, queues))}"
-
-
-def _clear(target: CommandTarget, selection: Selection, interruption: Interruption) -> int:
-    """Delete the selected jobs in chunks and return the count."""
-
-    def should_continue(done: int) -> bool:
-        progress(f"{format_job_count(done)} deleted")
-        return interruption.allows_next_step()
-
-    if interruption.requested:
-        return 0
-    return cancel_selected(target, selection, should_continue=should_continue, by=target.operator).done

@@ -19,7 +19,7 @@ from ..operations.jobs.selection import Selection
 from ..operations.notes.kinds import store_time
 from . import output, parameters
 from .group import jobs_cli
-from .output import Interruption, exit_with, format_job_count, json_option, progress, say, show_json, show_table
+from .output import Interruption, exit_with, format_job_count, json_option, say, show_json, show_table
 from .target import CommandTarget, connection_option
 
 
@@ -71,11 +71,8 @@ def _row(one: Retry | RetryCause) -> tuple[str, ...]:
 
 
 def _run_now(target: CommandTarget, selection: Selection, *, as_json: bool) -> None:
-    def should_continue(done: int) -> bool:
-        progress(f"{format_job_count(done)} queued to run now")
-        return interruption.allows_next_step()
-
     with Interruption() as interruption:
+        should_continue = interruption.with_progress("queued to run now")
         done = promote_selected(target, selection, should_continue=should_continue, by=target.operator).done
     if as_json:
         show_json({"connection": target.name, "promoted": done, "interrupted": interruption.requested})

@@ -6,6 +6,7 @@ import os
 import signal
 import sys
 import threading
+from contextlib import ExitStack
 from types import FrameType
 from typing import Any
 
@@ -38,26 +39,14 @@ class StoppableCommand(click.Command):
     def invoke(self, ctx: click.Context) -> Any:
         """Load the application and run the command."""
         # Replace the streams before loading the application, because log handlers keep references to them.
-        with resilient_streams() as watch:
+        with resilient_streams() as watch, ExitStack() as handlers:
             ctx.meta[_WATCH_OUTPUTS] = watch
-            return self._invoke(ctx)
-
-    def _invoke(self, ctx: click.Context) -> Any:
-        if VARIABLE in os.environ or threading.current_thread() is not threading.main_thread():
-            return self._load_and_invoke(ctx)
-        # Skip SIGINT, for which Python already installs a handler.
-        previous = {
-            number: install_handler(number, _exit) for number in handled_stop_signals() if number != signal.SIGINT
-        }
-        try:
-            return self._load_and_invoke(ctx)
-        finally:
-            for number, handler in previous.items():
-                restore_handler(number, handler)
-
-    def _load_and_invoke(self, ctx: click.Context) -> Any:
-        defer_to_app_command(ctx)
-        return super().invoke(ctx)
+            if VARIABLE not in os.environ and threading.current_thread() is threading.main_thread():
+                # Skip SIGINT, for which Python already installs a handler.
+                for number in set(handled_stop_signals()) - {signal.SIGINT}:
+                    handlers.callback(restore_handler, number, install_handler(number, _exit))
+            defer_to_app_command(ctx)
+            return super().invoke(ctx)
 
 
 def watch_outputs(context: click.Context) -> None:

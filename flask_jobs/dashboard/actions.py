@@ -13,7 +13,7 @@ from .._internal import log
 from ..driver import Inspectable, KeepsNotes, RunsBatches, StoresFailedJobs, validation
 from ..errors import InvalidArgument
 from ..operations import schedules
-from ..operations.formatting import duration, plain
+from ..operations.formatting import duration, format_job_count, plain
 from ..operations.jobs import actions
 from ..operations.jobs.actions import (
     ActionResult,
@@ -82,7 +82,7 @@ def retry_with_changes(current: DashboardRequest) -> Response:
         return current.finish(
             {"error": "No such failed job."}, "This job has already been retried or deleted.", "failures"
         )
-    load = partial(load_model, current.state.registry, current.state.sessions.current)
+    load = partial(load_model, current.state)
     shown = editable(current.state.serializer.open_fields(job.envelope))
     fields: dict[str, object] = {
         name: load(text) if text.startswith("@") else FieldText(text) for name, text in _fields(_FIELD).items() if text
@@ -335,9 +335,9 @@ def _chunk_response(current: DashboardRequest, rest: Selection, past: str, actio
     """Respond after one chunk of a bulk action. If jobs remain, return a page that submits the next chunk."""
     document = {"done": rest.done, "total": rest.total, "selection": None if rest.is_over else str(rest)}
     when = f" Start times are spread over {duration(rest.spread)}." if rest.spread else ""
-    message = f"{_jobs(rest.done)} {past}.{when}"
+    message = f"{format_job_count(rest.done)} {past}.{when}"
     if rest.is_over:
-        _log(current, f"{past} {_jobs(rest.done)}")
+        _log(current, f"{past} {format_job_count(rest.done)}")
         return current.finish(document, message, back, q=rest.text or None)
     return current.show("portion.html", document, rest=rest, past=past, action=action, back=back)
 
@@ -361,16 +361,12 @@ def _report(current: DashboardRequest, verb: str, result: ActionResult, *, kept:
         listed = ", ".join(result.done[:_MAX_LISTED_IDS])
         more = f" and {len(result.done) - _MAX_LISTED_IDS} more" if len(result.done) > _MAX_LISTED_IDS else ""
         _log(current, f"{verb} {listed}{more}")
-    parts = [f"{_jobs(len(result.done))} {verb}."] if result.done else []
+    parts = [f"{format_job_count(len(result.done))} {verb}."] if result.done else []
     if result.kept:
-        parts.append(f"{_jobs(len(result.kept))} {kept}.")
+        parts.append(f"{format_job_count(len(result.kept))} {kept}.")
     if result.unknown:
-        parts.append(f"{_jobs(len(result.unknown))} not found: already retried, deleted or finished.")
+        parts.append(f"{format_job_count(len(result.unknown))} not found: already retried, deleted or finished.")
     return " ".join(parts)
-
-
-def _jobs(count: int) -> str:
-    return f"{count:,} {'job' if count == 1 else 'jobs'}"
 
 
 def _log(current: DashboardRequest, what: str) -> None:

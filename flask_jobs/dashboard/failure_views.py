@@ -133,5 +133,5 @@ def failed_rows(
             "document": current.redact(documents.failed_job(job)),
         }
 
-    rows = failed_jobs(store, queue=search.queue, name=None, cause=cause, before=before, limit=limit, convert=row)
+    rows = failed_jobs(store, queue=search.queue, cause=cause, before=before, limit=limit, convert=row)
     return takewhile(lambda row: not search.is_over(row["failed_at"]), rows)

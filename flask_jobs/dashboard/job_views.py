@@ -12,11 +12,11 @@ from flask import Response, request
 
 from .. import clock
 from .._internal.redaction import HIDDEN
-from ..driver import Inspectable, RunsBatches, RunsChains, StoresFailedJobs
+from ..driver import Inspectable, RunsBatches, StoresFailedJobs
 from ..driver.causes import cause_of, place_of
 from ..driver.envelope import Entry, Envelope, Event
 from ..driver.operator_capabilities import FindsStoppedPartitions, ListsInOrder, Promotable, RemembersEnds
-from ..driver.stored import FailedJob, State, StoredJob
+from ..driver.stored import FailedJob, State, StoredBatch, StoredChain, StoredJob
 from ..driver.validation import normalized_id, split_short_id
 from ..errors import InvalidArgument
 from ..operations import documents
@@ -25,7 +25,7 @@ from ..operations.jobs.browsing import SEARCHED_JOBS, AnyJob, Page, first_matche
 from ..operations.jobs.checkpoints import summarize_record
 from ..operations.jobs.edit import position_lost_by_editing
 from ..operations.jobs.explain import batch_state, explain_batch_state, explain_finished, happened
-from ..operations.jobs.lookup import chain_of, find_stored_job, report_on, trace_job
+from ..operations.jobs.lookup import chain_of, find_stored_job, find_workflow, report_on, trace_job
 from ..operations.jobs.retries import latest_error
 from ..operations.jobs.search import Search
 from ..operations.jobs.selection import Selection, select_failed_of_batch
@@ -45,8 +45,6 @@ _NEEDS_KEEP_FIELDS = "Searching finished jobs by argument or tag requires the ke
 # Maps each operator action that removes a job from the store to its past tense.
 _REMOVING_ACTIONS = {"retry": "retried", "forget": "deleted", "cancel": "cancelled"}
 
-_STATES = {name: state for state, name in documents.STATES.items()}
-
 
 def jobs(current: DashboardRequest) -> Response:
     """List waiting and running jobs. A search for a full id redirects to its job, chain or batch."""
@@ -55,7 +53,7 @@ def jobs(current: DashboardRequest) -> Response:
         return Response(status=303, headers={"Location": url})
     if request.args.get("state") == documents.FINISHED:
         return _finished(current, text)
-    search, state = current.search(text), _STATES.get(request.args.get("state", ""))
+    search, state = current.search(text), documents.STATES_BY_NAME.get(request.args.get("state", ""))
     queues = driver.queues() if search.queue is None else [search.queue]
     now = clock.now()
 
@@ -319,9 +317,9 @@ def url_for_id(current: DashboardRequest, driver: Inspectable, text: str) -> str
     if (id_ := normalized_id(text)) is None:
         return None
     as_json = request.args.get("json")
-    if find_stored_job(driver, id_) is None:
-        if isinstance(driver, RunsChains) and (chain := driver.chain(id_)) is not None:
+    match find_stored_job(driver, id_) or find_workflow(driver, id_):
+        case StoredChain() as chain:
             return link("job", job_id=chain.job_id, json=as_json)
-        if isinstance(driver, RunsBatches) and driver.batch(id_) is not None:
+        case StoredBatch():
             return link("batch", batch_id=id_, json=as_json)
     return link("job", job_id=id_, json=as_json)  # this page also handles unknown ids

@@ -16,7 +16,7 @@ from markupsafe import Markup, escape
 
 from .. import clock
 from ..operations.findings import Finding
-from ..operations.formatting import duration, iso, plain, relative, short
+from ..operations.formatting import duration, format_job_count, iso, plain, relative, short
 from .fields import as_text
 
 ZONE_COOKIE = "flask_jobs_zone"
@@ -131,7 +131,7 @@ def _environment() -> Environment:
     )
     environment.globals.update(link=link, here=here, asset=asset, next_step=next_step)
     environment.globals.update(moment=moment, exact=exact, duration=duration, short_time=short, as_text=as_text)
-    environment.filters.update(code=_with_code, count="{:,}".format, short=_short_id, jobs=_jobs)
+    environment.filters.update(code=_with_code, count="{:,}".format, short=_short_id, jobs=format_job_count)
     return environment
 
 
@@ -148,7 +148,3 @@ def _with_code(text: str) -> Markup:
 
 def _short_id(job_id: str) -> str:
     return f"{job_id[:8]}…{job_id[-6:]}" if len(job_id) == 36 else job_id
-
-
-def _jobs(count: int) -> str:
-    return f"{count:,} {'job' if count == 1 else 'jobs'}"

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import asdict
 from typing import Any
 
 from ..driver.causes import place_of
-from ..driver.envelope import Counters, Entry, Envelope, Event, Progress, Ties
+from ..driver.envelope import Entry, Envelope, Event, Ties
 from ..driver.stored import FailedJob, FailureCause, State, StoredBatch, StoredChain, StoredJob
 from ..execution.attempt_log import OUTCOMES
 from ..execution.stop_requests import StopRequest
@@ -26,6 +27,8 @@ from .schedules import ScheduleStatus
 STATES = {State.READY: "ready", State.DELAYED: "delayed", State.RESERVED: "running", State.WAITING: "waiting"}
 """The display names of the states. A job reserved by a worker counts as running."""
 
+STATES_BY_NAME = {name: state for state, name in STATES.items()}
+
 FINISHED = "finished"
 """The state of a job that finished without an error."""
 
@@ -37,7 +40,7 @@ def stored_job(job: StoredJob) -> dict[str, Any]:
         **{name: iso(timestamp) for name, timestamp in timestamps(job).items()},
         "retried_from": job.envelope.retried_from,
         **ties(job.envelope.ties),
-        "progress": _progress(job.progress),
+        "progress": job.progress and asdict(job.progress),
     }
 
 
@@ -253,16 +256,6 @@ def ties(held: Ties | None) -> dict[str, object]:
     return {**(key or {}), **(chain or {}), **(batch or {}), **(partition or {})}
 
 
-def counters(counted: Counters) -> dict[str, int]:
-    """Serialize a job's counters."""
-    return {
-        "attempts": counted.attempts,
-        "errors": counted.errors,
-        "releases": counted.releases,
-        "interruptions": counted.interruptions,
-    }
-
-
 def timestamps(job: StoredJob | FailedJob) -> dict[str, float | None]:
     """Return a job's timestamps, keyed by name."""
     if isinstance(job, FailedJob):
@@ -282,7 +275,8 @@ def state_text(job: StoredJob | FailedJob, now: float, stop: StopRequest | None 
     if stop is not None:
         return f"stopping, as requested by {stop.by}"
     if job.leased_until is not None:
-        return f"{STATES[job.state]}, lease {_end(job.leased_until, now)}"
+        verb = "ended" if job.leased_until <= now else "ends"
+        return f"{STATES[job.state]}, lease {verb} {relative(job.leased_until, now)}"
     if job.state in (State.RESERVED, State.WAITING):
         return STATES[job.state]
     if job.due is not None and job.due > now:
@@ -305,12 +299,8 @@ def _summary(job: StoredJob | FailedJob) -> dict[str, Any]:
         **({} if tick is None else {"schedule": tick.schedule, "scheduled_for": iso(tick.at)}),
         "queue": job.envelope.queue,
         "state": _state(job),
-        **counters(job.counters),
+        **asdict(job.counters),
     }
-
-
-def _end(timestamp: float, now: float) -> str:
-    return f"{'ended' if timestamp <= now else 'ends'} {relative(timestamp, now)}"
 
 
 def _waiting_link(envelope: Envelope) -> dict[str, str]:
@@ -319,10 +309,6 @@ def _waiting_link(envelope: Envelope) -> dict[str, str]:
 
 def _state(job: StoredJob | FailedJob) -> str:
     return "failed" if isinstance(job, FailedJob) else STATES[job.state]
-
-
-def _progress(progress: Progress | None) -> dict[str, Any] | None:
-    return None if progress is None else {"done": progress.done, "total": progress.total, "message": progress.message}
 
 
 def _entry(entry: Entry) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""Formats durations, timestamps and untrusted text for display."""
+"""Formats durations, counts, timestamps and untrusted text for display."""
 
 from __future__ import annotations
 
@@ -32,6 +32,11 @@ def duration(seconds: float) -> str:
     if round(seconds / 3600) < 48:
         return f"{round(seconds / 3600)} h"
     return f"{round(seconds / 86_400):,} d"
+
+
+def format_job_count(count: int, kind: str = "") -> str:
+    """Format a job count: ``1 failed job``, ``1,200 jobs``."""
+    return " ".join(filter(None, (f"{count:,}", kind, "job" if count == 1 else "jobs")))
 
 
 def iso(timestamp: float | None) -> str | None:

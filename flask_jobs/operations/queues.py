@@ -14,7 +14,7 @@ from ..driver.stored import Sizes, State, StoredJob
 from .findings import Finding
 from .formatting import duration
 from .notes.audit_log import Action, latest_pauses
-from .notes.heartbeats import SupervisorReport, read_heartbeats, served
+from .notes.heartbeats import SupervisorReport, served
 from .notes.kinds import store_time
 from .notes.queue_sizes import QueueRates, measure_queues
 from .notes.stats import OTHERS, Stats
@@ -188,11 +188,6 @@ def active_queues(minutes: Mapping[float, Stats]) -> set[str]:
 def served_queues(supervisors: Sequence[SupervisorReport]) -> set[str]:
     """Return the queues that these supervisors serve, ignoring unresponsive and draining supervisors."""
     return {queue for report in supervisors if not (report.is_silent or report.is_draining) for queue in report.queues}
-
-
-def similar_served_queue(driver: Driver, queue: str) -> str | None:
-    """Suggest a correction for a possibly misspelt queue name, choosing among the queues that have workers."""
-    return similar_queue(queue, served_queues(read_heartbeats(driver)))
 
 
 def similar_queue(queue: str, known: Collection[str]) -> str | None:

@@ -18,7 +18,7 @@ from ...driver.stored import State, StoredJob
 from ...errors import InvalidArgument, KeyHeld
 from ...execution.stop_requests import was_released
 from ..formatting import duration
-from ..notes.audit_log import Action, record_action, subject_of
+from ..notes.audit_log import Action, record_action
 from ..notes.control_commands import request_stops
 
 RUNS = "The job is running."
@@ -32,7 +32,7 @@ IN_PARTITION = "The job is waiting for another one in its partition."
 class ActionResult:
     """The job ids of an action, grouped by outcome. `kept` jobs were left unchanged, and `reasons` says why.
 
-    After a retry, `new_ids` holds the new id of each job in `done`. Pass an instance to an action to get partial
+    After a retry, `new_ids` holds the new id of each job in `done`. Pass an instance to `retry_jobs` to get partial
     results even if the action raises.
     """
 
@@ -76,18 +76,12 @@ def retry_jobs(
 
 
 def forget_jobs(
-    bound: BoundConnection,
-    ids: Iterable[str],
-    *,
-    by: str | None = None,
-    why: str = "",
-    result: ActionResult | None = None,
-    in_bulk: bool = False,
+    bound: BoundConnection, ids: Iterable[str], *, by: str | None = None, in_bulk: bool = False
 ) -> ActionResult:
     """Delete failed jobs. With `in_bulk`, the `then` callbacks of their batches never run."""
     driver, events = bound.require(StoresFailedJobs), bound.events
     delete = driver.flush_job if in_bulk else driver.forget
-    with _audited(driver, "forget", by, why, result) as report:
+    with _audited(driver, "forget", by) as report:
         for job_id in _valid(ids, report):
             job = driver.find_failed(job_id)
             if job is not None and delete(job_id):
@@ -98,17 +92,10 @@ def forget_jobs(
     return report
 
 
-def cancel_jobs(
-    bound: BoundConnection,
-    ids: Iterable[str],
-    *,
-    by: str | None = None,
-    why: str = "",
-    result: ActionResult | None = None,
-) -> ActionResult:
+def cancel_jobs(bound: BoundConnection, ids: Iterable[str], *, by: str | None = None) -> ActionResult:
     """Delete waiting jobs."""
     driver, events = bound.require(Inspectable), bound.events
-    with _audited(driver, "cancel", by, why, result) as report:
+    with _audited(driver, "cancel", by) as report:
         for job_id, job in _stored(driver, ids, report):
             if driver.cancel(job_id):
                 events.removed(job, reason="cancelled")
@@ -120,12 +107,12 @@ def cancel_jobs(
     return report
 
 
-def promote_jobs(bound: BoundConnection, ids: Iterable[str], *, by: str | None = None, why: str = "") -> ActionResult:
+def promote_jobs(bound: BoundConnection, ids: Iterable[str], *, by: str | None = None) -> ActionResult:
     """Make delayed jobs due immediately. A job that is already due counts as done."""
     driver = bound.require(Inspectable)
     promotable = bound.require(Promotable, "run delayed jobs at once")
     events = bound.events.of_connection
-    with _audited(driver, "run-now", by, why) as report:
+    with _audited(driver, "run-now", by) as report:
         for job_id, job in _stored(driver, ids, report):
             if job.state is State.RESERVED:
                 report.keep(job_id, RUNS)
@@ -181,7 +168,7 @@ def pause_queue(
         record_action(driver, Action(by, "pause", f"queue {queue}{span}", why=why))
 
 
-def resume_queue(bound: BoundConnection, queue: str, *, by: str | None = None, why: str = "") -> bool:
+def resume_queue(bound: BoundConnection, queue: str, *, by: str | None = None) -> bool:
     """Resume a queue, and return whether it was paused."""
     driver = bound.require(Pausable)
     was_paused = driver.resume(queue)
@@ -189,13 +176,13 @@ def resume_queue(bound: BoundConnection, queue: str, *, by: str | None = None, w
         bound.events.of_connection.resumed(queue)
     if by is not None:
         refused = "" if was_paused else "The queue was not paused."
-        record_action(driver, Action(by, "resume", f"queue {queue}", why=why, refused=refused))
+        record_action(driver, Action(by, "resume", f"queue {queue}", refused=refused))
     return was_paused
 
 
 @contextmanager
 def _audited(
-    driver: Driver, what: str, by: str | None, why: str, result: ActionResult | None = None
+    driver: Driver, what: str, by: str | None, why: str = "", result: ActionResult | None = None
 ) -> Iterator[ActionResult]:
     """Yield a result to fill in, and write it to the audit log even if the block raises."""
     report = ActionResult() if result is None else result
@@ -204,7 +191,8 @@ def _audited(
     finally:
         if by is not None and (ids := report.done or report.kept):
             refused = "" if report.done else report.reasons[ids[0]]
-            action = Action(by, what, subject_of(ids), len(report.done), tuple(ids), why, refused)
+            subject = f"job {ids[0]}" if len(ids) == 1 else "jobs"
+            action = Action(by, what, subject, len(report.done), tuple(ids), why, refused)
             record_action(driver, replace(action, new_ids=tuple(report.new_ids)))
 
 

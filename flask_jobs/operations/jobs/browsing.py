@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import heapq
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -41,7 +41,7 @@ def stored_jobs(
     driver: Inspectable,
     queues: Sequence[str],
     *,
-    state: State | None,
+    state: State | None = None,
     after: str | None,
     limit: int,
     convert: Callable[[StoredJob], dict[str, Any]],
@@ -52,9 +52,22 @@ def stored_jobs(
     `convert` must return a dict that has an "id" key. It must omit the job's body, to keep memory use bounded.
     """
     if state is None and len(queues) > 1 and isinstance(driver, ListsAllJobs):
-        return _jobs_by_id(driver, set(queues), after, limit, convert)
-    each = [_jobs_of_queue(driver, queue, state, after, convert, page) for queue in queues]
-    return islice(heapq.merge(*each, key=itemgetter("id")), limit)
+        wanted = set(queues)  # a corrupt job may have an invalid queue name
+
+        def read(after: str | None, size: int) -> list[tuple[str | None, StoredJob]]:
+            return [(job.envelope.id, job) for job in driver.all_jobs(after=after, limit=size)]
+
+        return _read_growing(read, after, limit, lambda _, job: convert(job) if job.envelope.queue in wanted else None)
+
+    def read_queue(queue: str, after: str | None) -> Iterator[dict[str, Any]]:
+        while True:
+            rows = [convert(job) for job in driver.jobs(queue, state=state, after=after, limit=page)]
+            yield from rows
+            if len(rows) < page:
+                return
+            after = rows[-1]["id"]
+
+    return islice(heapq.merge(*(read_queue(queue, after) for queue in queues), key=itemgetter("id")), limit)
 
 
 def listed_jobs(
@@ -93,9 +106,9 @@ def listed_jobs(
 def failed_jobs(
     driver: StoresFailedJobs,
     *,
-    queue: str | None,
-    name: str | None,
-    before: int | None,
+    queue: str | None = None,
+    name: str | None = None,
+    before: int | None = None,
     limit: int,
     convert: Callable[[FailedJob], T],
     cause: str | None = None,
@@ -137,36 +150,6 @@ def _read_growing(
 
 def _length(job: AnyJob) -> int:
     return len(job.envelope.body) + (len(job.error.traceback) if isinstance(job, FailedJob) else 0)
-
-
-def _jobs_of_queue(
-    driver: Inspectable,
-    queue: str,
-    state: State | None,
-    after: str | None,
-    convert: Callable[[StoredJob], dict[str, Any]],
-    size: int,
-) -> Iterator[dict[str, Any]]:
-    while True:
-        page = [convert(job) for job in driver.jobs(queue, state=state, after=after, limit=size)]
-        yield from page
-        if len(page) < size:
-            return
-        after = page[-1]["id"]
-
-
-def _jobs_by_id(
-    driver: ListsAllJobs,
-    queues: Collection[str],
-    after: str | None,
-    limit: int,
-    convert: Callable[[StoredJob], dict[str, Any]],
-) -> Iterator[dict[str, Any]]:
-    def read(after: str | None, size: int) -> list[tuple[str | None, StoredJob]]:
-        return [(job.envelope.id, job) for job in driver.all_jobs(after=after, limit=size)]
-
-    # A corrupt job may have an invalid queue name.
-    return _read_growing(read, after, limit, lambda _, job: convert(job) if job.envelope.queue in queues else None)
 
 
 SEARCHED_JOBS = 5_000

@@ -92,11 +92,10 @@ def forget_selected(
     *,
     should_continue: ShouldContinue | None = None,
     by: str | None = None,
-    why: str = "",
 ) -> Selection:
     """Delete selected failed jobs, and return the remaining selection."""
     driver = bound.require(StoresFailedJobs)
-    action = Action(by or "", "forget", selection.in_words("failed"), why=why)
+    action = Action(by or "", "forget", selection.in_words("failed"))
 
     def flush(current: Selection) -> Selection:
         age = (current.older_than or 0.0) + max(0.0, store_time(driver) - current.asked_at)
@@ -130,7 +129,6 @@ def cancel_selected(
     *,
     should_continue: ShouldContinue | None = None,
     by: str | None = None,
-    why: str = "",
 ) -> Selection:
     """Delete the selected waiting jobs, and return the remaining selection.
 
@@ -138,7 +136,7 @@ def cancel_selected(
     `total` jobs regardless of when they were dispatched.
     """
     driver = bound.driver
-    action, events = Action(by or "", "cancel", selection.in_words("waiting"), why=why), bound.events
+    action, events = Action(by or "", "cancel", selection.in_words("waiting")), bound.events
 
     def clear(current: Selection) -> Selection:
         assert isinstance(driver, Clearable)
@@ -279,7 +277,7 @@ def _next_waiting(
     queues = selected_queues(driver, selection.queue)
     page, after = selection.page if len(queues) == 1 else PAGE, selection.after or None
     limit = max(page, _MIN_SCANNED)
-    read = list(stored_jobs(driver, queues, state=None, after=after, limit=limit, convert=row, page=page))
+    read = list(stored_jobs(driver, queues, after=after, limit=limit, convert=row, page=page))
     if not read:
         return replace(selection, is_over=True), []
     rest = replace(selection, after=read[-1]["id"], page=_next_page(read), is_over=len(read) < limit)

@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from ..._internal.introspection import annotations_of, signature_of
+from ...app_state import AppState
 from ...errors import InvalidArgument, ModelNotFound, UnknownJob, UnrebuildableJob
 from ...job import Job, TaskJob, attributes_of, rebuild
 from ...registry.registry import Registry
@@ -27,7 +28,7 @@ from ...serializer import pydantic_models
 
 if TYPE_CHECKING:
     import sqlalchemy as sa
-    from sqlalchemy.orm import Mapper, Session
+    from sqlalchemy.orm import Mapper
 
 
 def job_class(registry: Registry, name: str) -> type[Job]:
@@ -56,7 +57,7 @@ def _field_names(cls: type[Job]) -> list[str]:
     return list((cls.signature if issubclass(cls, TaskJob) else signature_of(cls)).parameters)
 
 
-def load_model(registry: Registry, session: Callable[[], Session], text: str) -> object:
+def load_model(state: AppState, text: str) -> object:
     """Load the model instance that ``@model:key`` refers to. The parts of a composite key are separated by commas."""
     name, colon, key = text.removeprefix("@").partition(":")
     if not colon:
@@ -64,10 +65,10 @@ def load_model(registry: Registry, session: Callable[[], Session], text: str) ->
             f"{text!r} does not have the form @model:key. Write text that begins with @ as JSON: '\"@...\"'."
         )
     try:
-        cls = registry.model_named(name).cls
+        cls = state.registry.model_named(name).cls
     except UnrebuildableJob as error:
         raise InvalidArgument(str(error)) from None
-    row = session().get(cls, _identity(cls, name, key))
+    row = state.sessions.current().get(cls, _identity(cls, name, key))
     if row is None:
         raise ModelNotFound(f"There is no {name} with the key {key!r}.")
     return row

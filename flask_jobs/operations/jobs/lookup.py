@@ -10,17 +10,17 @@ from typing import Any
 
 from ... import clock
 from ..._internal.ids import new_id
-from ...driver import PORTION, Driver, Inspectable, KeepsLocks, KeepsRecords, RunsChains, StoresFailedJobs
+from ...driver import PORTION, Driver, Inspectable, KeepsLocks, KeepsRecords, RunsBatches, RunsChains, StoresFailedJobs
 from ...driver.envelope import Event
-from ...driver.stored import State, StoredChain, StoredJob, StoredRecord
+from ...driver.stored import State, StoredBatch, StoredChain, StoredJob, StoredRecord
 from ...errors import ConnectionLost, StoreRefused
 from ...execution.stop_requests import StopRequest
 from ..notes.audit_log import Action, actions_on
 from ..notes.control_commands import read_commands
 from ..notes.finished import EndedJob, find_finished
-from ..notes.heartbeats import is_served
+from ..notes.heartbeats import is_served, read_heartbeats
 from ..notes.kinds import RETRIED_IDS, NoteStore
-from ..queues import read_pauses, similar_served_queue
+from ..queues import read_pauses, served_queues, similar_queue
 from .browsing import AnyJob, failed_jobs, stored_jobs
 from .explain import Explanation, explain
 
@@ -50,7 +50,7 @@ def report_on(driver: Driver, job: AnyJob) -> JobReport:
         now=clock.now(),
         pause=read_pauses(driver).get(queue),
         is_served=served,
-        similar=similar_served_queue(driver, queue) if served is False else None,
+        similar=similar_queue(queue, served_queues(read_heartbeats(driver))) if served is False else None,
         stopped_by=None if stop is None else stop.by,
     )
     # A retried job does not record when the original job was dispatched.
@@ -67,6 +67,12 @@ def find_stop_request(driver: Driver, job: AnyJob) -> StopRequest | None:
 def find_stored_job(driver: Inspectable, job_id: str) -> AnyJob | None:
     """Return the waiting, running or failed job with this id."""
     return driver.find(job_id) or (driver.find_failed(job_id) if isinstance(driver, StoresFailedJobs) else None)
+
+
+def find_workflow(driver: Driver, id_: str) -> StoredChain | StoredBatch | None:
+    """Return the chain or batch with this id."""
+    chain = driver.chain(id_) if isinstance(driver, RunsChains) else None
+    return chain or (driver.batch(id_) if isinstance(driver, RunsBatches) else None)
 
 
 def trace_job(driver: Inspectable, job_id: str) -> EndedJob | str | None:
@@ -112,10 +118,10 @@ def first_newer(driver: Inspectable, old_id: str, predicate: Callable[[AnyJob], 
     def summary(job: AnyJob) -> dict[str, Any]:
         return {"id": job.envelope.id, "is_match": predicate(job)}
 
-    newer = stored_jobs(driver, driver.queues(), state=None, after=old_id, limit=_SEARCHED_JOBS, convert=summary)
+    newer = stored_jobs(driver, driver.queues(), after=old_id, limit=_SEARCHED_JOBS, convert=summary)
     failed: Iterator[dict[str, Any]] = iter(())
     if isinstance(driver, StoresFailedJobs):
-        failed = failed_jobs(driver, queue=None, name=None, before=None, limit=_SEARCHED_JOBS, convert=summary)
+        failed = failed_jobs(driver, limit=_SEARCHED_JOBS, convert=summary)
     return next((job["id"] for jobs in (newer, failed) for job in jobs if job["is_match"]), None)
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import logging
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field, replace
 from itertools import islice
 from typing import Any
@@ -70,7 +70,7 @@ def record_action(driver: Driver, action: Action) -> None:
 def read_actions(driver: Driver, *, before: str | None = None, limit: int = 50) -> list[Action]:
     """Return a page of the log, newest first. `before` is the `key` of the last entry on the previous page."""
     store = NoteStore(driver)
-    last = None if before is None or not _is_key(before) else store.find(AUDIT_LOG, before)
+    last = store.find(AUDIT_LOG, before) if before is not None and before.isascii() and before.isprintable() else None
     if before is not None and last is None:
         raise InvalidArgument(f"The audit log has no entry {before!r} any more. Start from the newest entry.")
     notes = islice(store.scan(AUDIT_LOG, page_size=limit, before=None if last is None else (last.at, last.key)), limit)
@@ -90,15 +90,6 @@ def latest_pauses(driver: Driver) -> Mapping[str, Action]:
     oldest_first = reversed(read_actions(driver, limit=PORTION))
     pauses = [action for action in oldest_first if action.what == "pause" and action.subject.startswith("queue ")]
     return {action.subject.split()[1]: action for action in pauses}
-
-
-def subject_of(ids: Collection[str]) -> str:
-    """Return the audit log subject for an action on these jobs. For a single job, this is its id."""
-    return f"job {next(iter(ids))}" if len(ids) == 1 else "jobs"
-
-
-def _is_key(text: str) -> bool:
-    return text.isascii() and text.isprintable()
 
 
 def _parse(note: StoredNote) -> Action | None:

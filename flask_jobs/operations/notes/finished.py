@@ -156,9 +156,7 @@ def sample_jobs(finished: Sequence[EndedAttempt], limit: int, known: Counter[str
     return [attempt for *_, attempt in heapq.nsmallest(limit, ranked)]
 
 
-def finished_jobs(
-    driver: Driver, *, queue: str | None = None, name: str | None = None, after: EndedJob | None = None
-) -> Iterator[EndedJob]:
+def finished_jobs(driver: Driver, *, queue: str | None = None, after: EndedJob | None = None) -> Iterator[EndedJob]:
     """Yield finished jobs lazily, newest first. `after` is the last job of the previous page."""
     waiting: list[tuple[float, str, EndedJob]] = []
     # A note's timestamp is the end time of its last job.
@@ -169,7 +167,7 @@ def finished_jobs(
             yield heapq.heappop(waiting)[-1]
         for job in _parse(note):
             is_later = after is None or _order(job) > _order(after)
-            if is_later and queue in (None, job.queue) and name in (None, job.name):
+            if is_later and queue in (None, job.queue):
                 heapq.heappush(waiting, (*_order(job), job))
     while waiting:
         yield heapq.heappop(waiting)[-1]
