@@ -15,7 +15,7 @@ import uuid
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, NamedTuple, Protocol, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 from zoneinfo import ZoneInfo
 
 from ..errors import JobsError
@@ -57,27 +57,6 @@ class ColumnValue:
 
     def __str__(self) -> str:
         return str(self.value)
-
-
-class References(Protocol):
-    """Converts between model instances and references."""
-
-    def identify(self, value: object) -> Reference | None:
-        """Return the reference to a model instance, or None for other values.
-
-        Raises `NotRegistered` for a model without a name, `UnserializableJob` for an instance without an identity.
-        """
-
-    def load(self, references: Collection[Reference], *, stand_ins: bool = False) -> Mapping[Reference, object]:
-        """Load the referenced rows. A deleted row raises `ModelNotFound` unless `stand_ins` enables placeholders."""
-
-    def load_remaining(
-        self, references: Collection[Reference]
-    ) -> tuple[Mapping[Reference, object], Mapping[Reference, object]]:
-        """Load the rows that still exist. Each deleted row is returned as a detached instance with only its key."""
-
-    def reload(self, references: Collection[Reference]) -> Mapping[Reference, object]:
-        """Like `load`, but refresh rows that the session has already loaded."""
 
 
 LoadRows = Callable[[Collection[Reference]], Mapping[Reference, object]]
@@ -128,6 +107,13 @@ READ_ERRORS = (ValueError, TypeError, KeyError, AttributeError, ArithmeticError,
 """The errors that invalid stored values can raise, including `ArithmeticError` (numbers) and `OSError` (time zones)."""
 
 
+def expect(cls: type, raw: JSON) -> JSON:
+    """Return the stored value, or raise `TypeError` unless it has exactly this type."""
+    if type(raw) is not cls:
+        raise TypeError(f"expected {cls.__name__}")
+    return raw
+
+
 def is_plain(text: str) -> bool:
     """Whether the string survives a JSON round trip."""
     return text.isascii() or _SPLIT_SURROGATES.search(text) is None
@@ -162,24 +148,12 @@ def read_key_part(raw: JSON) -> Any:
     return SCALAR_READERS[tag](stored)
 
 
-def _read_split_text(raw: JSON) -> str:
-    return "".join(_expect(list, raw))
-
-
-def _read_int(raw: JSON) -> int:
-    return int(_expect(str, raw), 16)
-
-
 def _write_bytes(value: bytes) -> JSON:
     return base64.b64encode(value).decode("ascii")
 
 
 def _read_bytes(raw: JSON) -> bytes:
-    return base64.b64decode(_expect(str, raw), validate=True)
-
-
-def _read_date(raw: JSON) -> dt.date:
-    return dt.date.fromisoformat(_expect(str, raw))
+    return base64.b64decode(expect(str, raw), validate=True)
 
 
 def _write_time(value: dt.time | dt.datetime) -> JSON:
@@ -192,14 +166,14 @@ def _write_time(value: dt.time | dt.datetime) -> JSON:
 def _read_time(raw: JSON) -> dt.time:
     if isinstance(raw, str):
         return dt.time.fromisoformat(raw)
-    iso, fold, zone = _expect(list, raw)
+    iso, fold, zone = expect(list, raw)
     return dt.time.fromisoformat(iso).replace(fold=fold, tzinfo=_read_zone(zone))
 
 
 def _read_datetime(raw: JSON) -> dt.datetime:
     if isinstance(raw, str):
         return dt.datetime.fromisoformat(raw)
-    iso, fold, zone = _expect(list, raw)
+    iso, fold, zone = expect(list, raw)
     return dt.datetime.fromisoformat(iso).replace(fold=fold, tzinfo=_read_zone(zone))
 
 
@@ -232,7 +206,7 @@ def _read_zone(raw: JSON) -> dt.tzinfo | None:
         return None
     if isinstance(raw, str):
         return ZoneInfo(raw)
-    offset, *name = _expect(list, raw)
+    offset, *name = expect(list, raw)
     return dt.timezone(dt.timedelta(microseconds=offset), *name)
 
 
@@ -252,32 +226,18 @@ def _write_timedelta(value: dt.timedelta) -> JSON:
 
 
 def _read_timedelta(raw: JSON) -> dt.timedelta:
-    days, seconds, microseconds = _expect(list, raw)
+    days, seconds, microseconds = expect(list, raw)
     return dt.timedelta(days, seconds, microseconds)
-
-
-def _read_decimal(raw: JSON) -> decimal.Decimal:
-    return decimal.Decimal(_expect(str, raw))
-
-
-def _read_uuid(raw: JSON) -> uuid.UUID:
-    return uuid.UUID(_expect(str, raw))
-
-
-def _expect(cls: type, raw: JSON) -> JSON:
-    if type(raw) is not cls:
-        raise TypeError(f"expected {cls.__name__}")
-    return raw
 
 
 SCALAR_TYPES = (
     ScalarType("$bytes", bytes, _write_bytes, _read_bytes),
-    ScalarType("$date", dt.date, dt.date.isoformat, _read_date),
+    ScalarType("$date", dt.date, dt.date.isoformat, lambda raw: dt.date.fromisoformat(expect(str, raw))),
     ScalarType("$time", dt.time, _write_time, _read_time),
     ScalarType("$datetime", dt.datetime, _write_time, _read_datetime),
     ScalarType("$timedelta", dt.timedelta, _write_timedelta, _read_timedelta),
-    ScalarType("$decimal", decimal.Decimal, str, _read_decimal),
-    ScalarType("$uuid", uuid.UUID, str, _read_uuid),
+    ScalarType("$decimal", decimal.Decimal, str, lambda raw: decimal.Decimal(expect(str, raw))),
+    ScalarType("$uuid", uuid.UUID, str, lambda raw: uuid.UUID(expect(str, raw))),
     ScalarType("$path", type(Path()), Path.as_posix, Path),
 )
 
@@ -288,8 +248,8 @@ SCALARS_BY_CLASS = {unfrozen(kind.cls): kind for kind in SCALAR_TYPES}
 SCALAR_CLASSES = frozenset({bool, int, float, str, *SCALARS_BY_CLASS})
 
 SCALAR_READERS: dict[str, Callable[[Any], object]] = {
-    "$str": _read_split_text,
-    "$int": _read_int,
+    "$str": lambda raw: "".join(expect(list, raw)),
+    "$int": lambda raw: int(expect(str, raw), 16),
     "$column": lambda raw: ColumnValue(read_key_part(raw)),
     **{kind.tag: kind.read for kind in SCALAR_TYPES},
 }

@@ -11,7 +11,7 @@ from ..job import rebuild
 from ..registry.registry import Registry, ValueCodec
 from . import pydantic_models
 from .annotations import Annotations, Scope
-from .codec import DEPTH, JSON, READ_ERRORS, SCALAR_READERS, InvalidValue, Reference, path_step, read_key_part
+from .codec import DEPTH, JSON, READ_ERRORS, SCALAR_READERS, InvalidValue, Reference, expect, path_step, read_key_part
 
 _DEPTH = 2 * DEPTH
 """The nesting limit for stored data, which only protects the stack from invalid input.
@@ -100,19 +100,19 @@ class Decoder:
             raise InvalidValue(f"is not a valid {tag[1:]}.") from None  # the error message may quote the value
 
     def _tuple(self, raw: JSON, depth: int, scope: Scope) -> tuple[object, ...]:
-        return tuple(self._items(_list(raw), depth, scope))
+        return tuple(self._items(expect(list, raw), depth, scope))
 
     def _set(self, raw: JSON, depth: int, scope: Scope) -> set[object]:
-        return set(self._items(_list(raw), depth, scope))
+        return set(self._items(expect(list, raw), depth, scope))
 
     def _frozenset(self, raw: JSON, depth: int, scope: Scope) -> frozenset[object]:
-        return frozenset(self._items(_list(raw), depth, scope))
+        return frozenset(self._items(expect(list, raw), depth, scope))
 
     def _pairs(self, raw: JSON, depth: int, scope: Scope) -> dict[object, object]:
         deeper = _enter(depth)
         return {
             self._value(key, deeper, scope): self._value(stored, deeper, scope)
-            for key, stored in map(_pair, _list(raw))
+            for key, stored in map(_pair, expect(list, raw))
         }
 
     def _model(self, raw: JSON, depth: int, scope: Scope) -> object:
@@ -130,7 +130,7 @@ class Decoder:
     def _dataclass(self, raw: JSON, depth: int, scope: Scope) -> object:
         name, stored = _pair(raw)
         cls = _named(name, self._annotations.for_decoding(*scope).dataclasses)
-        fields = self.fields(cls, _object(stored), _enter(depth))
+        fields = self.fields(cls, expect(dict, stored), _enter(depth))
         try:
             return pydantic_models.rebuild(cls, fields) if pydantic_models.is_supported(cls) else rebuild(cls, fields)
         except UnrebuildableJob as error:
@@ -139,7 +139,7 @@ class Decoder:
     def _with_codec(self, raw: JSON, depth: int, scope: Scope) -> object:
         name, stored = _pair(raw)
         is_extra = self.extra_codec is not None and name == self.extra_codec.name
-        codec = self.extra_codec if is_extra else self._registry.codec_named(_text(name))
+        codec = self.extra_codec if is_extra else self._registry.codec_named(expect(str, name))
         if codec is None:
             raise InvalidValue(f"needs the codec {name!r}, which is not registered.")
         plain = self._value(stored, _enter(depth), scope)
@@ -183,7 +183,7 @@ def _checked_reference(raw: JSON) -> Reference:
 
 def _reference(raw: JSON) -> Reference:
     name, identity = _pair(raw)
-    reference = Reference(_text(name), tuple(map(read_key_part, _list(identity))))
+    reference = Reference(expect(str, name), tuple(map(read_key_part, expect(list, identity))))
     hash(reference)
     return reference
 
@@ -203,24 +203,6 @@ def _enter(depth: int) -> int:
     return depth + 1
 
 
-def _list(raw: JSON) -> list[JSON]:
-    if type(raw) is not list:
-        raise TypeError("expected a list")
-    return raw
-
-
 def _pair(raw: JSON) -> tuple[JSON, JSON]:
-    first, second = _list(raw)
+    first, second = expect(list, raw)
     return first, second
-
-
-def _object(raw: JSON) -> dict[str, JSON]:
-    if type(raw) is not dict:
-        raise TypeError("expected an object")
-    return raw
-
-
-def _text(raw: JSON) -> str:
-    if type(raw) is not str:
-        raise TypeError("expected a string")
-    return raw

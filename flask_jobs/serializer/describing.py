@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Collection, Sequence
 
 from .codec import DEPTH, JSON, READ_ERRORS, SCALAR_READERS, read_key_part
 
@@ -43,7 +43,10 @@ def _text(raw: JSON, depth: int) -> str:
     if len(raw) == 1:
         ((tag, stored),) = raw.items()
         if tag.startswith("$"):
-            return _tagged(tag, stored, depth)
+            try:
+                return _tagged(tag, stored, depth)
+            except READ_ERRORS:
+                return "[unreadable]"
     return f"{{{', '.join(f'{key!r}: {_text(value, depth + 1)}' for key, value in raw.items())}}}"
 
 
@@ -73,10 +76,26 @@ def _has_value(raw: JSON, path: Sequence[str], text: str, depth: int) -> bool:
 
 
 def _tagged(tag: str, stored: JSON, depth: int) -> str:
-    try:
-        return _COMPOSITES[tag](stored, depth) if tag in _COMPOSITES else _shown(SCALAR_READERS[tag](stored))
-    except READ_ERRORS:
-        return "[unreadable]"
+    match tag:
+        case "$tuple":
+            return f"({_joined(stored, depth)}{',' if len(stored) == 1 else ''})"
+        case "$set":
+            return f"{{{_joined(stored, depth)}}}" if stored else "set()"
+        case "$frozenset":
+            return f"frozenset({{{_joined(stored, depth)}}})" if stored else "frozenset()"
+        case "$dict":
+            pairs = (f"{_text(key, depth + 1)}: {_text(value, depth + 1)}" for key, value in stored)
+            return f"{{{', '.join(pairs)}}}"
+        case "$model":
+            name, identity = stored
+            return f"{name}#{','.join(_text(part, depth + 1).strip(chr(39)) for part in identity)}"
+        case "$enum" | "$codec":
+            name, value = stored
+            return f"{name}({_text(value, depth + 1)})"
+        case "$data":
+            name, fields = stored
+            return f"{name}({', '.join(f'{field}={_text(value, depth + 1)}' for field, value in fields.items())})"
+    return _shown(SCALAR_READERS[tag](stored))
 
 
 def _shown(value: object) -> str:
@@ -89,47 +108,3 @@ def _shown(value: object) -> str:
 
 def _joined(parts: Collection[JSON], depth: int) -> str:
     return ", ".join(_text(part, depth + 1) for part in parts)
-
-
-def _tuple(stored: JSON, depth: int) -> str:
-    return f"({_joined(stored, depth)}{',' if len(stored) == 1 else ''})"
-
-
-def _set(stored: JSON, depth: int) -> str:
-    return f"{{{_joined(stored, depth)}}}" if stored else "set()"
-
-
-def _frozenset(stored: JSON, depth: int) -> str:
-    return f"frozenset({_set(stored, depth) if stored else ''})"
-
-
-def _pairs(stored: JSON, depth: int) -> str:
-    pairs = (f"{_text(key, depth + 1)}: {_text(value, depth + 1)}" for key, value in stored)
-    return f"{{{', '.join(pairs)}}}"
-
-
-def _model(stored: JSON, depth: int) -> str:
-    name, identity = stored
-    return f"{name}#{','.join(_text(part, depth + 1).strip(chr(39)) for part in identity)}"
-
-
-def _named(stored: JSON, depth: int) -> str:
-    name, value = stored
-    return f"{name}({_text(value, depth + 1)})"
-
-
-def _dataclass(stored: JSON, depth: int) -> str:
-    name, fields = stored
-    return f"{name}({', '.join(f'{field}={_text(value, depth + 1)}' for field, value in fields.items())})"
-
-
-_COMPOSITES: Mapping[str, Callable[[JSON, int], str]] = {
-    "$tuple": _tuple,
-    "$set": _set,
-    "$frozenset": _frozenset,
-    "$dict": _pairs,
-    "$model": _model,
-    "$enum": _named,
-    "$codec": _named,
-    "$data": _dataclass,
-}

@@ -26,7 +26,6 @@ from .codec import (
     SCALAR_CLASSES,
     SCALARS_BY_CLASS,
     InvalidValue,
-    References,
     is_plain,
     path_step,
     write_int,
@@ -34,6 +33,7 @@ from .codec import (
     write_split_text,
 )
 from .datetimes import unfrozen
+from .late_references import LateReferences
 
 
 class Encoder:
@@ -44,7 +44,7 @@ class Encoder:
 
     extra_codec: ValueCodec | None = None
 
-    def __init__(self, registry: Registry, references: References, annotations: Annotations, limit: int) -> None:
+    def __init__(self, registry: Registry, references: LateReferences, annotations: Annotations, limit: int) -> None:
         self._registry = registry
         self._references = references
         self._annotations = annotations

@@ -24,11 +24,14 @@ class LateReferences:
         self._session = session
 
     def identify(self, value: object) -> Reference | None:
-        """Return the reference to a row, or None if the value is not an instance of a mapped class."""
+        """Return the reference to a model instance, or None for other values.
+
+        Raises `NotRegistered` for a model without a name, `UnserializableJob` for an instance without an identity.
+        """
         return self._references.identify(value) if "sqlalchemy.orm" in sys.modules else None
 
     def load(self, references: Collection[Reference], *, stand_ins: bool = False) -> Mapping[Reference, object]:
-        """Load all rows. If `stand_ins` is true, return a placeholder for each deleted row."""
+        """Load the referenced rows. A deleted row raises `ModelNotFound` unless `stand_ins` enables placeholders."""
         return self._references.load(references, stand_ins=stand_ins) if references else {}
 
     def load_remaining(

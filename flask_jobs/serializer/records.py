@@ -12,9 +12,10 @@ from ..driver.validation import known_fields
 from ..errors import MalformedEnvelope, NewerVersion, UnrebuildableJob, UnserializableJob
 from ..registry.registry import Registry, ValueCodec
 from .annotations import RETURN, ReturnAnnotation
-from .codec import JSON, InvalidValue, LoadRows, References
+from .codec import JSON, InvalidValue, LoadRows
 from .decoding import Decoder, references_in
 from .encoding import Encoder
+from .late_references import LateReferences
 from .signing import Signing, Unsigned
 
 RECORD_FORMAT = 1
@@ -105,7 +106,7 @@ class ValueSerializer:
     """
 
     def __init__(
-        self, registry: Registry, references: References, *, batch_codec: ValueCodec, max_payload: int
+        self, registry: Registry, references: LateReferences, *, batch_codec: ValueCodec, max_payload: int
     ) -> None:
         self._registry = registry
         self._references = references

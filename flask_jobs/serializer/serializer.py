@@ -18,10 +18,11 @@ from ..job import Job, TaskJob, fields_of, is_set, rebuild
 from ..registry.options import read_or_default
 from ..registry.registry import Registry
 from .annotations import Annotations
-from .codec import JSON, InvalidValue, LoadRows, References
+from .codec import JSON, InvalidValue, LoadRows
 from .decoding import Decoder, are_plain, references_in
 from .describing import readable
 from .encoding import Encoder
+from .late_references import LateReferences
 from .metadata import JobTick, Metadata, metadata_of, options_of
 from .sensitive import hidden_fields, redactor_for, warn_of_unmatched
 from .signing import Signing
@@ -70,7 +71,7 @@ class Serializer:
         registry: Registry,
         *,
         signer: Signing,
-        references: References,
+        references: LateReferences,
         max_payload: int = 1_048_576,
         trace: Callable[[str, str, str], Metadata] | None = None,
     ) -> None:
@@ -277,15 +278,11 @@ class Serializer:
 
 
 def _apply_delete_when_missing(error: ModelNotFound, cls: type[Job], payload: _Payload) -> None:
-    chosen = _delete_when_missing(cls, payload["fields"] if payload["jv"] == cls.version else {})
+    """Let the job's `delete_when_missing` override the model's. The instance's value precedes that of the class."""
+    has_own_options = payload["jv"] == cls.version and not issubclass(cls, TaskJob)
+    stored = payload["fields"].get("delete_when_missing") if has_own_options else None
+    chosen = stored if type(stored) is bool else read_or_default(cls, "delete_when_missing")
     error.quietly = error.quietly if chosen is None else chosen
-
-
-def _delete_when_missing(cls: type[Job], fields: Mapping[str, JSON]) -> bool | None:
-    """Whether to discard a job whose row was deleted, or None to let the model decide. Honors instance overrides."""
-    stored = None if issubclass(cls, TaskJob) else fields.get("delete_when_missing")
-    chosen: bool | None = stored if type(stored) is bool else read_or_default(cls, "delete_when_missing")
-    return chosen
 
 
 def _raise_unserializable(name: str, job: Job, invalid: InvalidValue) -> NoReturn:
