@@ -26,3 +26,8 @@ def annotations_of(owner: type | Callable[..., Any]) -> Mapping[str, Any]:
     if sys.version_info >= (3, 14):
         return inspect.get_annotations(owner, format=Format.FORWARDREF)
     return inspect.get_annotations(owner)
+
+
+def path_of(thing: Any) -> str:
+    """Return the dotted path of a class or function."""
+    return f"{thing.__module__}.{thing.__qualname__}"

@@ -40,13 +40,12 @@ from .pusher import (
     PendingPush,
     Pusher,
     as_deferred,
-    has_unique_key,
     id_of,
     leading_pushes,
     new_result,
     unique_key_of,
 )
-from .recovery import Failure, add_lost, combine_failures, is_in_log, log_for_recovery
+from .recovery import Failure, add_lost, combine_failures, is_only_logged, log_for_recovery
 from .resending import retry_once
 from .results import Cancellation, CancelStatus, Dispatched, Options, Status
 from .session_discovery import named_session
@@ -192,7 +191,7 @@ class Dispatcher:
         for package in packages:
             name = options.connection or connections.get(id_of(package))
             connection = self.builder.connection_for(None, replace(options, connection=name))
-            if has_unique_key(package):
+            if any(unique_key_of(push) is not None for push in pushes_in(package)):
                 connection.require_keys()
             if any(push.envelope.partition is not None for push in pushes_in(package)):
                 connection.require_partitions()
@@ -271,7 +270,7 @@ class Dispatcher:
                     break
         for failure in failures:
             log_for_recovery(failure)
-        failures = [failure for failure in failures if not _is_only_logged(failure)]
+        failures = [failure for failure in failures if not is_only_logged(failure)]
         if failures:
             raise combine_failures(failures, raised) from failures[0][1]
         if raised:
@@ -409,8 +408,3 @@ def _mark_failed(pending: list[Pending]) -> list[Pending]:
         if cancel.result.status is CancelStatus.DEFERRED:
             cancel.result.status = CancelStatus.FAILED
     return pending
-
-
-def _is_only_logged(failure: Failure) -> bool:
-    """Whether to log the failure instead of raising it. Requires `push_failed="log"` and a complete recovery log."""
-    return failure[0][0].connection.settings.push_failed == "log" and is_in_log(failure)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar
 
 from blinker import NamedSignal, Signal
@@ -54,7 +53,7 @@ class Listeners:
 
     def __init__(self, registry: Registry, state_of: Callable[[Flask | None], ListenerContext | None]) -> None:
         self._registry = registry
-        self._state_of = state_of
+        self.state_of = state_of
         self._by_name: dict[str, _Listener] = {}
 
     def listen(
@@ -75,18 +74,12 @@ class Listeners:
 
         def add(function: Callable[P, R]) -> Task[P, R]:
             task = register_task(function)
-            listener = _Listener(
-                self, signal, name, task, _read_parameters(name, task.job.signature, _is_library_signal(signal))
-            )
+            listener = _Listener(self, signal, name, task)
             self._by_name[name] = listener  # replaces the earlier listener if its module was reloaded
             signal.connect(listener, sender)
             return task
 
         return add
-
-    def state_for(self, sender: object) -> ListenerContext | None:
-        """Return the state of the sending app, defaulting to the current app."""
-        return self._state_of(sender if isinstance(sender, Flask) else None)
 
     def would_recurse(self, signal: Signal, payload: Mapping[str, object]) -> bool:
         """Whether this library signal is about a job that itself listens to library signals, causing a loop."""
@@ -100,35 +93,35 @@ class Listeners:
         return known in self._by_name and _is_library_signal(self._by_name[known].signal)
 
 
-@dataclass(frozen=True, slots=True)
-class _ListenerParameters:
-    """The name of a listener's sender parameter, and the signal arguments that the listener accepts."""
-
-    sender: str
-    required: frozenset[str]
-    optional: frozenset[str]
-    takes_all: bool
-
-    def select(self, payload: Mapping[str, object]) -> dict[str, object]:
-        """Return the signal arguments that the listener accepts."""
-        return {key: value for key, value in payload.items() if self.takes_all or key in self.required | self.optional}
-
-
 class _Listener:
     """A signal receiver that dispatches a task with the signal's arguments."""
 
-    def __init__(
-        self, listeners: Listeners, signal: Signal, name: str, task: Task[..., Any], params: _ListenerParameters
-    ) -> None:
+    def __init__(self, listeners: Listeners, signal: Signal, name: str, task: Task[..., Any]) -> None:
         self.signal = signal
         self._listeners = listeners
         self._name = name
         self._task = task
-        self._params = params
+        params = list(task.job.signature.parameters.values())
+        if not params or params[0].kind not in _POSITIONAL:
+            raise InvalidArgument(
+                f"The listener {name!r} must take the sender first, as every receiver of a signal does: "
+                "def ...(sender, ...)."
+            )
+        named = [p for p in params[1:] if p.kind in (p.POSITIONAL_OR_KEYWORD, p.KEYWORD_ONLY)]
+        self._sender = params[0].name
+        self._accepted = {p.name for p in named}
+        self._required = {p.name for p in named if p.default is p.empty}
+        self._takes_all = any(p.kind is p.VAR_KEYWORD for p in params)
+        self._unstorable = _LOCAL if _is_library_signal(signal) else frozenset()
+        if local := sorted(self._unstorable & self._accepted):
+            raise InvalidArgument(
+                f"The listener {name!r} cannot take {' and '.join(local)}: only receivers in the same process get "
+                "that, because it cannot be stored. Take job_id and job_name, or connect a plain receiver."
+            )
 
     def __call__(self, sender: Any, /, **payload: object) -> None:
         sender = _unwrap_proxy(sender)
-        state = self._listeners.state_for(sender)
+        state = self._listeners.state_of(sender if isinstance(sender, Flask) else None)
         if (
             state is None
             or self._listeners.would_recurse(self.signal, payload)
@@ -137,11 +130,10 @@ class _Listener:
             return
         self._check(payload)
         with _context_of(state):
-            job = self._task.job
-            first = sender if state.serializer.can_store(job, self._params.sender, sender) else None
-            state.dispatcher.dispatch(
-                self._task(first, **self._params.select(_storable(self.signal, payload))), Options()
-            )
+            first = sender if state.serializer.can_store(self._task.job, self._sender, sender) else None
+            accepted = payload.keys() - self._unstorable if self._takes_all else self._accepted
+            arguments = {key: value for key, value in payload.items() if key in accepted}
+            state.dispatcher.dispatch(self._task(first, **arguments), Options())
 
     def _would_outlive_test_run(self, state: ListenerContext, payload: Mapping[str, object]) -> bool:
         """Whether the listener's job would be stored with the id of a `Jobs.run` job, which is never stored."""
@@ -149,40 +141,17 @@ class _Listener:
         return is_test_run and state.connections.stores(read_or_default(self._task.job, "connection"), [self._task.job])
 
     def _check(self, payload: Mapping[str, object]) -> None:
-        if self._params.sender in payload:
+        if self._sender in payload:
             raise InvalidArgument(
-                f"The listener {self._name!r} takes the sender as {self._params.sender!r}, which {_label(self.signal)} "
-                f"also sends as an argument. Write the sender first: def ...(sender, {self._params.sender})."
+                f"The listener {self._name!r} takes the sender as {self._sender!r}, which {_label(self.signal)} "
+                f"also sends as an argument. Write the sender first: def ...(sender, {self._sender})."
             )
-        missing = sorted(self._params.required - payload.keys())
+        missing = sorted(self._required - payload.keys())
         if missing:
             raise InvalidArgument(
                 f"{_label(self.signal)} does not send what the listener {self._name!r} takes: {', '.join(missing)}. "
                 f"It sends {', '.join(sorted(payload)) or 'nothing but its sender'}."
             )
-
-
-def _read_parameters(name: str, signature: inspect.Signature, is_library_signal: bool) -> _ListenerParameters:
-    params = list(signature.parameters.values())
-    if not params or params[0].kind not in _POSITIONAL:
-        raise InvalidArgument(
-            f"The listener {name!r} must take the sender first, as every receiver of a signal does: "
-            "def ...(sender, ...)."
-        )
-    first, rest = params[0], params[1:]
-    named = [p for p in rest if p.kind in (p.POSITIONAL_OR_KEYWORD, p.KEYWORD_ONLY)]
-    required = frozenset(p.name for p in named if p.default is p.empty)
-    optional = frozenset(p.name for p in named) - required
-    if is_library_signal and (local := sorted(_LOCAL & (required | optional))):
-        raise InvalidArgument(
-            f"The listener {name!r} cannot take {' and '.join(local)}: only receivers in the same process get "
-            "that, because it cannot be stored. Take job_id and job_name, or connect a plain receiver."
-        )
-    return _ListenerParameters(first.name, required, optional, any(p.kind is p.VAR_KEYWORD for p in rest))
-
-
-def _storable(signal: Signal, payload: Mapping[str, object]) -> dict[str, object]:
-    return {key: value for key, value in payload.items() if not (_is_library_signal(signal) and key in _LOCAL)}
 
 
 def _is_library_signal(signal: Signal) -> bool:

@@ -228,15 +228,6 @@ def id_of(package: Package) -> str:
     return package.id if isinstance(package, BatchPush) else leading_pushes(package)[0].envelope.id
 
 
-def has_unique_key(package: Package) -> bool:
-    """Whether any job of the package has a unique key."""
-    for push in pushes_in(package):
-        ties = push.envelope.ties
-        if ties is not None and ties.key is not None:
-            return True
-    return False
-
-
 def unique_key_of(package: Package) -> Key | None:
     """Return the package's unique key. Batches return None, because their members acquire keys individually."""
     ties = None if isinstance(package, BatchPush) else leading_pushes(package)[0].envelope.ties

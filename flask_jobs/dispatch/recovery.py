@@ -47,14 +47,14 @@ def add_lost(error: StoreError, lost: Sequence[PendingPush]) -> None:
 
 def combine_failures(failures: Sequence[Failure], raised: Sequence[Exception]) -> PushFailed:
     """Combine all failures into one error, and attach their jobs so that they can be pushed again."""
-    lost = [item for items, _ in failures for item in _lost_of(items)]
-    uncancelled = [cancel.result.id for items, _ in failures for cancel in not_cancelled(items)]
+    pending = [item for items, _ in failures for item in items]
+    lost = _lost_of(pending)
+    uncancelled = [item.result.id for item in pending if item.result.status is CancelStatus.FAILED]
     causes = [error for _, error in failures]
     sentences = [_describe_lost(lost, causes)] if lost else []
     if uncancelled:
-        sentences.append(
-            f"The transaction is committed, but {_counted(len(uncancelled))} not cancelled: {_listed(uncancelled)}."
-        )
+        counted = f"{len(uncancelled)} of its jobs {'is' if len(uncancelled) == 1 else 'are'}"
+        sentences.append(f"The transaction is committed, but {counted} not cancelled: {_listed(uncancelled)}.")
     return PushFailed(
         f"{' '.join([*sentences, *map(str, causes)])} Push them again (this is idempotent): "
         "jobs.push_again(error), or `flask jobs push-again` with the log flask_jobs.recovery.",
@@ -62,17 +62,12 @@ def combine_failures(failures: Sequence[Failure], raised: Sequence[Exception]) -
         ids=[item.result.id for item in lost],
         causes=[*causes, *raised],
         not_cancelled=uncancelled,
-        connections=_connections([item for items, _ in failures for item in items]),
+        connections=_connections(pending),
     )
 
 
 def _lost_of(items: Sequence[Pending]) -> list[PendingPush]:
     return [item for item in separate(items)[0] if item.result.status is Status.FAILED]
-
-
-def not_cancelled(items: Sequence[Pending]) -> list[PendingCancel]:
-    """Return the cancellations that failed."""
-    return [cancel for cancel in separate(items)[1] if cancel.result.status is CancelStatus.FAILED]
 
 
 def log_for_recovery(failure: Failure) -> None:
@@ -92,9 +87,12 @@ def log_for_recovery(failure: Failure) -> None:
                 log.write(recovery, logging.ERROR, f"{NOT_STORED}%s", json.dumps(record))
 
 
-def is_in_log(failure: Failure) -> bool:
-    """Whether the log contains everything needed to push or cancel the jobs later."""
-    return log.is_enabled(recovery, logging.ERROR) and not any(item.is_sensitive for item in _lost_of(failure[0]))
+def is_only_logged(failure: Failure) -> bool:
+    """Whether to log the failure instead of raising it. Requires `push_failed="log"` and a complete recovery log."""
+    items, _ = failure
+    if items[0].connection.settings.push_failed != "log":
+        return False
+    return log.is_enabled(recovery, logging.ERROR) and not any(item.is_sensitive for item in _lost_of(items))
 
 
 def _row_of(item: PendingPush, push: Push, place: int, *, at: float, may_be_stored: bool) -> dict[str, object]:
@@ -153,10 +151,6 @@ def _describe_lost(lost: Sequence[PendingPush], causes: Sequence[Exception]) -> 
     names = _listed([f"{envelope.name} {envelope.id}" for envelope in pushes])
     verb = "are not" if is_certain else "may not be"
     return f"The transaction is committed, but {len(pushes)} of its jobs {verb} stored: {names}."
-
-
-def _counted(jobs: int) -> str:
-    return f"{jobs} of its jobs {'is' if jobs == 1 else 'are'}"
 
 
 def _listed(names: Sequence[str]) -> str:

@@ -215,10 +215,6 @@ class LiteSessions(Sessions):
         """Return the current app's engines by name. Needs an app context."""
         return self._extension.engines
 
-    def engines(self) -> Sequence[sa.Engine]:
-        """Return all engines of the current app. Needs an app context."""
-        return tuple(self.binds().values())
-
     def bound_connections(self) -> list[sa.Connection]:
         """Return the connections that the sessions are bound to or that `db.test_isolation()` uses."""
         options = self._extension.sessionmaker.kw

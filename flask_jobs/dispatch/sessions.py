@@ -57,9 +57,9 @@ class Sessions(ABC):
         """Return the engines by bind key, or an empty mapping if there are no bind keys. Needs an app context."""
         return {}
 
-    @abstractmethod
     def engines(self) -> Sequence[sa.Engine]:
-        """Return the engines that can be determined without using a session."""
+        """Return the engines that can be determined without using a session. Needs an app context."""
+        return tuple(self.binds().values())
 
     def bound_connections(self) -> list[sa.Connection]:
         """Return the connections that all sessions share, as they do in a rollback fixture. Needs an app context."""
@@ -124,10 +124,6 @@ class NoSessions(Sessions):
 
     def engine(self) -> None:
         """Return None, because no engine is known."""
-
-    def engines(self) -> Sequence[sa.Engine]:
-        """Return an empty sequence, because no engines are known."""
-        return ()
 
     def factories(self) -> Sequence[SessionSource]:
         """Return an empty sequence, because no session factories are known."""

@@ -13,6 +13,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, ParamSpec, TypeVar
 
+from .._internal.introspection import path_of
 from ..driver.validation import did_you_mean, is_reload, require_called
 from ..driver.validation import job_name as checked_name
 from ..errors import ConfigurationError, InvalidArgument, NotRegistered, UnknownJob, UnrebuildableJob
@@ -68,13 +69,13 @@ class _Names:
         known = self.classes.get(name)
         if known is not None and not is_reload(known, cls):
             raise ConfigurationError(
-                f"The {self.what} name {name!r} is used twice: by {_path(known)} and {_path(cls)}. "
+                f"The {self.what} name {name!r} is used twice: by {path_of(known)} and {path_of(cls)}. "
                 "Give one of them another name."
             )
         other = self.names.get(cls, name)
         if other != name:
             raise ConfigurationError(
-                f"{_path(cls)} is already registered as {other!r} and cannot also be {name!r}. Put names of already "
+                f"{path_of(cls)} is already registered as {other!r} and cannot also be {name!r}. Put names of already "
                 "stored jobs into aliases."
             )
         self.classes[name] = cls
@@ -139,7 +140,7 @@ class JobNames:
             if not is_reload(known, function):
                 raise ConfigurationError(
                     f"Two functions are registered to upcast {job_name!r} from version {from_version}: "
-                    f"{_path(known)} and {_path(function)}."
+                    f"{path_of(known)} and {path_of(function)}."
                 )
             self._upcasters[job_name, from_version] = function
             return function
@@ -182,7 +183,8 @@ class JobNames:
     def _register(self, name: str, cls: type[Job], aliases: Sequence[str]) -> None:
         if not (isinstance(cls, type) and issubclass(cls, Job)):
             raise InvalidArgument(f"{name!r} cannot be registered: {_described(cls)} is not a subclass of Job.")
-        self._check_version(cls)
+        if type(cls.version) is not int or cls.version < 1:
+            raise InvalidArgument(f"{path_of(cls)}.version must be a whole number of 1 or more, not {cls.version!r}.")
         require_no_arguments(cls)
         self._add(name, cls, aliases)
         # Only warn: one invalid job must not keep the app from starting, and the attributes may be the app's own.
@@ -207,17 +209,13 @@ class JobNames:
                 f"{alias!r} cannot be an alias of {name!r}: {alias!r} is already the name of the job {owner!r}."
             )
 
-    def _check_version(self, cls: type[Job]) -> None:
-        if type(cls.version) is not int or cls.version < 1:
-            raise InvalidArgument(f"{_path(cls)}.version must be a whole number of 1 or more, not {cls.version!r}.")
-
     def _error_for_unregistered(self, cls: object) -> NotRegistered | InvalidArgument:
         if not (isinstance(cls, type) and issubclass(cls, Job)):
             return InvalidArgument(f"{_described(cls)} is not a job: a job is an instance of a registered Job class.")
         twin = next((name for known, name in self._jobs.names.items() if is_reload(known, cls)), None)
         if twin is not None:
             return NotRegistered(
-                f"A decorator replaced {_path(cls)} after the class was registered as {twin!r}. "
+                f"A decorator replaced {path_of(cls)} after the class was registered as {twin!r}. "
                 f"Put @jobs.register({twin!r}) above all other decorators, @dataclass(slots=True) included."
             )
         parent = next((self._jobs.names[c] for c in cls.__mro__ if c in self._jobs.names), None)
@@ -329,10 +327,6 @@ class Registry(JobNames, ModelNames, ValueCodecs, Limiters):
 def kebab(cls: type) -> str:
     """Return the class's name in the style of stored names: ``SendInvoice`` becomes ``send-invoice``."""
     return re.sub(r"(?<=[a-z0-9])(?=[A-Z])|(?<=[A-Z])(?=[A-Z][a-z])", "-", cls.__name__).lower()
-
-
-def _path(thing: Any) -> str:
-    return f"{thing.__module__}.{thing.__qualname__}"
 
 
 def _described(thing: object) -> str:

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
 from .._internal.cron import UTC, Cron, Interval, Timing, cron_text, time_zone
-from .._internal.introspection import signature_of
+from .._internal.introspection import path_of, signature_of
 from ..driver.validation import did_you_mean, job_name, seconds
 from ..errors import ConfigurationError, InvalidArgument, NotRegistered
 from ..job import Job, Task, fields_of
@@ -97,11 +97,12 @@ class Schedules:
     def _add(self, schedule: Schedule) -> bool:
         """Add the schedule. It may be redeclared when its module is reloaded or another app is created."""
         known = self.by_name.get(schedule.name)
-        if known is not None and not _is_same(known, schedule):
+        # Reloading a module creates a new class object with the same path.
+        if known is not None and (known != schedule or path_of(known.kind) != path_of(schedule.kind)):
             free = next(f"{schedule.name}-{n}" for n in range(2, 10_000) if f"{schedule.name}-{n}" not in self.by_name)
             raise ConfigurationError(
-                f"There are two schedules {schedule.name!r}, for {_path(known.kind)} and for {_path(schedule.kind)}. "
-                f"Give this one a name of its own, such as name={free!r}."
+                f"There are two schedules {schedule.name!r}, for {path_of(known.kind)} and for "
+                f"{path_of(schedule.kind)}. Give this one a name of its own, such as name={free!r}."
             )
         self.by_name[schedule.name] = schedule
         return known is None
@@ -173,15 +174,6 @@ def _zone_name(zone: object) -> str | None:
     return name
 
 
-def _is_same(known: Schedule, new: Schedule) -> bool:
-    # Reloading a module creates a new class object with the same path.
-    return known == new and _path(known.kind) == _path(new.kind)
-
-
 def _shown(thing: object) -> str:
     name = getattr(thing, "__qualname__", None)
     return f"an object of type {type(thing).__qualname__}" if name is None else repr(name)
-
-
-def _path(kind: type) -> str:
-    return f"{kind.__module__}.{kind.__qualname__}"

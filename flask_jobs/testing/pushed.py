@@ -193,27 +193,24 @@ def nearest_text(pushed: Sequence[PushedJob], expected: Expectation) -> str:
     """Describe how the closest match differs from the expected job, and list the pushed jobs."""
     if not pushed:
         return "Nothing was pushed."
-    return f"{_nearest(pushed, expected)}\nPushed jobs:\n{pushed_text(pushed)}"
+    closest, difference = _nearest(pushed, expected)
+    match = f"{_line(closest)}: {difference}" if difference else _line(closest)
+    return f"The closest match is {match}.\nPushed jobs:\n{pushed_text(pushed)}"
 
 
-def _nearest(pushed: Sequence[PushedJob], expected: Expectation) -> str:
+def _nearest(pushed: Sequence[PushedJob], expected: Expectation) -> tuple[PushedJob, str]:
     same_name = [push for push in pushed if push.name in expected.names]
     if not same_name:
         name = next(iter(expected.names))
         closest = max(pushed, key=lambda push: difflib.SequenceMatcher(None, name, push.name).ratio())
-        return f"The closest match is {_line(closest)}: its name is {closest.name!r}, not {name!r}."
+        return closest, f"its name is {closest.name!r}, not {name!r}"
     reasons = ["" if expected.where is None else push.why_not(expected.where) for push in same_name]
     matching = [push for push, reason in zip(same_name, reasons, strict=True) if not reason]
     if not matching:
         number = reasons.index(_ROW_DELETED) if _ROW_DELETED in reasons else -1
-        return f"The closest match is {_line(same_name[number])}: {reasons[number]}."
+        return same_name[number], reasons[number]
     closest = min(matching, key=expected.distance)
-    difference = expected.differs(closest)
-    return (
-        f"The closest match is {_line(closest)}: {difference}."
-        if difference
-        else f"The closest match is {_line(closest)}."
-    )
+    return closest, expected.differs(closest)
 
 
 def _line(push: PushedJob) -> str:
