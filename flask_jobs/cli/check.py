@@ -14,12 +14,15 @@ from ..drivers.brokers.driver import BrokerDriver
 from ..errors import JobsError
 from ..operations import documents
 from ..operations.findings import Finding
-from ..operations.health.checks import check_app, check_grace, collect_warnings
+from ..operations.health.checks import check_app, check_grace, check_pool_grace, collect_warnings
+from ..operations.health.metrics import expected_series
 from . import output, parameters
 from .group import jobs_cli
 from .output import exit_with, json_option, say, show_json, show_lines
 from .parameters import is_given
+from .pools import plan_pools, read_pools
 from .target import CommandTarget, connection_option
+from .work import work
 
 
 @jobs_cli.command(with_appcontext=False)
@@ -51,6 +54,10 @@ def check(
         if is_given("timeout"):
             findings += check_grace(timeout, grace)
         warnings += collect_warnings(state, grace=grace if connections and not is_given("grace") else None)
+        try:
+            warnings += _check_pools(connection, grace=grace)
+        except JobsError as error:
+            findings.append(Finding("settings", str(error)))
         if not no_store:
             broken = {found.connection for found in findings if found.kind in ("settings", "store")}
             warnings += _check_drivers(state, [name for name in connections if name not in broken])
@@ -64,6 +71,21 @@ def check(
     else:
         say("No problems found.")
     exit_with(output.ERROR if findings else output.OK)
+
+
+def _check_pools(connection: str | None, *, grace: float) -> Iterator[Finding]:
+    """Yield warnings about `JOBS_POOLS`. Raise if `work` would reject it."""
+    pools, defaults = read_pools(work).values(), work.make_context("work", ["--no-reload"]).params
+    for name in dict.fromkeys(pool["connection"] for pool in pools if connection in (None, pool["connection"])):
+        target, own = CommandTarget.of(name), [pool for pool in pools if pool["connection"] == name]
+        if target.driver.runs_inline or target.settings.driver == "fake":
+            continue
+        plan_pools(target, defaults, own)
+        yield from check_pool_grace({pool["name"]: pool.get("timeout") for pool in own}, grace)
+        for queue, job in expected_series(target):
+            if not any(queue in pool["queues"] for pool in own):
+                problem = f"The job {job} uses queue {queue}, which no pool of connection {name} serves."
+                yield Finding("queue", problem, "Add the queue to a pool in JOBS_POOLS.", job, name)
 
 
 @runtime_checkable

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import gc
+import json
 import os
 import socket
 import threading
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import replace
-from pathlib import Path
 from typing import Any
 
 import click
@@ -18,9 +18,7 @@ from flask.cli import ScriptInfo
 from .. import drivers
 from .._internal.portability import can_fork_workers, can_supervise, read_peak_memory
 from ..app_state import current_state
-from ..driver import KeepsNotes, Renewable
 from ..errors import ConfigurationError, ConnectionLost, JobsError, StoreRefused
-from ..registry.options import WorkerDefaults
 from ..supervisor.spawn.command import own_command_line
 from ..supervisor.spawn.early import discard_early_worker, fork_early_worker, import_early
 from ..supervisor.spawn.fork_safety import find_obstacles, find_shared_resources
@@ -33,11 +31,12 @@ from ..worker.main import (
     reject_green_threads,
 )
 from ..worker.process import VARIABLE, SupervisorHandle
-from ..worker.settings import PoolRules, WorkerSettings, WorkSettings, check_timeouts, job_timeouts, safety_margin
+from ..worker.settings import WorkSettings
 from . import parameters
 from .group import jobs_cli
 from .log_output import json_events, log_to_stderr, thread_named
 from .output import exit_with, say
+from .pools import Options, build_settings, merge_pools, plan_pools, select_pools
 from .stoppable import StoppableCommand, watch_outputs
 from .target import CommandTarget, connection_option
 
@@ -89,6 +88,8 @@ def _check_preload(context: click.Context, parameter: click.Parameter, enabled: 
     metavar="A,B",
     help="Queues in priority order. With weights A:3,B:1, workers check A first three times out of four.",
 )
+@click.option("--pool", "pools", multiple=True, metavar="NAME", help="Run only this pool of JOBS_POOLS; repeatable.")
+@click.option("--balance", is_flag=True, help="Reserve one process for each queue. The others serve all queues.")
 @click.option(
     "--processes",
     type=parameters.process_range,
@@ -194,42 +195,11 @@ def _check_preload(context: click.Context, parameter: click.Parameter, enabled: 
 @click.option("--name", metavar="NAME", help="Name of the worker in the log, instead of worker-1.")
 @click.option("--verbose", "-v", is_flag=True, help="Log more detail, unless the app configures logging.")
 @click.option("--json", "as_json", is_flag=True, help="Write each event to stdout as a line of JSON.")
-def work(
-    *,
-    connection: str | None,
-    queues: dict[str, int] | None,
-    processes: tuple[int, int],
-    clear_in: float | None,
-    jobs_each: int | None,
-    total: int | None,
-    threads: int,
-    preload: bool,
-    once: bool,
-    stop_when_empty: bool,
-    max_jobs: int,
-    max_time: float,
-    give_up_after: float,
-    recycle: int,
-    memory: float | None,
-    grace: float,
-    start_timeout: float,
-    sleep: float,
-    tries: int | None,
-    timeout: float,
-    backoff: tuple[float, ...] | None,
-    reload: bool | None,
-    health_port: tuple[str, int] | None,
-    heartbeat: Path | None,
-    force: bool,
-    in_process: bool,
-    name: str | None,
-    verbose: bool,
-    as_json: bool,
-) -> None:
+def work(**options: Any) -> None:
     """Run jobs until told to stop.
 
     Starts worker processes and supervises them: when one dies, its jobs are recovered immediately and the process is
-    replaced.
+    replaced. Without --queue, it runs the pools in JOBS_POOLS, if there are any.
 
     SIGTERM, Ctrl-C or a closed terminal stops the command when the running jobs are done, or after --grace; a second
     signal interrupts them immediately. An interrupted job returns to its queue without using an attempt. SIGUSR2 pauses
@@ -241,47 +211,19 @@ def work(
     command line is invalid; 3 if the store was unavailable for longer than --give-up-after.
     """
     handle = SupervisorHandle.take()
-    reload = current_state().app.debug if reload is None else reload
-    pool = _pool_rules(processes, clear_in, jobs_each, total, needs_worker=once or stop_when_empty or reload)
+    command = None if options["in_process"] or handle is not None or not can_supervise() else _own_command_line()
+    options["reload"] = current_state().app.debug if options["reload"] is None else options["reload"]
     _reject_unavailable_options(click.get_current_context().params)
     reject_green_threads()
-    _import_driver_early(connection)
-    target = CommandTarget.of(connection)
-    is_renewed = target.settings.renew and isinstance(target.driver, Renewable)
-    retry_after = target.settings.retry_after
-    # Without lease renewal, a job must finish shortly before its lease expires.
-    lease = None if is_renewed else retry_after - safety_margin(retry_after)
-    settings = WorkSettings(
-        WorkerSettings(
-            queues=tuple(queues or [target.settings.queue]),
-            shares=tuple(share for share in (queues or {}).values() if share),
-            defaults=WorkerDefaults(tries, timeout, backoff, lease=lease),
-            sleep=sleep,
-            once=once,
-            stop_when_empty=stop_when_empty,
-            max_jobs=max_jobs or None,
-            max_time=max_time or None,
-            recycle_after=recycle or None,
-            give_up_after=give_up_after or None,
-            renew=is_renewed,
-            retry_after=retry_after,
-            prefetch=target.settings.prefetch,
-        ),
-        processes=processes[1],
-        pool=pool,
-        threads=threads,
-        grace=grace,
-        start_timeout=start_timeout,
-        memory=memory,
-        name=name,
-        force=force,
-        reload=reload,
-        job_timeouts=job_timeouts(target.state.registry),
-    )
-    _check(target, settings)
-    command = None if in_process or handle is not None or not can_supervise() else _own_command_line()
+    # A worker gets its pool from the supervisor, because JOBS_POOLS may have been edited since the command started.
+    pools = select_pools(work, options) if handle is None else []
+    options |= merge_pools(pools, is_supervised=command is not None) if pools else _sent_options(handle)
+    _import_driver_early(options["connection"])
+    target = CommandTarget.of(options["connection"])
+    _check(target)
+    plan = [] if command is None else plan_pools(target, options, pools)
     fork_server = None
-    if preload:
+    if options["preload"]:
         if command is not None:
             try:
                 fork_server, handle = start_fork_server()
@@ -290,19 +232,25 @@ def work(
         elif handle is not None:
             handle = renew_fork_server(handle)
         # A forked process gets new drivers. Look up the connection again, so the worker and its jobs share a driver.
-        target = CommandTarget.of(connection)
+        target = CommandTarget.of(options["connection"])
+    settings = build_settings(target, options | _sent_options(handle))
     watch_outputs(click.get_current_context())
     process_name = _process_name(settings, handle, is_supervisor=command is not None)
     with ExitStack() as stack:
         stack.enter_context(thread_named(process_name))
-        stack.enter_context(log_to_stderr(verbose=verbose, name=process_name))
-        if as_json:
+        stack.enter_context(log_to_stderr(verbose=options["verbose"], name=process_name))
+        if options["as_json"]:
             stack.enter_context(json_events(target.state.app, process_name))
         if handle is not None:
             gc.freeze()  # the app lives as long as the process, so the garbage collector can skip it
             exit_with(worker_main.run(target, replace(settings, name=process_name), handle))
         else:
-            exit_with(_supervise(target, settings, command, fork_server))
+            exit_with(_supervise(target, settings, command, fork_server, plan=plan, pools=pools))
+
+
+def _sent_options(handle: SupervisorHandle | None) -> dict[str, Any]:
+    """Return the options that a worker received from its supervisor, which override the command line."""
+    return json.loads(handle.options) if handle is not None and handle.options else {}
 
 
 def _reject_unavailable_options(options: Mapping[str, Any]) -> None:
@@ -318,25 +266,8 @@ def _reject_unavailable_options(options: Mapping[str, Any]) -> None:
         )
 
 
-def _pool_rules(
-    processes: tuple[int, int], clear_in: float | None, jobs_each: int | None, total: int | None, *, needs_worker: bool
-) -> PoolRules | None:
-    """Return the autoscaling rules, or None for a fixed-size pool. If `needs_worker`, the minimum is at least 1."""
-    minimum, maximum = processes
-    if minimum == maximum:
-        if any(option is not None for option in (clear_in, jobs_each, total)):
-            raise click.UsageError(
-                "--clear-in, --jobs-each and --total need a range of processes, such as --processes 1-10."
-            )
-        return None
-    if clear_in is not None and jobs_each is not None:
-        raise click.UsageError("Pass either --clear-in or --jobs-each.")
-    rules = PoolRules(max(minimum, 1) if needs_worker else minimum, maximum, jobs_each=jobs_each, total=total)
-    return rules if clear_in is None else replace(rules, clear_in=clear_in)
-
-
-def _check(target: CommandTarget, settings: WorkSettings) -> None:
-    """Raise if the configuration would leave workers without jobs, or let them run the same job concurrently."""
+def _check(target: CommandTarget) -> None:
+    """Raise if workers could not get jobs from this connection."""
     if target.driver.runs_inline:
         raise ConfigurationError(
             f"The connection {target.name!r} runs each job where it is dispatched, so it needs no worker. Choose "
@@ -347,18 +278,7 @@ def _check(target: CommandTarget, settings: WorkSettings) -> None:
             f"The connection {target.name!r} only records jobs, so it needs no worker. Choose another one with "
             "--connection."
         )
-    if settings.pool is not None and settings.pool.total is not None and not isinstance(target.driver, KeepsNotes):
-        raise ConfigurationError(
-            f"The connection {target.name!r} cannot coordinate hosts to share --total. Give each host its own range "
-            "with --processes."
-        )
     target.state.serializer_for(target.driver)
-    worker = settings.worker
-    findings = check_timeouts(
-        worker.defaults.timeout, settings.job_timeouts, retry_after=worker.retry_after, renew=worker.renew
-    )
-    if findings:
-        raise ConfigurationError(str(findings[0]))
 
 
 def _own_command_line() -> Sequence[str] | None:
@@ -370,13 +290,19 @@ def _process_name(settings: WorkSettings, handle: SupervisorHandle | None, *, is
     """Return the name that identifies this process in the log."""
     if handle is None:
         return settings.name or (SUPERVISOR_NAME if is_supervisor else WORKER_NAME)
-    if settings.name and settings.processes == 1:
+    if settings.name and settings.processes == 1 and not settings.is_pool:
         return settings.name
     return f"{settings.name or WORKER_NAME}-{handle.slot}"
 
 
 def _supervise(
-    target: CommandTarget, settings: WorkSettings, command: Sequence[str] | None, fork_server: ForkServer | None
+    target: CommandTarget,
+    settings: WorkSettings,
+    command: Sequence[str] | None,
+    fork_server: ForkServer | None,
+    *,
+    plan: Sequence[WorkSettings],
+    pools: Sequence[Options],
 ) -> int:
     """Run the supervisor, or a standalone worker if there is no `command`, and return the exit code."""
     from ..supervisor import main  # deferred, so that worker processes start faster
@@ -386,10 +312,12 @@ def _supervise(
         _reject_supervisor_options(options)
 
     def on_ready() -> None:
-        _announce(target, settings)
+        for pool in plan or [settings]:
+            _announce(target, pool)
         with suppress(ConnectionLost, StoreRefused):  # the workers will log the outage
             target.warn_of_misspelling(*settings.worker.queues)
-        main.log_findings(target, settings, grace=None if parameters.is_given("grace") else settings.grace)
+        grace = None if parameters.is_given("grace") else settings.grace
+        main.log_findings(target, settings, {pool["name"]: pool.get("timeout") for pool in pools}, grace=grace)
         if not can_supervise():
             say("Development worker: this system has no supervision, hard time limits or reloading.", err=True)
         elif command is None and not options["in_process"]:
@@ -400,6 +328,7 @@ def _supervise(
     return main.run(
         target,
         settings,
+        pools=plan,
         command=command,
         fork_server=fork_server,
         health_socket=options["health_port"] and _listen(options["health_port"]),
@@ -416,6 +345,8 @@ def _reject_supervisor_options(options: Mapping[str, Any]) -> None:
         raise click.UsageError("--preload needs a supervisor, which forks workers: remove --in-process.")
     if options["in_process"] and options["reload"] and parameters.is_given("reload"):
         raise click.UsageError("--reload needs a supervisor, which replaces workers: remove --in-process.")
+    if options["balance"]:
+        raise click.UsageError("--balance needs a supervisor and several processes: remove --in-process.")
     if options["processes"][1] > 1:
         raise click.UsageError(
             "--processes above 1 needs a supervisor: remove --in-process, and run this from the command line."
@@ -441,4 +372,5 @@ def _announce(target: CommandTarget, settings: WorkSettings) -> None:
     sizes = sizes if pool is None else [f"{pool.min_processes} to {pool.max_processes} processes"]
     sizes += [f"{threads} threads each" if sizes else f"{threads} threads"] if threads > 1 else []
     size = f", {' of '.join(sizes)}" if sizes else ""
-    click.echo(f"Worker{name} (pid {os.getpid()}) on connection {target.name}, queues {queues}{size}.", err=True)
+    kind = "Pool" if settings.is_pool else "Worker"
+    click.echo(f"{kind}{name} (pid {os.getpid()}) on connection {target.name}, queues {queues}{size}.", err=True)

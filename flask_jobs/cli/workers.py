@@ -43,7 +43,7 @@ _COMMAND_EFFECTS = {
 def workers(*, connection: str | None, as_json: bool) -> None:
     """Show workers on all hosts and their current jobs.
 
-    Use the subcommands to pause, resume or shut them down. ID is a host, the --name of a worker, or a pid.
+    Use the subcommands to pause, resume or shut them down. ID is a host, a pool, the --name of a worker, or a pid.
     """
     target = CommandTarget.of(connection)
     supervisors = read_heartbeats(target.require(KeepsNotes, "list workers"))
@@ -55,6 +55,9 @@ def workers(*, connection: str | None, as_json: bool) -> None:
         say("No workers.")
         return
     show_table(("Host", "Worker", "Queues", "Version", "Runs"), rows)
+    restarting = [report for report in supervisors if report.is_restarting and not report.is_silent]
+    for host, pid in dict.fromkeys((report.host, report.pid) for report in restarting):
+        say(f"Supervisor {pid} on {host} restarts when its long jobs finish. Until then, jobs may run the old code.")
 
 
 def _worker_rows(report: SupervisorReport) -> Iterator[tuple[str, ...]]:
@@ -63,9 +66,14 @@ def _worker_rows(report: SupervisorReport) -> Iterator[tuple[str, ...]]:
     if report.is_silent:
         yield report.host, report.name or "-", *common, f"silent for {duration(report.seconds_ago)}"
         return
+    if not report.workers and report.most_workers is not None:
+        state = "paused" if report.is_paused else "scaled to zero"
+        yield report.host, f"{report.name or 'worker'} (pid {report.pid})", *common, state
+        return
+    is_numbered = len(report.workers) > 1 or report.is_pool or report.position > 0
     for worker in report.workers or (WorkerReport(0, report.pid, is_ready=False),):
         # Use the same name as the log does.
-        name = report.name if report.name and len(report.workers) == 1 else f"{report.name or 'worker'}-{worker.number}"
+        name = report.name if report.name and not is_numbered else f"{report.name or 'worker'}-{worker.number}"
         yield report.host, f"{name} (pid {worker.pid})", *common, _runs(report, worker)
 
 
@@ -106,8 +114,8 @@ def resume(*, id_: str, connection: str | None, as_json: bool) -> None:
 def leave(*, id_: str, why: str, connection: str | None, as_json: bool) -> None:
     """Shut down workers after their current job.
 
-    For a host or a supervisor the whole `flask jobs work` command exits. A single worker process is replaced by a new
-    one.
+    For a host or a supervisor the whole `flask jobs work` command exits. A single worker process, or each process of a
+    pool, is replaced by a new one.
     """
     _send_command(id_, ControlCommand.LEAVE, connection, why=why, as_json=as_json)
 

@@ -35,6 +35,7 @@ KEYS = (
     "JOBS_VERSION",
     "JOBS_TRACE",
     "JOBS_TRACE_URL",
+    "JOBS_POOLS",
 )
 
 # Likely guesses by users of other libraries, without the "JOBS_" or "JOBS_DEFAULT_" prefix. Generic words are omitted,
@@ -50,6 +51,7 @@ _GUESSES = {
     "BACKOFF RETRY_BACKOFF RETRY_DELAY": "Use the job option backoff, or `flask jobs work --backoff`.",
     "RESULT_BACKEND RESULT_TTL RESULT_EXPIRES KEEP_RESULT": "Use the job option keep_result.",
     "CONCURRENCY WORKERS PROCESSES THREADS": "Use `flask jobs work --processes` or `--threads`.",
+    "POOL": "Set JOBS_POOLS, or use `flask jobs work --pool`.",
     "QUEUES": "Use `flask jobs work --queue`.",
     "SECRET_KEY": "Jobs are signed with SECRET_KEY.",
 }
@@ -140,6 +142,7 @@ class Config:
     - `version`: the app's label for the deployed code.
     - `trace`: whether an attempt's trace is linked to the dispatch's trace, or part of it; None disables tracing.
     - `trace_url`: the URL of a trace, with ``{trace}`` in place of its id.
+    - `pools`: `JOBS_POOLS`, unvalidated. Only `work` and `check` parse it, so a bad edit breaks no running worker.
     - `guessed`: a warning for each key that looks like a setting but is not one.
     """
 
@@ -158,6 +161,7 @@ class Config:
     trace: Literal["link", "parent"] | None = "link"
     trace_url: str | None = None
     middleware: tuple[Middleware, ...] = ()
+    pools: object = field(default_factory=dict)
     guessed: tuple[str, ...] = ()
 
     def queue_is_late_after(self, queue: str) -> float:
@@ -215,6 +219,7 @@ def read(source: Mapping[str, Any], driver_keys: DriverKeys) -> Config:
         version=_version(source.get("JOBS_VERSION")),
         trace=_trace(source.get("JOBS_TRACE", "link")),
         trace_url=_trace_url(source.get("JOBS_TRACE_URL")),
+        pools=source.get("JOBS_POOLS", {}),
         guessed=tuple(_find_guessed(source, default)),
     )
 
@@ -250,8 +255,10 @@ def _store(value: object, connections: Mapping[str, ConnectionSettings]) -> str 
 
 def _reject_misspelled(source: Mapping[str, Any]) -> None:
     """Raise for misspelled settings. Other `JOBS_…` keys are allowed, since they may be app settings or CLI options."""
+    # Apps may already have keys of their own that resemble JOBS_POOLS, such as JOBS_SPOOL.
+    strict = [known for known in KEYS if known != "JOBS_POOLS"]
     for key in source:
-        if key not in KEYS and (meant := next((known for known in KEYS if _is_misspelling(key, known)), None)):
+        if key not in KEYS and (meant := next((known for known in strict if _is_misspelling(key, known)), None)):
             raise ConfigurationError(
                 f"There is no setting {key}. Did you mean {meant!r}? The choices are {_listed(KEYS)}."
             )

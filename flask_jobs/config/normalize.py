@@ -201,6 +201,7 @@ _SETTINGS: _Converters = {
     "JOBS_VERSION": _version,
     "JOBS_TRACE": _trace,
     "JOBS_TRACE_URL": _url,
+    "JOBS_POOLS": _mapping,
 }
 
 _COMMON_OPTIONS: _Converters = {

@@ -18,7 +18,7 @@ from ..driver.operator_capabilities import MeasuresQueues
 from ..errors import ConnectionLost, StoreRefused
 from ..execution.attempt_log import read_attempts
 from ..operations.notes.heartbeats import read_heartbeats
-from ..scoreboard.layout import ControlFlag, HeldEntry, ThreadView
+from ..scoreboard.layout import HeldEntry, ThreadView
 from ..worker.settings import PoolRules, WorkSettings
 from .scaling import Backlog, BusyThread, MeanRunTimes, Peers, desired_processes, saturating_jobs
 from .slots import ProcessSlot
@@ -105,7 +105,7 @@ class Autoscaler:
         self._scale_down(started)
 
     def _active_slots(self) -> list[ProcessSlot]:
-        return [slot for slot in self._slots if not (slot.is_closed or slot.is_inactive)]
+        return [slot for slot in self._slots if slot.needs_worker]
 
     def _record_demand(self, needed: int, now: float) -> None:
         if now >= self._next_second:
@@ -216,5 +216,4 @@ class Autoscaler:
             log.write(logger, logging.INFO, "Worker %d is stopping: scaling down.", slot.number)
             slot.is_inactive = True
             # A job that the worker has just fetched still runs to completion.
-            process.set_flag(ControlFlag.STOP)
-            process.terminate()
+            process.stop()

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import logging
 import socket
-from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager, closing, nullcontext, suppress
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractContextManager, ExitStack, closing, nullcontext, suppress
 from functools import partial
 from pathlib import Path
 
@@ -20,9 +21,9 @@ from ..driver import KeepsLocks, KeepsNotes
 from ..errors import ConnectionLost, StoreRefused
 from ..execution import sentry
 from ..execution.attempt_log import AttemptLog
-from ..operations.health.checks import check_clock, check_jobs, check_time_limits, collect_warnings
+from ..operations.health.checks import check_clock, check_jobs, check_pool_grace, check_time_limits, collect_warnings
 from ..operations.health.metrics import expected_series, metrics, pool_name
-from ..operations.notes.heartbeats import QueueHeartbeat, SupervisorHeartbeat
+from ..operations.notes.heartbeats import QueueHeartbeat, SupervisorHeartbeat, SupervisorReport
 from ..operations.notes.stats import Stats
 from ..worker import stopping
 from ..worker.context import WorkerContext
@@ -40,6 +41,7 @@ from ..worker.settings import WorkerSettings, WorkSettings
 from ..worker.signals import BusyFlag, PauseSignals, SignalReporter
 from ..worker.stopping import StopReason
 from .leader import LeaderTasks
+from .pool import Pool
 from .probe_server import serve_probes
 from .probes import Probes
 from .recorder import Recorder
@@ -59,6 +61,7 @@ def run(
     bound: BoundConnection,
     settings: WorkSettings,
     *,
+    pools: Sequence[WorkSettings],
     command: Sequence[str] | None,
     fork_server: ForkServer | None,
     health_socket: socket.socket | None,
@@ -67,7 +70,7 @@ def run(
 ) -> int:
     """Prepare the store, call `on_ready`, supervise workers until shutdown, and return the exit code.
 
-    `command` starts a worker process. If it is None, jobs run in this process, without supervision.
+    `command` starts a worker process for one of the `pools`. If it is None, jobs run in this process, unsupervised.
     """
     probes = Probes(sleep=settings.worker.sleep)
     with serve_probes(probes, health_socket, heartbeat):
@@ -77,7 +80,7 @@ def run(
             on_ready()
         if command is None:
             return _run_standalone_worker(bound, settings)
-        return _run_supervisor(bound, settings, command, probes, fork_server)
+        return _run_supervisor(bound, settings, command, probes, fork_server, pools)
 
 
 def _prepare_store(bound: BoundConnection, settings: WorkerSettings) -> StopReason | None:
@@ -104,11 +107,18 @@ def _prepare_store(bound: BoundConnection, settings: WorkerSettings) -> StopReas
     return reason
 
 
-def log_findings(bound: BoundConnection, settings: WorkSettings, *, grace: float | None) -> None:
+def log_findings(
+    bound: BoundConnection,
+    settings: WorkSettings,
+    pool_timeouts: Mapping[str | None, float | None],
+    *,
+    grace: float | None,
+) -> None:
     """Log the problems that `flask jobs check` finds with the settings, jobs, time limits and clock."""
     state, driver = bound.state, bound.driver
     findings = [*check_jobs(state), *collect_warnings(state)]
     findings += check_time_limits(bound, timeout=settings.worker.defaults.timeout, grace=grace)
+    findings += [] if grace is None else check_pool_grace(pool_timeouts, grace)
     with suppress(ConnectionLost, StoreRefused):  # the workers log outages
         findings += check_clock(bound.name, driver)
     for finding in findings:
@@ -121,6 +131,7 @@ def _run_supervisor(
     command: Sequence[str],
     probes: Probes,
     fork_server: ForkServer | None,
+    pools: Sequence[WorkSettings],
 ) -> int:
     """Supervise worker processes until shutdown, and return the exit code."""
     set_process_title(f"flask jobs: supervisor of {bound.name}")
@@ -129,6 +140,7 @@ def _run_supervisor(
         bound.driver,
         bound.events,
         settings,
+        pools=pools,
         command=command,
         # The current `flask jobs restart` also sends a control command, which arrives sooner.
         stop_reason=_restart_request(bound, every=_CHECK_OLD_RESTART_EVERY),
@@ -140,19 +152,33 @@ def _run_supervisor(
     leader = LeaderTasks(bound)
     probes.metrics = lambda: metrics(
         Stats() if recorder is None else recorder.totals,
-        {pool_name(settings.name, settings.worker.queues): probes.desired_processes},
+        _desired_processes(supervisor.pools),
         leader.status,
         expected=expected_series(bound, settings.worker.queues),
     )
-    report = partial(supervisor.report, host=socket.gethostname(), version=bound.state.config.version)
-    with (
-        _queue_heartbeat(bound, settings, lambda: not report().is_draining),
-        SupervisorHeartbeat(bound.driver, report) if isinstance(bound.driver, KeepsNotes) else nullcontext(),
-        nullcontext() if settings.reload else create_scheduler(bound),  # see `worker.main.run`
-        leader.join_election(),
-        recorder or nullcontext(),
-    ):
-        return supervisor.run()
+    with ExitStack() as stack:
+        for pool in supervisor.pools:
+            report = partial(supervisor.report, pool, host=socket.gethostname(), version=bound.state.config.version)
+            stack.enter_context(_queue_heartbeat(bound, pool.settings, partial(_is_serving, report)))
+            if isinstance(bound.driver, KeepsNotes):
+                stack.enter_context(SupervisorHeartbeat(bound.driver, report))
+        with (
+            nullcontext() if settings.reload else create_scheduler(bound),  # see `worker.main.run`
+            leader.join_election(),
+            recorder or nullcontext(),
+        ):
+            return supervisor.run()
+
+
+def _is_serving(report: Callable[[], SupervisorReport]) -> bool:
+    return not report().is_draining
+
+
+def _desired_processes(pools: Sequence[Pool]) -> Counter[str]:
+    processes: Counter[str] = Counter()
+    for pool in pools:
+        processes[pool_name(pool.settings.name, pool.settings.worker.queues)] += pool.desired_processes
+    return processes
 
 
 def _run_standalone_worker(bound: BoundConnection, settings: WorkSettings) -> int:

@@ -49,8 +49,6 @@ class Probes:
     def __init__(self, *, sleep: float) -> None:
         self.metrics: Callable[[], ProbeResponse] = lambda: _unhealthy("The command is starting.")
         """Returns the `/metrics` response. Set when the supervisor starts."""
-        self.desired_processes = 0
-        """The target number of worker processes."""
         self._fetch_timeout = sleep + FETCH_WITHIN
         self._last_round_at: float | None = None
         self._polled_at = -math.inf
@@ -113,7 +111,6 @@ class Probes:
         return ProbeResponse("All workers are fetching or running jobs.")
 
     def _poll_workers(self, slots: Sequence[ProcessSlot], rules: HealthRules, *, is_stopping: bool) -> None:
-        self.desired_processes = sum(not (slot.is_closed or slot.is_inactive) for slot in slots)
         # A worker that has yet to start gets the same timeout as a worker that has yet to fetch.
         before, now = self._workers.active_at, clock.monotonic()
         active_at: dict[tuple[int, int], float] = {}

@@ -78,7 +78,8 @@ class Recorder(RunsPeriodically):
         attempts = self._drain_messages()
         if self._finished is not None and attempts:
             if clock.monotonic() >= self._count_due:
-                self._finished.max_jobs = MAX_FINISHED // max(1, len(read_heartbeats(self._driver)))
+                supervisors = sum(report.position == 0 for report in read_heartbeats(self._driver))
+                self._finished.max_jobs = MAX_FINISHED // max(1, supervisors)
                 self._count_due = clock.monotonic() + _COUNT_SUPERVISORS_EVERY
             self._unwritten += self._finished.add(attempts)
         if self._minutes:

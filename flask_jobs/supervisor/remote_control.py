@@ -24,8 +24,10 @@ from ..operations.notes.control_commands import (
     read_commands,
 )
 from ..operations.notes.heartbeats import supervisor_key
-from ..scoreboard.layout import TIMER_STOPPED, ControlFlag, HeldEntry, ThreadView
+from ..scoreboard.layout import TIMER_STOPPED, HeldEntry, ThreadView
+from ..worker.settings import WorkSettings
 from ..worker.stopping import StopReason
+from .slots import ProcessSlot
 from .worker_process import WorkerProcess, names_of
 
 logger = logging.getLogger(__name__)
@@ -46,11 +48,12 @@ class RemoteControl:
         self.stop_reason: StopReason | None = None
         self._driver = driver
         self._started_at = clock.monotonic()
-        self._addresses = (EVERY_SUPERVISOR, supervisor_key(socket.gethostname(), os.getpid()))
+        self._key = supervisor_key(socket.gethostname(), os.getpid())
         # The last result, and the supervisor's uptime at that point. Another thread replaces both atomically.
         self._last_result = Commands(), 0.0
         self._applied: set[tuple[str, float]] = set()
-        # Per-worker overrides of `is_paused`, by pid.
+        # Overrides of `is_paused`, by pool name and by pid.
+        self._paused_pools: dict[str | None, bool] = {}
         self._paused_workers: dict[int, bool] = {}
         # Maps a job's receipt to the monotonic time when the job was told to stop.
         self._stopped_at: dict[str, float] = {}
@@ -72,26 +75,30 @@ class RemoteControl:
 
     def pause(self, is_paused: bool) -> None:
         """Pause or resume all workers."""
+        self._paused_pools.clear()
         self._paused_workers.clear()
         self.is_paused = is_paused
 
-    def apply_commands(self, processes: Sequence[WorkerProcess]) -> list[str]:
-        """Apply new commands. Return the operators who paused or resumed all workers."""
+    def apply_commands(self, slots: Sequence[ProcessSlot]) -> list[ReceivedCommand]:
+        """Apply new commands. Return those that paused or resumed a pool or all workers."""
         commands, uptime = self._last_result
         # In a container, the previous supervisor may have had the same host name and pid.
-        own = [
-            command for command in commands.workers if command.supervisor in self._addresses and command.age < uptime
-        ]
+        addresses = (EVERY_SUPERVISOR, self._key)
+        own = [command for command in commands.workers if command.supervisor in addresses and command.age < uptime]
         new = [command for command in own if command.id not in self._applied]
         for command in new:
             log.write(logger, logging.INFO, "%s", _log_line(command))
-            self._apply_command(command, processes)
+            self._apply_command(command, slots)
         self._applied = {command.id for command in own}
-        return [command.by for command in new if command.pid is None and command.command not in _STOP_REASONS]
+        return [command for command in new if command.pid is None and command.command not in _STOP_REASONS]
 
-    def must_pause(self, process: WorkerProcess) -> bool:
+    def is_pool_paused(self, pool: WorkSettings) -> bool:
+        """Whether this pool is paused, by itself or with all workers."""
+        return self._paused_pools.get(pool.name, self.is_paused)
+
+    def must_pause(self, pool: WorkSettings, process: WorkerProcess) -> bool:
         """Whether this worker must not fetch jobs."""
-        return self._paused_workers.get(process.pid, self.is_paused)
+        return self._paused_workers.get(process.pid, self.is_pool_paused(pool))
 
     def stop_jobs(self, process: WorkerProcess, *, grace: float) -> bool:
         """Tell the worker to interrupt jobs that operators have stopped. Return True if one still runs after
@@ -112,23 +119,28 @@ class RemoteControl:
             is_late |= clock.monotonic() >= self._stopped_at[job.receipt] + grace
         return is_late
 
-    def _apply_command(self, command: ReceivedCommand, processes: Sequence[WorkerProcess]) -> None:
-        match command.command, command.pid:
-            case ControlCommand.LEAVE | ControlCommand.RESTART as kind, None:
+    def _apply_command(self, command: ReceivedCommand, slots: Sequence[ProcessSlot]) -> None:
+        processes = [one for slot in slots if command.pool in (None, slot.settings.name) for one in slot.processes]
+        match command.command, command.pool, command.pid:
+            case ControlCommand.LEAVE | ControlCommand.RESTART as kind, None, None:
                 self.stop_reason = _STOP_REASONS[kind]
-            case ControlCommand.LEAVE | ControlCommand.RESTART, pid:
+            case ControlCommand.LEAVE | ControlCommand.RESTART, _, pid:
                 for process in processes:
-                    if process.pid == pid:
-                        process.set_flag(ControlFlag.STOP)
-                        process.terminate()
-            case kind, None:
+                    if pid in (None, process.pid):
+                        process.stop()
+            case kind, None, None:
                 self.pause(kind is ControlCommand.PAUSE)
-            case kind, pid:
+            case kind, pool, None:
+                self._paused_pools[pool] = kind is ControlCommand.PAUSE
+                for process in processes:
+                    self._paused_workers.pop(process.pid, None)
+            case kind, _, int(pid):
                 self._paused_workers[pid] = kind is ControlCommand.PAUSE
 
 
 def _log_line(command: ReceivedCommand) -> str:
     who = "all workers" if command.pid is None else f"worker with pid {command.pid}"
+    who = who if command.pool is None else f"pool {plain(command.pool)}"
     return f"Received '{command.command.value}' for {who} from {plain(command.by)}."
 
 

@@ -57,13 +57,11 @@ class Rescuer:
         driver: Driver,
         events: JobEvents,
         *,
-        defaults: WorkerDefaults,
         request_hook: Callable[[str], None],
         reports: CallThread,
         attempt_log: AttemptLog | None = None,
     ) -> None:
         self._driver = driver
-        self._defaults = defaults
         self._request_hook = request_hook
         # The current dead worker's job ids that were already passed to `request_hook`.
         self._requested_hooks: set[str] = set()
@@ -199,7 +197,7 @@ class Rescuer:
     def _decide_job(
         self, dead_worker: DeadWorker, view: ThreadView, job: HeldEntry, reservation: Reservation, outcome: Outcome
     ) -> AttemptAndSettlement:
-        options, began = resolve(None, self._defaults), dead_worker.died_at
+        options, began = resolve(None, dead_worker.defaults), dead_worker.died_at
         running = view.running
         if running is not None and view.running_job is job:
             began = running.began
@@ -259,6 +257,7 @@ class DeadWorker:
     `cause` completes the sentence "The worker process …". `was_killed` means that the supervisor killed it, and
     `has_lost_lease` that the reason was a failed lease renewal. `timed_out` lists the threads whose job exceeded its
     time limit. `stopped` maps the receipts of stopped jobs to the operators who stopped them. `died_at` is monotonic.
+    `defaults` are those of the worker's pool.
     """
 
     threads: tuple[ThreadView, ...]
@@ -267,6 +266,7 @@ class DeadWorker:
     has_lost_lease: bool = False
     timed_out: frozenset[int] = frozenset()
     stopped: Mapping[str, str] = field(default_factory=dict)
+    defaults: WorkerDefaults = field(default_factory=WorkerDefaults)
     died_at: float
 
     @property

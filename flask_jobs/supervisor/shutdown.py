@@ -52,11 +52,9 @@ class Shutdown:
             # A shutdown without a deadline is not announced, because systemd kills a service that is slow to stop.
             self._systemd.notify_stopping(within=grace + _INTERRUPT_SECONDS + LAST_RESCUE_SECONDS)
         for process in self._processes():
-            # Set flags too, because a job may have blocked the signal, and its worker must not fetch another job.
             process.set_flag(ControlFlag.RESTART, enabled=reason is StopReason.RESTART)
             process.set_flag(ControlFlag.TIME_IS_UP, enabled=reason is StopReason.MAX_TIME)
-            process.set_flag(ControlFlag.STOP)
-            process.terminate()
+            process.stop()
         if running and grace != 0:
             by_signal = reason is StopReason.SIGNAL
             why = "" if by_signal else reason.description

@@ -58,6 +58,12 @@ class ProcessSlot:
     is_inactive: bool = False
     delayed_restarts: int = 0
     draining: list[WorkerProcess] = field(default_factory=list)
+    settings: WorkSettings = field(kw_only=True)
+
+    @property
+    def needs_worker(self) -> bool:
+        """Whether the slot is neither closed nor inactive."""
+        return not (self.is_closed or self.is_inactive)
 
     @property
     def processes(self) -> list[WorkerProcess]:
@@ -128,7 +134,7 @@ class WorkerStarter:
 
     def start_if_due(self, slot: ProcessSlot) -> None:
         """Start a process in this empty slot, if one is needed and its restart delay has passed."""
-        needs_no_worker = self._shutdown.reason is not None or slot.is_closed or slot.is_inactive
+        needs_no_worker = self._shutdown.reason is not None or not slot.needs_worker
         # Even if no worker is needed, one is started to call pending `failed()` hooks.
         if needs_no_worker and (not self._hook_queue or self._shutdown.is_immediate):
             return
@@ -136,7 +142,8 @@ class WorkerStarter:
         if slot.is_inactive and processes:
             return
         # The first process starts alone, so that a startup error is logged once.
-        if clock.monotonic() < slot.not_before or (slot.number > 1 and not self.has_been_ready):
+        first = next((other for other in self._slots if other.needs_worker), self._slots[0])
+        if clock.monotonic() < slot.not_before or (slot is not first and not self.has_been_ready):
             return
         is_forked = self._fork_server is not None and self._fork_server.is_ready
         starting = sum(not process.has_been_ready for process in processes)
@@ -203,9 +210,10 @@ class WorkerStarter:
             slot.process = WorkerProcess.start(
                 slot.number,
                 self._command,
-                threads=self._settings.threads,
+                threads=slot.settings.threads,
                 fork_server=self._fork_server,
                 held_back=len(slot.draining_threads()),
+                options=slot.settings.worker_options,
             )
         except Exception as error:  # whatever the cause, it must not be retried and logged in every round
             self._handle_spawn_error(slot, error)

@@ -6,10 +6,9 @@ import logging
 import math
 import os
 import signal
-import socket
-from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
+from dataclasses import replace
 from functools import partial
 
 from .. import clock
@@ -18,17 +17,19 @@ from .._internal.threads import CallThread, PeriodicThread
 from ..driver import Driver, Renewable
 from ..events import JobEvents
 from ..execution.attempt_log import AttemptLog
-from ..operations.notes.heartbeats import SupervisorReport, WorkerDeath, supervisor_key
+from ..operations.notes.control_commands import ControlCommand
+from ..operations.notes.heartbeats import SupervisorReport, WorkerDeath
 from ..scoreboard.layout import ControlFlag, ThreadView
 from ..worker.leases import LeaseHolder, ProcessLeaseRenewer
 from ..worker.outage import sleep
 from ..worker.settings import WorkSettings
 from ..worker.signals import PAUSE_SIGNAL, REPORT_SECONDS, STOP_SIGNALS, pause_message
 from ..worker.stopping import StopReason
-from .autoscaler import Autoscaler
+from .pool import Pool
 from .probes import Probes
 from .remote_control import RemoteControl
 from .rescuer import DeadWorker, HookQueue, Rescuer
+from .restart import PendingRestart
 from .shutdown import LAST_RESCUE_SECONDS, Shutdown
 from .slots import ProcessSlot, Restart, WorkerStarter, next_restart
 from .spawn.fork_server import ForkServer
@@ -40,13 +41,19 @@ logger = logging.getLogger(__name__)
 
 
 # Stop reasons that wait indefinitely for running jobs. None means that no shutdown has begun.
-_WITHOUT_GRACE = (None, StopReason.RESTART, StopReason.MAX_TIME, StopReason.LEAVE)
+_WITHOUT_GRACE = (None, StopReason.RESTART, StopReason.MAX_TIME, StopReason.MAX_JOBS, StopReason.LEAVE)
 
 # Kill reasons that do not indicate an unhealthy worker. None means that the supervisor did not kill it.
 _EXPECTED_KILL_REASONS = (None, KillReason.STOP, KillReason.STOPPED_JOB)
 
 # MEMORY is excluded, because a second process would use even more memory.
-_REPLACED_WHILE_DRAINING = (StopReason.TIMED_OUT, StopReason.RECYCLED, StopReason.CODE_CHANGED, StopReason.SIGNAL)
+_REPLACED_WHILE_DRAINING = (
+    StopReason.TIMED_OUT,
+    StopReason.RECYCLED,
+    StopReason.CODE_CHANGED,
+    StopReason.SIGNAL,
+    StopReason.RESTART,
+)
 
 # Exit codes of a process that was asked to stop before it had installed its signal handlers.
 _STOPPED_BY_SIGNAL = tuple(-number for number in STOP_SIGNALS)
@@ -70,6 +77,7 @@ class Supervisor:
     `command` starts a worker process, unless there is a `fork_server`. `stop_reason` is polled every two seconds in a
     thread, and may query the store. `probes` are updated with the workers' state in each iteration. `record` receives
     the workers' `AttemptLog` messages. `cancel_statements` receives the database backends that a dead worker was using.
+    `pools` has the settings of each pool. By default there is one pool, with the command's `settings`.
     """
 
     def __init__(
@@ -78,6 +86,7 @@ class Supervisor:
         events: JobEvents,
         settings: WorkSettings,
         *,
+        pools: Sequence[WorkSettings] = (),
         command: Sequence[str],
         stop_reason: Callable[[], StopReason | None] = lambda: None,
         probes: Probes | None = None,
@@ -115,7 +124,6 @@ class Supervisor:
         self._rescuer = Rescuer(
             driver,
             events,
-            defaults=worker.defaults,
             request_hook=self._hook_queue.add,
             reports=self._reports,
             attempt_log=AttemptLog(record),
@@ -123,11 +131,12 @@ class Supervisor:
         self._lease_renewer = (
             ProcessLeaseRenewer(driver, self._lease_holders) if worker.renew and isinstance(driver, Renewable) else None
         )
-        self._slots = [ProcessSlot(number) for number in range(1, settings.processes + 1)]
-        self._autoscaler = None
-        if settings.pool is not None:
-            key = supervisor_key(socket.gethostname(), os.getpid())
-            self._autoscaler = Autoscaler(settings, settings.pool, driver, self._slots, key=key)
+        self.pools: list[Pool] = []
+        self._slots: list[ProcessSlot] = []
+        for position, own in enumerate(pools or [settings]):
+            self.pools.append(Pool(own, driver, position=position, first_slot=len(self._slots) + 1))
+            self._slots += self.pools[-1].slots
+        self._restart: PendingRestart | None = None
         self._signals = SupervisorSignals()
         self._systemd = SystemdNotifier.from_environment()
         self._shutdown = Shutdown(self._processes, self._systemd, grace=settings.grace)
@@ -147,8 +156,6 @@ class Supervisor:
         self._is_paused_by_signal = False
         self._remote_control = RemoteControl(driver)
         self._started_at = clock.monotonic()
-        # The time and cause of the most recent unexpected worker deaths.
-        self._deaths: deque[tuple[float, str]] = deque(maxlen=10)
         self._without_workers_since = float("inf")
 
     def run(self) -> int:
@@ -165,9 +172,9 @@ class Supervisor:
             self._rescuer.start()
             if self._fork_server is not None:
                 stack.callback(self._fork_server.discard)
-            if self._autoscaler is not None:
-                self._autoscaler.start()
-                stack.callback(self._autoscaler.stop)
+            for autoscaler in filter(None, (pool.autoscaler for pool in self.pools)):
+                autoscaler.start()
+                stack.callback(autoscaler.stop)
             self._run_once()
             while not self._is_finished():
                 self._signals.wait(_CHECK_EVERY)
@@ -175,9 +182,16 @@ class Supervisor:
             self._finish_rescue()
         return self._shutdown.exit_code
 
-    def report(self, *, host: str, version: str | None) -> SupervisorReport:
-        """Return the state of the workers for the heartbeat. Safe to call from another thread."""
-        now, settings = clock.monotonic(), self._settings
+    def report(self, pool: Pool, *, host: str, version: str | None) -> SupervisorReport:
+        """Return the state of a pool's workers for its heartbeat. Safe to call from another thread."""
+        now, settings, restart = clock.monotonic(), pool.settings, self._restart
+        workers = [
+            process.report(
+                is_paused=self._remote_control.must_pause(settings, process),
+                is_draining=restart is not None and restart.is_draining(pool),
+            )
+            for process in pool.processes
+        ]
         return SupervisorReport(
             host=host,
             pid=os.getpid(),
@@ -185,10 +199,13 @@ class Supervisor:
             up_seconds=now - self._started_at,
             name=settings.name,
             version=version,
-            is_paused=self._remote_control.is_paused,
-            workers=tuple(process.report() for process in self._processes()),
-            deaths=tuple(WorkerDeath(cause, now - died_at) for died_at, cause in list(self._deaths)),
+            is_paused=self._remote_control.is_pool_paused(settings),
+            workers=tuple(workers),
+            deaths=tuple(WorkerDeath(cause, now - died_at) for died_at, cause in list(pool.deaths)),
             most_workers=None if settings.pool is None else settings.pool.max_processes,
+            is_pool=settings.is_pool,
+            position=pool.position,
+            is_restarting=restart is not None and self._shutdown.reason is None,
         )
 
     def _poll_store(self) -> None:
@@ -202,7 +219,7 @@ class Supervisor:
             self._pause_if_requested,
             self._starter.retry_after_change,
             self._autoscale,
-            *(partial(self._check_slot, slot) for slot in self._slots),
+            *(partial(self._check_slot, pool, slot) for pool in self.pools for slot in pool.slots),
             lambda: self._hook_queue.send_to_one_of(slot.process for slot in self._slots if slot.process),
             lambda: self._systemd.send_heartbeat(is_starting=not self._starter.has_been_ready),
             lambda: self._adopted_processes.reap([process.pid for process in self._processes()]),
@@ -215,30 +232,36 @@ class Supervisor:
                 log.exception(logger, "Unexpected error in the supervisor; continuing.")
 
     def _autoscale(self) -> None:
-        if self._autoscaler is not None and self._shutdown.reason is None and not self._remote_control.is_paused:
-            self._autoscaler.adjust()
-            if not self._starter.has_been_ready and all(slot.is_inactive for slot in self._slots):
-                self._on_ready()
+        for pool in self.pools if self._shutdown.reason is None else ():
+            is_held = self._restart is not None and self._restart.must_pause(pool)
+            if pool.autoscaler is not None and not is_held and not self._remote_control.is_pool_paused(pool.settings):
+                pool.autoscaler.adjust()
+                if not self._starter.has_been_ready and all(slot.is_inactive for slot in self._slots):
+                    self._on_ready()
 
     def _processes(self) -> list[WorkerProcess]:
         return [process for slot in self._slots for process in slot.processes]
 
-    def _check_slot(self, slot: ProcessSlot) -> None:
+    def _check_slot(self, pool: Pool, slot: ProcessSlot) -> None:
         for process in slot.processes:
-            self._check_process(slot, process)
+            self._check_process(pool, slot, process)
         if slot.process is not None:
             slot.process.scoreboard.hold_back(len(slot.draining_threads()))
             self._replace_if_draining(slot, slot.process)
         # Restart in the same iteration, because a dead worker's job may be waiting for the new process.
         if slot.process is None:
             self._starter.start_if_due(slot)
+        is_held = self._restart is not None and self._restart.must_pause(pool)
+        for process in slot.processes:
+            is_paused = is_held or self._remote_control.must_pause(pool.settings, process)
+            process.set_flag(ControlFlag.PAUSE, enabled=is_paused)
 
     def _replace_if_draining(self, slot: ProcessSlot, process: WorkerProcess) -> None:
         """Free the slot of a draining process, so that a replacement can start without waiting for its last jobs."""
         reason = process.drain_reason
         if reason not in _REPLACED_WHILE_DRAINING or self._shutdown.reason is not None or slot.is_inactive:
             return
-        if sum(view.has_work for view in slot.views()) >= self._settings.threads:
+        if sum(view.has_work for view in slot.views()) >= slot.settings.threads:
             return
         slot.draining.append(process)
         slot.process = None
@@ -246,35 +269,36 @@ class Supervisor:
         if self._fork_server is not None and reason is StopReason.CODE_CHANGED:
             self._fork_server.discard()
 
-    def _check_process(self, slot: ProcessSlot, process: WorkerProcess) -> None:
+    def _check_process(self, pool: Pool, slot: ProcessSlot, process: WorkerProcess) -> None:
         """Handle the process's exit, or kill it if one of its threads is unhealthy."""
         exited = process.poll()
         for message in process.read_messages():
             self._record(message)
-            if self._autoscaler is not None:
-                self._autoscaler.record_attempts(message)
+            if pool.autoscaler is not None:
+                pool.autoscaler.record_attempts(message)
         # This also covers a process that became ready and died since the last check.
         if process.has_been_ready:
             self._on_ready()
         if exited is not None:
-            self._handle_exit(slot, process, exited)
+            self._handle_exit(pool, slot, process, exited)
             return
         if not process.has_been_ready and clock.monotonic() - process.started_at >= self._rules.start_timeout:
             process.kill(KillReason.NOT_READY)
+        rules = replace(self._rules, timeout=pool.settings.worker.defaults.timeout or 0.0)
         for view in process.views():
-            reason = self._reason_to_kill(process, view)
+            reason = self._reason_to_kill(process, view, rules)
             if reason is not None:
                 process.kill(reason)
         if self._remote_control.stop_jobs(process, grace=self._rules.overtime):
             process.kill(KillReason.STOPPED_JOB)
 
-    def _handle_exit(self, slot: ProcessSlot, process: WorkerProcess, exited: ProcessExit) -> None:
+    def _handle_exit(self, pool: Pool, slot: ProcessSlot, process: WorkerProcess, exited: ProcessExit) -> None:
         """Rescue the dead process's jobs, log why it died, and schedule its replacement."""
         if was_replaced := process in slot.draining:
             slot.draining.remove(process)
         else:
             slot.process = None
-        dead_worker = self._dead_worker(process, exited)
+        dead_worker = self._dead_worker(slot, process, exited)
         self._rescuer.rescue(dead_worker)
         if backends := process.scoreboard.backends():
             self._cancellations.call(partial(self._cancel_statements, backends))
@@ -283,11 +307,15 @@ class Supervisor:
         # A stop signal may arrive before the process installs its handlers, or after it removes them.
         is_stopped = exited.code in _STOPPED_BY_SIGNAL and (not process.has_been_ready or dead_worker.held_nothing)
         if (has_died and not is_stopped) or process.kill_reason not in _EXPECTED_KILL_REASONS:
-            self._deaths.append((dead_worker.died_at, dead_worker.cause))
+            pool.deaths.append((dead_worker.died_at, dead_worker.cause))
         if has_died and not is_stopped:
             _warn("Worker %d (pid %d) %s%s.", slot.number, process.pid, dead_worker.cause, process.running_jobs_text)
         if not process.has_been_ready and exited.code not in _STOPPED_BY_SIGNAL:
-            self._starter.count_failed_start(process, has_exited=exited.code is not None and exited.code >= 0)
+            if self._restart is None:
+                self._starter.count_failed_start(process, has_exited=exited.code is not None and exited.code >= 0)
+            else:  # the deploy may have removed this release; giving up would interrupt the long jobs
+                _warn("Worker %d could not start, and is not replaced until the restart.", slot.number)
+                slot.is_closed = True
         if not was_replaced:
             self._schedule_restart(slot, process, dead_worker)
         self._shutdown.on_exit(process)
@@ -300,6 +328,8 @@ class Supervisor:
             lived=dead_worker.died_at - process.started_at,
             had_work=not dead_worker.held_nothing or process.kill_reason is not None,
         )
+        if process.stop_reason is StopReason.RESTART and self._restart is not None:
+            restart = Restart.IMMEDIATELY  # other long jobs may still delay the restart
         # The process exited with `failed()` hooks pending, and its replacement might do the same.
         if restart is Restart.IMMEDIATELY and process.pending_hooks:
             restart = Restart.LATER
@@ -307,7 +337,7 @@ class Supervisor:
         if self._fork_server is not None and process.stop_reason is StopReason.CODE_CHANGED:
             self._fork_server.discard()
 
-    def _dead_worker(self, process: WorkerProcess, exited: ProcessExit) -> DeadWorker:
+    def _dead_worker(self, slot: ProcessSlot, process: WorkerProcess, exited: ProcessExit) -> DeadWorker:
         """Read the dead process's jobs from its scoreboard."""
         now, views, reason = clock.monotonic(), tuple(process.views()), process.kill_reason
         timed_out = [view.number for view in views if has_timed_out(view, self._rules, now=now)]
@@ -318,6 +348,7 @@ class Supervisor:
             has_lost_lease=reason is KillReason.LEASE,
             timed_out=frozenset(timed_out if reason is KillReason.TIMEOUT else ()),
             stopped=process.stopped,
+            defaults=slot.settings.worker.defaults,
             died_at=now,
         )
 
@@ -328,7 +359,7 @@ class Supervisor:
             return f"{exited}, which the kernel does when memory runs out"
         return str(exited)
 
-    def _reason_to_kill(self, process: WorkerProcess, view: ThreadView) -> KillReason | None:
+    def _reason_to_kill(self, process: WorkerProcess, view: ThreadView, rules: HealthRules) -> KillReason | None:
         job = view.current_job
         observation = Observation(
             view,
@@ -338,7 +369,7 @@ class Supervisor:
             has_lost_lease=job is not None and process.has_lost_lease(job),
             is_suspended=process.is_suspended,
         )
-        return reason_to_kill(observation, self._rules)
+        return reason_to_kill(observation, rules)
 
     def _on_ready(self) -> None:
         if not self._starter.has_been_ready:
@@ -347,19 +378,30 @@ class Supervisor:
 
     def _stop_if_requested(self) -> None:
         """Begin a shutdown if a signal, stop request or time limit calls for one, or advance the current shutdown."""
-        now, max_time = clock.monotonic(), self._settings.worker.max_time
         # A signal also puts a deadline on a shutdown that was waiting indefinitely for running jobs.
         if self._signals.stops and self._shutdown.reason in _WITHOUT_GRACE:
             self._report_stop_signal()
             self._shutdown.begin(StopReason.SIGNAL, grace=self._settings.grace)
-        if self._shutdown.reason is None:
-            if self._requested_stop is not None:
-                self._shutdown.begin(self._requested_stop, grace=None)
-            elif self._remote_control.stop_reason is not None:
-                self._shutdown.begin(self._remote_control.stop_reason, grace=None)
-            elif max_time is not None and now - self._started_at >= max_time:
-                self._shutdown.begin(StopReason.MAX_TIME, grace=None)
+        if self._shutdown.reason is None and (reason := self._reason_to_stop()) is not None:
+            self._shutdown.begin(reason, grace=None)
         self._shutdown.advance(is_urgent=self._signals.stops > 1)
+
+    def _reason_to_stop(self) -> StopReason | None:
+        """Return why the workers must stop after their current jobs. A restart may let them continue for now."""
+        worker, requests = self._settings.worker, (self._requested_stop, self._remote_control.stop_reason)
+        if reason := next((reason for reason in requests if reason not in (None, StopReason.RESTART)), None):
+            return reason
+        if worker.max_time is not None and clock.monotonic() - self._started_at >= worker.max_time:
+            return StopReason.MAX_TIME
+        # Otherwise the queues of a finished pool would stay unserved until all other pools reached the limit too.
+        is_limited = worker.max_jobs is not None and not (worker.once or worker.stop_when_empty)
+        if is_limited and len(self.pools) > 1 and any(pool.is_finished for pool in self.pools):
+            return StopReason.MAX_JOBS
+        if StopReason.RESTART not in requests:
+            return None
+        self._restart = self._restart or PendingRestart(self.pools)
+        has_one_thread = sum(slot.settings.threads for slot in self._slots) == 1
+        return StopReason.RESTART if has_one_thread or self._restart.advance() else None
 
     def _pause_if_requested(self) -> None:
         """Pause or resume workers as requested by signals and operators."""
@@ -367,22 +409,21 @@ class Supervisor:
             self._is_paused_by_signal = self._signals.is_paused
             self._remote_control.pause(self._is_paused_by_signal)
             log.write(logger, logging.INFO, pause_message(self._is_paused_by_signal))
-            self._report_pause(PAUSE_SIGNAL)
-        for by in self._remote_control.apply_commands(self._processes()):
+            self._report_pause(self._is_paused_by_signal, PAUSE_SIGNAL)
+        for command in self._remote_control.apply_commands(self._slots):
             # Keep the signal state in sync, so that the next signal takes effect.
             self._signals.is_paused = self._is_paused_by_signal = self._remote_control.is_paused
-            self._report_pause(f"{by} paused them")
-        for process in self._processes():
-            process.set_flag(ControlFlag.PAUSE, enabled=self._remote_control.must_pause(process))
+            self._report_pause(command.command is ControlCommand.PAUSE, f"{command.by} paused them", command.pool)
 
     def _report_stop_signal(self) -> None:
         name, queues = signal.Signals(self._signals.first_stop).name, self._settings.worker.queues
         running = len(running_jobs(self._processes()))
         self._reports.call(lambda: self._connection_events.interrupted(queues, signal=name, running=running))
 
-    def _report_pause(self, reason: str) -> None:
-        queues = self._settings.worker.queues
-        if self._remote_control.is_paused:
+    def _report_pause(self, is_paused: bool, reason: str, name: str | None = None) -> None:
+        pools = [pool.settings for pool in self.pools if name in (None, pool.settings.name)]
+        queues = tuple(dict.fromkeys(queue for pool in pools for queue in pool.worker.queues))
+        if is_paused:
             self._reports.call(lambda: self._connection_events.workers_paused(queues, reason=reason))
         else:
             self._reports.call(lambda: self._connection_events.workers_resumed(queues))
@@ -400,8 +441,7 @@ class Supervisor:
     @property
     def _needs_no_more_workers(self) -> bool:
         """Whether at least one slot is closed and no slot needs a worker."""
-        is_any_closed = any(slot.is_closed for slot in self._slots)
-        return is_any_closed and all(slot.is_closed or slot.is_inactive for slot in self._slots)
+        return any(slot.is_closed for slot in self._slots) and not any(slot.needs_worker for slot in self._slots)
 
     def _finish_rescue(self) -> None:
         # The supervisor has already waited for the store, unless the stop was immediate.

@@ -77,12 +77,13 @@ class WorkerProcess:
         threads: int,
         fork_server: ForkServer | None = None,
         held_back: int = 0,
+        options: str = "",
     ) -> WorkerProcess:
         """Start a worker process from the fork server if one is ready, or by running `command` otherwise."""
         scoreboard, memory = Scoreboard.create(threads)
         scoreboard.hold_back(held_back)
         reading, writing = os.pipe()
-        handle = SupervisorHandle(slot, memory, reading, threads)
+        handle = SupervisorHandle(slot, memory, reading, threads, options)
         try:
             # A worker may stop reading, since a job can close the pipe. A full pipe must not block the supervisor.
             os.set_blocking(writing, False)
@@ -150,6 +151,11 @@ class WorkerProcess:
         self._kill_group()
         return ProcessExit(code)
 
+    def stop(self) -> None:
+        """Ask the process to stop after its current jobs. The flag also reaches a worker whose job blocks signals."""
+        self.set_flag(ControlFlag.STOP)
+        self.terminate()
+
     def terminate(self) -> None:
         """Ask the process to stop."""
         with contextlib.suppress(ProcessLookupError):
@@ -204,12 +210,12 @@ class WorkerProcess:
         jobs = self.running_jobs
         return f"; it was running {names_of(jobs)}" if jobs else ""
 
-    def report(self) -> WorkerReport:
-        """Return the state of the process for the heartbeat."""
+    def report(self, *, is_paused: bool, is_draining: bool) -> WorkerReport:
+        """Return the state of the process for the heartbeat. `is_draining` means that its pool fetches no more jobs."""
         now, views = clock.monotonic(), self.views()
         jobs = [_running_job(job, view, now) for view in views if (job := view.current_job) is not None]
-        is_paused = self.scoreboard.has_flag(ControlFlag.PAUSE)
-        is_stopping = self.scoreboard.has_flag(ControlFlag.STOP) or self.drain_reason is not None
+        is_paused = is_paused and self.scoreboard.has_flag(ControlFlag.PAUSE)  # a restart sets the flag too
+        is_stopping = is_draining or self.scoreboard.has_flag(ControlFlag.STOP) or self.drain_reason is not None
         memory = memory_of(self.pid)
         return WorkerReport(
             self.slot, self.pid, self.has_been_ready, tuple(jobs), is_paused, memory, self._done, is_stopping

@@ -38,13 +38,15 @@ _KILL_TIMEOUT = 5.0
 class SupervisorHandle:
     """What a worker inherits from its supervisor: its 1-based slot number, two open files, and its thread count.
 
-    `scoreboard` and `pipe` are file descriptors.
+    `scoreboard` and `pipe` are file descriptors. `options` has the settings of the worker's pool, as JSON. It is empty
+    if the command line has them all.
     """
 
     slot: int
     scoreboard: int
     pipe: int
     threads: int
+    options: str = ""
 
     @classmethod
     def take(cls, environment: MutableMapping[str, str] = os.environ) -> SupervisorHandle | None:
@@ -63,7 +65,8 @@ class SupervisorHandle:
     @classmethod
     def parse(cls, text: str) -> SupervisorHandle:
         """Parse the output of `str(handle)`."""
-        return cls(*map(int, text.split(":")))
+        slot, scoreboard, pipe, threads, *options = text.split(":", 4)
+        return cls(int(slot), int(scoreboard), int(pipe), int(threads), *options)
 
     @property
     def descriptors(self) -> tuple[int, ...]:
@@ -81,7 +84,7 @@ class SupervisorHandle:
             os.close(descriptor)
 
     def __str__(self) -> str:
-        return f"{self.slot}:{self.scoreboard}:{self.pipe}:{self.threads}"
+        return f"{self.slot}:{self.scoreboard}:{self.pipe}:{self.threads}{self.options and f':{self.options}'}"
 
 
 _STOP_REQUEST = b"["

@@ -65,6 +65,8 @@ class WorkSettings:
     disables that limit. If `memory` is None, a worker is replaced before its control group runs out of memory. `force`
     runs jobs even in maintenance mode. `reload` replaces workers whose code has changed. `job_timeouts` maps job names
     to the time limits set by their classes, where 0 means no limit. With a `pool`, `processes` is the maximum.
+
+    If `is_pool`, `name` is a key of `JOBS_POOLS`. `worker_options` is sent to workers as `SupervisorHandle.options`.
     """
 
     worker: WorkerSettings
@@ -78,6 +80,8 @@ class WorkSettings:
     force: bool = False
     reload: bool = False
     job_timeouts: Mapping[str, float] = field(default_factory=dict)
+    is_pool: bool = False
+    worker_options: str = ""
 
 
 def safety_margin(retry_after: float) -> float:

@@ -201,6 +201,14 @@ class SlowToLoad(Job):
             pass
 
 
+@jobs.register("faults.until-stopping")
+class RunsUntilStopping(Job):
+    def handle(self) -> None:
+        with recorded_attempt():
+            while not current_job.stopping:
+                time.sleep(0.01)
+
+
 @jobs.register("faults.uninterrupted")
 class Uninterrupted(Job):
     """Allows no interruptions."""

@@ -118,7 +118,7 @@ def test_an_unreachable_sqs_endpoint_is_reported_without_its_password(sqs_settin
 
 
 def test_url_under_the_wrong_config_key_does_not_leak_its_password() -> None:
-    for key in set(KEYS) - {"JOBS_VERSION"}:
+    for key in set(KEYS) - {"JOBS_VERSION", "JOBS_POOLS"}:  # only `work` and `check` validate pools
         assert_refused_without_password({key: MISPLACED})
     for key in [*COMMON, "driver"]:
         assert_refused_without_password({"JOBS_CONNECTIONS": {"database": {key: MISPLACED}}})

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 
@@ -81,6 +81,13 @@ def check_grace(timeout: float, grace: float) -> Iterator[Finding]:
     if timeout > grace:
         problem = f"--timeout lets jobs run for {timeout:g} s, but a shutdown interrupts them after {grace:g} s."
         yield Finding("timeout", problem, f"Set --grace {timeout:g}, or lower --timeout.", "--grace")
+
+
+def check_pool_grace(timeouts: Mapping[str | None, float | None], grace: float) -> Iterator[Finding]:
+    """Warn if a shutdown may interrupt the jobs of a pool. `timeouts` has the pools' own time limits, by pool name."""
+    limits = {f"A job of pool {name}": timeout for name, timeout in timeouts.items()}
+    for found in check_timeouts(None, limits, retry_after=0, renew=True, grace=grace):
+        yield Finding("timeout", found.problem, found.advice, found.setting)
 
 
 def check_jobs(state: AppState) -> Iterator[Finding]:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import Enum
 
 from ...driver import Driver, Inspectable, KeepsNotes, StoresFailedJobs
@@ -17,12 +17,14 @@ from ...driver.stored import State, StoredJob, StoredNote
 from ...errors import InvalidArgument
 from ...execution.stop_requests import KEY_PREFIX, StopRequest
 from .audit_log import Action, record_action
-from .heartbeats import SupervisorReport, WorkerReport, read_heartbeats
+from .heartbeats import SupervisorReport, WorkerReport, read_heartbeats, supervisor_key
 from .kinds import CONTROL_COMMANDS, NoteStore
 
 _MAX_COMMANDS = 1_000
 
-# Keys of commands are ``SUPERVISOR/all`` or ``SUPERVISOR/PID``.
+# Keys of commands are ``SUPERVISOR/all``, ``SUPERVISOR/PID`` or ``SUPERVISOR/pool:NAME``.
+_POOL = "pool:"
+
 EVERY_SUPERVISOR = "*"
 """The broadcast address."""
 
@@ -37,12 +39,12 @@ class ControlCommand(Enum):
     LEAVE = "leave"
     """Shut down after the current job."""
     RESTART = "restart"
-    """Shut down all running workers after their current jobs (`flask jobs restart`)."""
+    """Exit once no job is running (`flask jobs restart`)."""
 
 
 @dataclass(frozen=True, slots=True)
 class ReceivedCommand:
-    """A command for a supervisor, or for one of its workers if `pid` is set.
+    """A command for a supervisor, or for one of its workers or pools if `pid` or `pool` is set.
 
     `id` is unique per command. `supervisor` is a heartbeat key or `EVERY_SUPERVISOR`. `age` is in seconds.
     """
@@ -53,6 +55,7 @@ class ReceivedCommand:
     pid: int | None
     by: str
     age: float
+    pool: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +73,7 @@ class Commands:
 
 @dataclass(frozen=True, slots=True)
 class ChosenWorkers:
-    """The target of a command, which is either a single worker or all workers of a supervisor."""
+    """The target of a command, which is a single worker, a pool, or all workers of a supervisor."""
 
     supervisor: SupervisorReport
     worker: WorkerReport | None = None
@@ -78,19 +81,28 @@ class ChosenWorkers:
     def __str__(self) -> str:
         """Describe the workers."""
         if self.worker is None:
-            return f"the workers of supervisor {self.supervisor.pid} on {self.supervisor.host}"
+            pool = f"pool {self.supervisor.name} of " if self.supervisor.is_pool else ""
+            return f"the workers of {pool}supervisor {self.supervisor.pid} on {self.supervisor.host}"
         return f"worker {self.worker.pid} on {self.supervisor.host}"
 
 
 def choose_workers(driver: Driver, text: str) -> list[ChosenWorkers]:
-    """Return the live workers that match a host, `--name`, pid or ``host:pid``, or raise `InvalidArgument`."""
+    """Return the live workers that match a host, `--name`, pool, pid, ``host:pid`` or ``host:pid:pool``.
+
+    Raises `InvalidArgument` if there are none.
+    """
     live = [report for report in read_heartbeats(driver) if not report.is_silent]
     host, _, pid = text.rpartition(":")
-    chosen = [ChosenWorkers(report) for report in live if text in (report.host, report.name)]
+    chosen = [
+        ChosenWorkers(replace(report, is_pool=report.is_pool and text != report.host))
+        for report in live
+        if text in (report.host, report.name, f"{report.host}:{report.pid}:{report.name}")
+    ]
     for report in live if not chosen else ():
         if host in ("", report.host):
-            chosen += [ChosenWorkers(report)] if pid == str(report.pid) else []
+            chosen += [ChosenWorkers(replace(report, is_pool=False))] if pid == str(report.pid) else []
             chosen += [ChosenWorkers(report, worker) for worker in report.workers if pid == str(worker.pid)]
+    chosen = list({_address(each): each for each in chosen}.values())  # a supervisor has a heartbeat for each pool
     if not chosen:
         raise InvalidArgument(
             f"No worker is named {text!r}. Pass a host, a worker name, or a pid, as `flask jobs workers` shows them."
@@ -104,7 +116,7 @@ def choose_workers(driver: Driver, text: str) -> list[ChosenWorkers]:
 def send_command(
     driver: KeepsNotes, chosen: Sequence[ChosenWorkers], command: ControlCommand, *, by: str, why: str = ""
 ) -> None:
-    """Send a command. A worker shut down individually is replaced, whereas a supervisor exits with all its workers."""
+    """Send a command. Workers shut down individually or by pool are replaced, whereas a supervisor exits."""
     text = json.dumps({"order": command.value, "by": by})
     driver.write_notes([CONTROL_COMMANDS.note(_address(each), text) for each in chosen])
     for each in chosen:
@@ -169,15 +181,17 @@ def outcome_of_stop(driver: Inspectable, job_id: str) -> StopOutcome:
 
 
 def _address(chosen: ChosenWorkers) -> str:
-    pid = "all" if chosen.worker is None else chosen.worker.pid
-    return f"{chosen.supervisor.key}/{pid}"
+    report = chosen.supervisor
+    workers = f"{_POOL}{report.name}" if report.is_pool else "all"
+    return f"{supervisor_key(report.host, report.pid)}/{workers if chosen.worker is None else chosen.worker.pid}"
 
 
 def _received(note: StoredNote) -> ReceivedCommand | None:
     """Parse a worker command. Return None for stop requests and unknown commands."""
     try:
         values, (supervisor, _, pid) = json.loads(note.text), note.key.rpartition("/")
-        command, pid_ = ControlCommand(values["order"]), None if pid == "all" else int(pid)
-        return ReceivedCommand((note.key, note.at), supervisor, command, pid_, str(values["by"]), note.age)
+        pool = pid.removeprefix(_POOL) if pid.startswith(_POOL) else None
+        command, pid_ = ControlCommand(values["order"]), None if pid == "all" or pool else int(pid)
+        return ReceivedCommand((note.key, note.at), supervisor, command, pid_, str(values["by"]), note.age, pool)
     except (ValueError, KeyError, TypeError):
         return None

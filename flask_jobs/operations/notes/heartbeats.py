@@ -89,9 +89,10 @@ class WorkerDeath:
 
 @dataclass(frozen=True, slots=True)
 class SupervisorReport:
-    """The heartbeat of one `flask jobs work` command. `seconds_ago` is the age of the durations it contains.
+    """The heartbeat of one pool of a `flask jobs work` command. `seconds_ago` is the age of the durations it contains.
 
-    `version` is the app's `JOBS_VERSION`. `most_workers` is set if the pool autoscales.
+    `version` is the app's `JOBS_VERSION`. `most_workers` is set if the pool autoscales. If `is_pool`, `name` is a key
+    of `JOBS_POOLS`. `position` numbers a command's heartbeats. `is_restarting` means that a restart is pending.
     """
 
     host: str
@@ -105,11 +106,14 @@ class SupervisorReport:
     deaths: tuple[WorkerDeath, ...] = ()
     most_workers: int | None = None
     seconds_ago: float = 0.0
+    is_pool: bool = False
+    position: int = 0
+    is_restarting: bool = False
 
     @property
     def key(self) -> str:
         """The key of the supervisor's heartbeat."""
-        return supervisor_key(self.host, self.pid)
+        return supervisor_key(self.host, self.pid, self.position)
 
     @property
     def is_silent(self) -> bool:
@@ -150,7 +154,7 @@ class SupervisorHeartbeat(RunsPeriodically):
         states = [(worker.pid, worker.is_ready, worker.is_paused, worker.is_stopping) for worker in report.workers]
         # Report the end of a long job promptly, because `status` alerts on it.
         long = [job.id for worker in report.workers for job in worker.jobs if job.seconds >= LONG_RUN]
-        changing = (report.is_paused, len(report.deaths), states, long)
+        changing = (report.is_paused, report.is_restarting, len(report.deaths), states, long)
         if changing == self._written and now - self._written_at < _REPORT_INTERVAL:
             return
         # A failed write is retried at the normal interval, because the outage may be a long one.
@@ -167,14 +171,14 @@ def read_heartbeats(source: Driver | NoteStore) -> list[SupervisorReport]:
     """Return the latest heartbeat of every supervisor, sorted by host."""
     notes = NoteStore.of(source).newest(HEARTBEATS, limit=READ_REPORTS)
     reports = [report for note in notes if (report := _parse(note)) is not None]
-    return sorted(reports, key=lambda report: (report.host, report.pid))
+    return sorted(reports, key=lambda report: (report.host, report.pid, report.position))
 
 
 def check_heartbeats(reports: Sequence[SupervisorReport], *, retry_after: float) -> Iterator[Finding]:
     """Yield alerts for silent hosts, crashing workers and outdated code. `retry_after` is the lease in seconds."""
     live = [report for report in reports if not report.is_silent]
     for report in sorted(reports, key=lambda report: -report.seconds_ago):
-        if report.is_silent and not any(_replaces(other, report) for other in live):
+        if report.is_silent and report.position == 0 and not any(_replaces(other, report) for other in live):
             yield _silence(report, retry_after)
     for host in dict.fromkeys(report.host for report in reports):
         deaths = [
@@ -227,10 +231,11 @@ def _old_code(live: Sequence[SupervisorReport]) -> Iterator[Finding]:
         yield Finding("old-code", problem, "Restart them with `flask jobs restart`.", hosts)
 
 
-def supervisor_key(host: str, pid: int) -> str:
+def supervisor_key(host: str, pid: int, position: int = 0) -> str:
     """Return the supervisor's note key. Host names that are not valid in a key are hashed."""
     name = host if host.isascii() and len(host) <= 100 and " " not in host else ""
-    return f"{name or hashlib.sha256(host.encode('utf-8', 'replace')).hexdigest()}:{pid}"
+    suffix = f":{position}" if position else ""
+    return f"{name or hashlib.sha256(host.encode('utf-8', 'replace')).hexdigest()}:{pid}{suffix}"
 
 
 def _text(report: SupervisorReport) -> str:
@@ -259,6 +264,9 @@ def _parse(note: StoredNote) -> SupervisorReport | None:
             ),
             most_workers=None if (most := values.get("most_workers")) is None else int(most),
             seconds_ago=max(note.age, 0.0),
+            is_pool=bool(values.get("is_pool")),
+            position=int(values.get("position", 0)),
+            is_restarting=bool(values.get("is_restarting")),
         )
     except (ValueError, KeyError, TypeError, AttributeError):
         return None

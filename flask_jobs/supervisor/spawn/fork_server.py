@@ -31,7 +31,7 @@ FORK_SERVER_VARIABLE = "_TEMPLATE_OF_FLASK_JOBS"
 _PATIENCE = 5.0
 
 # The maximum size of a message in bytes, and the maximum number of file descriptors per message.
-_LONGEST, _FILES = 1_024, 8
+_LONGEST, _FILES = 131_072, 8
 
 # Linux's `PR_SET_CHILD_SUBREAPER`.
 _SET_SUBREAPER = 36

@@ -58,7 +58,7 @@ def test_a_stop_signal_during_a_restart_starts_the_grace_period(site: Site) -> N
     site.dispatch(Gated("one"), Gated("two"))
     wait_until(lambda: len(site.ledger("begin")) == 2)
     site.command("restart")
-    wait_until(lambda: "a restart was requested: waiting for 2 running jobs.\n" in worker.log)
+    wait_until(lambda: "The restart is waiting for" in worker.log)
 
     worker.process.send_signal(signal.SIGTERM)
 

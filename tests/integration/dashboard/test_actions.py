@@ -206,6 +206,18 @@ def test_workers_are_shut_down_after_a_confirmation(ops: InProcessShop, browser:
     assert (request.command, request.by) == (ControlCommand.LEAVE, "ada@shop")
 
 
+def test_a_pool_is_paused_alone_but_shut_down_with_its_supervisor(ops: InProcessShop, browser: Browser) -> None:
+    report = SupervisorReport("web-1", 4711, ("mail",), 60, name="mail", is_pool=True, position=1, is_restarting=True)
+    ops.driver().write_notes([HEARTBEATS.note(report.key, json.dumps(asdict(report)))])
+
+    page = browser.press(browser.open("workers"), "Pause")
+    browser.press(browser.press(page, "Shut down all pools"), "Shut down")
+
+    assert "Restarting once long jobs finish. Until then, jobs may run the old code. Pool mail" in page.text
+    commands = {(one.command, one.supervisor, one.pool) for one in read_commands(ops.driver()).workers}
+    assert commands == {(ControlCommand.PAUSE, "web-1:4711", "mail"), (ControlCommand.LEAVE, "web-1:4711", None)}
+
+
 def test_only_a_dead_host_can_be_dismissed(ops: InProcessShop, browser: Browser) -> None:
     for host, age in (("dead", 600), ("live", 0)):
         report = SupervisorReport(host, 4711, ("default",), 60)

@@ -41,10 +41,8 @@ class Process:
         job = HeldEntry("1", "1", "default", "shop.note", 1, JobStage.STARTED)
         return [ThreadView(0, is_busy=self.is_busy, held=(job,) if self.is_busy else ())]
 
-    def set_flag(self, flag: ControlFlag) -> None:
-        self.flags.add(flag)
-
-    def terminate(self) -> None:
+    def stop(self) -> None:
+        self.flags.add(ControlFlag.STOP)
         self.is_ready = False
         self.exits_at = clock.monotonic() + self.job_seconds
 
@@ -88,8 +86,8 @@ class Host:
     def __init__(self, time: Time, rules: PoolRules, driver: CountingDriver, key: str = "web-1:7") -> None:
         self.time = time
         self.driver = driver
-        self.slots = [ProcessSlot(number) for number in range(1, rules.max_processes + 1)]
         settings = WorkSettings(WorkerSettings(("default",), sleep=0.01), processes=rules.max_processes, pool=rules)
+        self.slots = [ProcessSlot(number, settings=settings) for number in range(1, rules.max_processes + 1)]
         self.pool = Autoscaler(settings, rules, self.driver, self.slots, key=key)
         self.pool.start()
 

@@ -12,7 +12,9 @@ from flask_jobs.scoreboard.scoreboard import Scoreboard
 from flask_jobs.supervisor.probes import Probes
 from flask_jobs.supervisor.slots import ProcessSlot
 from flask_jobs.supervisor.watchdog import HealthRules
+from flask_jobs.worker.settings import WorkerSettings, WorkSettings
 
+SETTINGS = WorkSettings(WorkerSettings(("default",)))
 RULES = HealthRules(retry_after=90.0, timeout=60.0)
 
 
@@ -47,7 +49,7 @@ class FakeSupervisor:
         self.now = 1_000.0
         monkeypatch.setattr(clock, "monotonic", lambda: self.now)
         self.worker = FakeWorker()
-        self.slot: Any = ProcessSlot(1, self.worker)  # type: ignore[arg-type]
+        self.slot: Any = ProcessSlot(1, self.worker, settings=SETTINGS)  # type: ignore[arg-type]
         self.probes = Probes(sleep=3.0)
 
     def run_round(self, seconds: float = 1.0, *, is_stopping: bool = False) -> FakeSupervisor:
@@ -142,7 +144,7 @@ def test_replacing_a_worker_does_not_reset_its_health_timeout(supervisor: FakeSu
 def test_a_worker_that_never_starts_is_not_healthy(supervisor: FakeSupervisor) -> None:
     supervisor.worker.fetch()
     supervisor.run_round()
-    second: Any = ProcessSlot(2, FakeWorker())  # type: ignore[arg-type]
+    second: Any = ProcessSlot(2, FakeWorker(), settings=SETTINGS)  # type: ignore[arg-type]
 
     results = []
     for _ in range(3):
@@ -160,7 +162,6 @@ def test_supervisor_scaled_to_zero_is_healthy(supervisor: FakeSupervisor) -> Non
     supervisor.slot.process, supervisor.slot.is_inactive = None, True
 
     assert supervisor.run_round().probes.popping().text == "No worker is needed for now."
-    assert supervisor.probes.desired_processes == 0
 
 
 def test_stopping_supervisor_is_healthy(supervisor: FakeSupervisor) -> None:

@@ -78,7 +78,9 @@ def thread(
 
 
 def dead_worker(*threads: ThreadView) -> DeadWorker:
-    return DeadWorker(threads=threads, cause="was ended by signal 9", died_at=clock.monotonic())
+    return DeadWorker(
+        threads=threads, cause="was ended by signal 9", defaults=WorkerDefaults(tries=1), died_at=clock.monotonic()
+    )
 
 
 def dead_with(held: HeldEntry, limit: float = 60.0, *, token: str = "a", is_busy: bool = False) -> DeadWorker:
@@ -88,9 +90,7 @@ def dead_with(held: HeldEntry, limit: float = 60.0, *, token: str = "a", is_busy
 def start_rescuer(driver: MemoryDriver, hooks: Hooks, app: object = None) -> Rescuer:
     reports = CallThread("reports")
     reports.start()
-    rescuer = Rescuer(
-        driver, JobEvents(app or object()), defaults=WorkerDefaults(tries=1), request_hook=hooks.add, reports=reports
-    )
+    rescuer = Rescuer(driver, JobEvents(app or object()), request_hook=hooks.add, reports=reports)
     rescuer.start()
     return rescuer
 

@@ -13,6 +13,8 @@ from flask_jobs.supervisor.worker_process import WorkerProcess
 from flask_jobs.worker.settings import WorkerSettings, WorkSettings
 from flask_jobs.worker.stopping import StopReason
 
+SETTINGS = WorkSettings(WorkerSettings(("default",)), reload=True)
+
 
 @pytest.mark.parametrize(
     ("was_ready", "lived", "had_work", "expected"),
@@ -48,7 +50,7 @@ def test_stop_reason_determines_whether_a_worker_is_replaced(stop: StopReason) -
 
 
 def test_restart_delay_grows_to_30_seconds_and_resets_after_a_healthy_run() -> None:
-    slot = ProcessSlot(1)
+    slot = ProcessSlot(1, settings=SETTINGS)
     pauses = []
     for _ in range(12):
         slot.schedule(Restart.LATER, 100.0)
@@ -63,7 +65,7 @@ def test_restart_delay_grows_to_30_seconds_and_resets_after_a_healthy_run() -> N
 
 
 def test_a_slot_is_closed_if_its_worker_will_not_be_restarted() -> None:
-    slot = ProcessSlot(1)
+    slot = ProcessSlot(1, settings=SETTINGS)
 
     slot.schedule(Restart.NEVER, 100.0)
 
@@ -71,9 +73,9 @@ def test_a_slot_is_closed_if_its_worker_will_not_be_restarted() -> None:
 
 
 def test_failed_start_in_reload_mode_is_retried_after_30_seconds() -> None:
-    slot, settings = ProcessSlot(1), WorkSettings(WorkerSettings(("default",)), reload=True)
+    slot = ProcessSlot(1, settings=SETTINGS)
     hooks, shutdown = create_autospec(HookQueue), create_autospec(Shutdown)
-    starter = WorkerStarter([slot], [], settings, fork_server=None, hook_queue=hooks, shutdown=shutdown)
+    starter = WorkerStarter([slot], [], SETTINGS, fork_server=None, hook_queue=hooks, shutdown=shutdown)
     starter.record_ready()
 
     starter.count_failed_start(create_autospec(WorkerProcess, started_at=100.0), has_exited=True)

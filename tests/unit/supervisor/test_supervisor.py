@@ -329,7 +329,7 @@ def test_the_supervisors_report_lists_its_workers_their_jobs_and_worker_deaths(m
     seen: list[SupervisorReport] = []
 
     def poll() -> StopReason | None:
-        seen.append(report := supervisor.report(host="web-1", version="4f2c1e"))
+        seen.append(report := supervisor.report(supervisor.pools[0], host="web-1", version="4f2c1e"))
         if report.deaths:
             return StopReason.RESTART
         for worker in report.workers:

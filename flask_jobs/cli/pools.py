@@ -1,0 +1,202 @@
+"""Turns the options of `flask jobs work` and the entries of `JOBS_POOLS` into the settings of worker pools."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from datetime import timedelta
+from typing import Any
+
+import click
+
+from ..app_state import current_state
+from ..driver import KeepsNotes, Renewable
+from ..driver.validation import did_you_mean
+from ..errors import ConfigurationError, InvalidArgument
+from ..registry.options import WorkerDefaults
+from ..worker.settings import PoolRules, WorkerSettings, WorkSettings, check_timeouts, job_timeouts, safety_margin
+from .parameters import is_given
+from .target import CommandTarget
+
+Options = Mapping[str, Any]
+"""Parsed options of `flask jobs work`, by parameter name."""
+
+# Maps the keys of a pool to parameter names.
+_KEYS = {
+    key: "queues" if key == "queue" else key
+    for key in ("connection", "queue", "processes", "threads", "balance", "clear_in", "jobs_each", "total")
+} | {key: key for key in ("timeout", "tries", "backoff", "memory", "recycle")}
+
+_FIXED_SIZE = dict.fromkeys(("clear_in", "jobs_each", "total"))
+
+
+def read_pools(work: click.Command) -> dict[str, Options]:
+    """Parse `JOBS_POOLS` like the options of the `work` command. Each pool gets a name, a connection and queues."""
+    config, parameters = current_state().config, {parameter.name: parameter for parameter in work.params}
+    if not isinstance(config.pools, Mapping):
+        raise ConfigurationError(f"JOBS_POOLS must be a dict of pools, not {type(config.pools).__name__}.")
+    pools: dict[str, Options] = {}
+    for name, configured in config.pools.items():
+        # The name is part of a note's key, and must not be mistaken for a pid.
+        if not isinstance(name, str) or not re.fullmatch(r"[A-Za-z][\w.-]{0,29}", name, re.ASCII):
+            raise ConfigurationError(
+                f"JOBS_POOLS has the name {name!r}. Use up to 30 letters, digits, '_', '.' or '-', with a letter first."
+            )
+        where, pool = f"JOBS_POOLS[{name!r}]", dict[str, Any](name=name, is_pool=True)
+        if not isinstance(configured, Mapping):
+            raise ConfigurationError(f"{where} must be a dict of settings, not {type(configured).__name__}.")
+        for key, value in configured.items():
+            if (option := _KEYS.get(str(key).lower())) is None:
+                raise ConfigurationError(
+                    f"{where} has no setting {key!r}.{did_you_mean(key, _KEYS)} The choices are {', '.join(_KEYS)}."
+                )
+            if value is not None:
+                with _as_configuration_error(f"{where}[{key!r}]"):
+                    pool[option] = parameters[option].type.convert(_as_text(value), None, None)
+        with _as_configuration_error(where):
+            connection = config.connection(pool.get("connection"))
+        pools[name] = {"queues": {connection.queue: 0}, **pool, "connection": connection.name}
+    return pools
+
+
+def _as_text(value: object) -> str:
+    if isinstance(value, list | tuple):
+        return ",".join(map(_as_text, value))
+    return str(value.total_seconds() if isinstance(value, timedelta) else value)
+
+
+@contextmanager
+def _as_configuration_error(where: str) -> Iterator[None]:
+    try:
+        yield
+    except (click.UsageError, ConfigurationError, InvalidArgument) as error:
+        raise ConfigurationError(f"{where}: {error}") from None
+
+
+def select_pools(work: click.Command, options: Options) -> list[Options]:
+    """Return the pools that `--pool` names, or else all pools of the connection. `--queue` selects none."""
+    names = dict.fromkeys(options["pools"])
+    if options["queues"] is not None:
+        if names:
+            raise click.UsageError("Pass either --pool or --queue.")
+        return []
+    pools = read_pools(work)
+    for name in names:
+        if name not in pools:
+            raise click.BadParameter(f"JOBS_POOLS has no {name!r}.{did_you_mean(name, pools)}", param_hint="--pool")
+    connection = options["connection"] or next((pools[name]["connection"] for name in names), None)
+    connection = CommandTarget.of(connection).name
+    for name in names or pools:
+        if (other := pools[name]["connection"]) != connection:
+            message = f"The pool {name} uses connection {other}, so it needs its own `flask jobs work --pool {name}`."
+            if names:
+                raise click.UsageError(message)
+            click.echo(f"Warning: {message}", err=True)
+    return [pools[name] for name in names or pools if pools[name]["connection"] == connection]
+
+
+def merge_pools(pools: Sequence[Options], *, is_supervised: bool) -> Options:
+    """Return the options of a command that runs these pools: all their queues, and their longest timeout."""
+    given = [f"--{key.replace('_', '-')}" for key, option in _KEYS.items() if key != "connection" and is_given(option)]
+    if given and is_supervised:
+        raise click.UsageError(f"Set {', '.join(given)} for each pool in JOBS_POOLS, or pass --queue to ignore pools.")
+    timeout = click.get_current_context().params["timeout"]
+    timeouts = [timeout] if is_given("timeout") else [pool.get("timeout", timeout) for pool in pools]
+    queues = {queue: 0 for pool in pools for queue in pool["queues"]}
+    return {"connection": pools[0]["connection"], "queues": queues, "timeout": max(timeouts) if all(timeouts) else 0}
+
+
+def plan_pools(target: CommandTarget, options: Options, pools: Sequence[Options]) -> list[WorkSettings]:
+    """Return the settings of each pool that a supervisor runs. Balanced pools are expanded into plain ones."""
+    if not pools and not options["balance"]:
+        return [build_settings(target, options)]
+    planned: list[Options] = []
+    for pool in pools:
+        with _as_configuration_error(f"JOBS_POOLS[{pool['name']!r}]"):
+            build_settings(target, {**options, **pool})
+            planned += _expand({**options, **pool})
+    planned = planned or _expand({**options, "queues": options["queues"] or {target.settings.queue: 0}})
+    # Workers divide their container's memory by the process count of the whole command.
+    processes = {"processes": [sum(pool["processes"][1] for pool in planned)] * 2, **_FIXED_SIZE}
+    sent = [{key: pool.get(key) for key in (*_KEYS.values(), "name", "is_pool")} | processes for pool in planned]
+    return [
+        replace(build_settings(target, pool), worker_options=json.dumps(own))
+        for pool, own in zip(planned, sent, strict=True)
+    ]
+
+
+def _expand(pool: Options) -> list[Options]:
+    """Split a balanced pool into one process for each queue, and a pool that serves all queues."""
+    if not pool["balance"]:
+        return [pool]
+    queues, (minimum, maximum) = pool["queues"], pool["processes"]
+    if minimum <= len(queues):
+        raise click.UsageError(
+            f"Balancing needs at least {len(queues) + 1} processes: one for each queue, and one that serves them all."
+        )
+    reserved = [{**pool, **_FIXED_SIZE, "queues": {queue: 0}, "processes": (1, 1)} for queue in queues]
+    weights = {queue: weight or 1 for queue, weight in queues.items()}
+    return [*reserved, {**pool, "queues": weights, "processes": (minimum - len(queues), maximum - len(queues))}]
+
+
+def build_settings(target: CommandTarget, options: Options) -> WorkSettings:
+    """Return the settings for these options. Raise if they conflict, or would let a job run twice concurrently."""
+    is_renewed = target.settings.renew and isinstance(target.driver, Renewable)
+    retry_after, queues, backoff = target.settings.retry_after, options["queues"], options["backoff"]
+    # Without lease renewal, a job must finish shortly before its lease expires.
+    lease = None if is_renewed else retry_after - safety_margin(retry_after)
+    settings = WorkSettings(
+        WorkerSettings(
+            queues=tuple(queues or [target.settings.queue]),
+            shares=tuple(share for share in (queues or {}).values() if share),
+            defaults=WorkerDefaults(options["tries"], options["timeout"], backoff and tuple(backoff), lease=lease),
+            sleep=options["sleep"],
+            once=options["once"],
+            stop_when_empty=options["stop_when_empty"],
+            max_jobs=options["max_jobs"] or None,
+            max_time=options["max_time"] or None,
+            recycle_after=options["recycle"] or None,
+            give_up_after=options["give_up_after"] or None,
+            renew=is_renewed,
+            retry_after=retry_after,
+            prefetch=target.settings.prefetch,
+        ),
+        processes=options["processes"][1],
+        pool=_pool_rules(options),
+        threads=options["threads"],
+        grace=options["grace"],
+        start_timeout=options["start_timeout"],
+        memory=options["memory"],
+        name=options["name"],
+        force=options["force"],
+        reload=options["reload"],
+        job_timeouts=job_timeouts(target.state.registry),
+        is_pool=bool(options.get("is_pool")),
+    )
+    if options["total"] is not None and not isinstance(target.driver, KeepsNotes):
+        raise ConfigurationError(
+            f"The connection {target.name!r} cannot coordinate hosts to share --total. Give each host its own range "
+            "with --processes."
+        )
+    if findings := check_timeouts(options["timeout"], settings.job_timeouts, retry_after=retry_after, renew=is_renewed):
+        raise ConfigurationError(str(findings[0]))
+    return settings
+
+
+def _pool_rules(options: Options) -> PoolRules | None:
+    """Return the autoscaling rules, or None for a fixed-size pool."""
+    (minimum, maximum), clear_in, jobs_each = options["processes"], options["clear_in"], options["jobs_each"]
+    if minimum == maximum:
+        if any(options[name] is not None for name in _FIXED_SIZE):
+            raise click.UsageError(
+                "--clear-in, --jobs-each and --total need a range of processes, such as --processes 1-10."
+            )
+        return None
+    if clear_in is not None and jobs_each is not None:
+        raise click.UsageError("Pass either --clear-in or --jobs-each.")
+    needs_worker = options["once"] or options["stop_when_empty"] or options["reload"]
+    rules = PoolRules(max(minimum, int(needs_worker)), maximum, jobs_each=jobs_each, total=options["total"])
+    return rules if clear_in is None else replace(rules, clear_in=clear_in)
