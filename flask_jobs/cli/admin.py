@@ -84,6 +84,8 @@ def restart(*, connection: str | None, as_json: bool) -> None:
 
     Their process manager then starts them again, with the new code and settings. The command does not wait for that. It
     applies to every connection named in the app's settings or jobs, unless you pass --connection.
+
+    While a long job delays the restart, the other workers keep serving the queues, possibly with the old code.
     """
     state = current_state()
     names = [connection] if connection is not None else state.stored_connections() or [state.config.default]
@@ -98,6 +100,7 @@ def restart(*, connection: str | None, as_json: bool) -> None:
             f"Workers of {which} {', '.join(names)} will stop after their current job; "
             "their process manager starts them again."
         )
+        say("If a long job delays that, the other workers keep running the old code until it is done.")
     exit_with(OK if is_done else ERROR)
 
 

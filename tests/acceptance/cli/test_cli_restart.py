@@ -25,6 +25,7 @@ def test_restart_updates_the_marker_and_prints_what_will_happen(shop: Any) -> No
     assert (result.exit_code, result.stderr) == (0, "")
     assert result.stdout == (
         "Workers of connection database will stop after their current job; their process manager starts them again.\n"
+        "If a long job delays that, the other workers keep running the old code until it is done.\n"
     )
     assert mark(shop) != before
 
