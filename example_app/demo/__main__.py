@@ -87,11 +87,11 @@ def start_workers(stage: Stage) -> Process:
     """Start the workers, and wait until one is writing an invoice."""
     print_heading(
         "The workers start",
-        "`flask jobs work` starts a worker process and supervises it. The card is charged first.\nThe printer that "
+        "`flask jobs work` starts and supervises the worker pools. The card is charged first.\nThe printer that "
         "writes the invoice is slow on purpose.",
     )
     slow: dict[str, Any] = {"FLASK_SHOP_PRINT_SECONDS": "3", "FLASK_SHOP_EXPORT_SECONDS": "0.5"}
-    workers = stage.start("workers", "jobs", "work", "--queue", "default,low", "--backoff", "1", **slow)
+    workers = stage.start("workers", "jobs", "work", FLASK_JOBS_POOLS__orders__backoff="1", **slow)
     stage.wait_for(
         lambda: workers.has_exited or any(_size(path) for path in (stage.folder / "invoices").glob("*.part")),
         what="half an invoice is written",
@@ -209,14 +209,14 @@ def summary(stage: Stage, shopper: Shopper, worker_code: int, export_id: str) ->
     say(f"{time.monotonic() - stage.started:.0f} seconds. To try it yourself, in three terminals:\n")
     print("  $ . .venv/bin/activate    # in each terminal")
     print("  $ flask --app example_app run")
-    print("  $ flask --app example_app jobs work --queue default,low")
+    print("  $ flask --app example_app jobs work")
     print("  $ flask --app example_app jobs dashboard")
     return 0 if all(checks.values()) else 1
 
 
 def stay_open(stage: Stage) -> None:
     """Leave the shop and its dashboard running, with workers, until Ctrl-C."""
-    workers = stage.start("workers", "jobs", "work", "--queue", "default,low", shown=False)
+    workers = stage.start("workers", "jobs", "work", shown=False)
     print()
     say("The shop and its dashboard stay open at the addresses above. Press Ctrl-C to quit.")
     with suppress(KeyboardInterrupt):

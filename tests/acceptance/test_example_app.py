@@ -40,7 +40,7 @@ def test_worker_loads_the_current_state_of_the_order(shop: ExampleShop) -> None:
         db.session.query(Customer).update({"name": "Ada Holm-Berg"})
         db.session.commit()
 
-    shop.flask("jobs", "work", "--stop-when-empty")
+    shop.flask("jobs", "work", "--pool", "orders", "--stop-when-empty")
 
     assert "Ada Holm-Berg" in (shop.folder / "invoices" / "INV-00001.html").read_text(encoding="utf-8")
 
@@ -51,14 +51,14 @@ def test_order_completes_once_after_its_worker_is_killed(
 ) -> None:
     shop.order()
     if done:
-        shop.flask("jobs", "work", "--max-jobs", str(done))
-    killed = shop.start("jobs", "work", "--in-process", FLASK_SHOP_PRINT_SECONDS="300")
+        shop.flask("jobs", "work", "--pool", "orders", "--max-jobs", str(done))
+    killed = shop.start("jobs", "work", "--pool", "orders", "--in-process", FLASK_SHOP_PRINT_SECONDS="300")
     started.append(killed)
     wait_until(lambda: any(p.stat().st_size for p in (shop.folder / folder).glob("*.part")), what="half a document")
     kill(killed)
     assert [name for name in shop.documents(folder) if not name.endswith(".part")] == []
 
-    shop.flask("jobs", "work", "--max-jobs", str(remaining))
+    shop.flask("jobs", "work", "--pool", "orders", "--max-jobs", str(remaining))
 
     assert shop.orders()[0]["status"] == "shipped"
     assert json.loads(shop.flask("jobs", "list", "--queue", "default", "--json"))["jobs"] == []
@@ -70,14 +70,14 @@ def test_order_completes_once_after_its_worker_is_killed(
 
 def test_failed_job_is_explained_and_its_retry_completes_the_order(shop: ExampleShop) -> None:
     shop.order(country="DR")
-    shop.flask("jobs", "work", "--stop-when-empty", "--backoff", "0")
+    shop.flask("jobs", "work", "--pool", "orders", "--stop-when-empty", "--backoff", "0")
     (failed,) = json.loads(shop.flask("jobs", "failed", "--json"))["failed"]
     assert shop.orders()[0]["status"] == "on hold"
 
     explanation = shop.flask("jobs", "explain", failed["id"])
     shop.app.test_client().post("/customers/1", data={"country": "DE"})
     shop.flask("jobs", "retry", failed["id"])
-    shop.flask("jobs", "work", "--stop-when-empty")
+    shop.flask("jobs", "work", "--pool", "orders", "--stop-when-empty")
 
     assert "no tax rate for the country 'DR'" in explanation
     assert json.loads(shop.flask("jobs", "failed", "--json"))["failed"] == []
@@ -91,19 +91,19 @@ def test_labels_print_one_at_a_time_and_explain_names_the_lock_holder(
 ) -> None:
     shop.order()
     shop.order()
-    shop.flask("jobs", "work", "--max-jobs", "4")  # both are charged and invoiced
+    shop.flask("jobs", "work", "--pool", "orders", "--max-jobs", "4")  # both are charged and invoiced
     first, second = json.loads(shop.flask("jobs", "list", "--queue", "default", "--json"))["jobs"]
-    printing = shop.start("jobs", "work", "--in-process", FLASK_SHOP_PRINT_SECONDS="300")
+    printing = shop.start("jobs", "work", "--pool", "orders", "--in-process", FLASK_SHOP_PRINT_SECONDS="300")
     started.append(printing)
     wait_until(lambda: any(p.stat().st_size for p in (shop.folder / "labels").glob("*.part")), what="half a label")
 
-    shop.flask("jobs", "work", "--max-jobs", "1")
+    shop.flask("jobs", "work", "--pool", "orders", "--max-jobs", "1")
 
     explanation = shop.flask("jobs", "explain", second["id"])
     assert "label-printer" in explanation
     assert first["id"] in explanation
     kill(printing)
-    shop.flask("jobs", "work", "--max-jobs", "2")
+    shop.flask("jobs", "work", "--pool", "orders", "--max-jobs", "2")
     assert shop.documents("labels") == ["order-00001.txt", "order-00002.txt"]
 
 
@@ -149,7 +149,7 @@ def test_job_for_a_deleted_order_fails_without_retries(shop: ExampleShop) -> Non
         db.session.delete(db.session.get(Order, 1))
         db.session.commit()
 
-    shop.flask("jobs", "work", "--once")
+    shop.flask("jobs", "work", "--pool", "orders", "--once")
 
     (failed,) = json.loads(shop.flask("jobs", "failed", "--json"))["failed"]
     assert failed["attempts"] == 1
@@ -161,7 +161,7 @@ def test_mail_is_sent_over_smtp_when_configured(shop: ExampleShop) -> None:
         shop.settings["FLASK_SHOP_MAIL"] = f"smtp://127.0.0.1:{sink.port}"
         shop.order()
 
-        shop.flask("jobs", "work", "--stop-when-empty")
+        shop.flask("jobs", "work", "--pool", "orders", "--stop-when-empty")
 
         (mail,) = sink.mails
     assert "To: ada@mail.example" in mail
@@ -172,7 +172,7 @@ def test_workers_can_start_concurrently_in_an_empty_folder(tmp_path: Path) -> No
     (tmp_path / "first").mkdir()
     shop = ExampleShop(tmp_path / "first")  # only used to start processes
     shop.folder = tmp_path / "second"
-    processes = [shop.start("jobs", "work", "--in-process", "--stop-when-empty") for _ in range(3)]
+    processes = [shop.start("jobs", "work", "--pool", "orders", "--in-process", "--stop-when-empty") for _ in range(3)]
 
     errors = [process.communicate(timeout=60)[1] for process in processes]
 

@@ -100,7 +100,7 @@ def leftovers(shop: ExampleShop) -> set[str]:
 def test_http_order_is_fulfilled_by_a_worker_and_leaves_nothing_behind(shop: ExampleShop) -> None:
     if has_tables(shop):
         command(shop, "init-db")
-    worker = shop.start("jobs", "work", "--queue", "default,low")
+    worker = shop.start("jobs", "work")
     try:
         assert post(shop, "/orders", ORDER) == 201
         wait_until(lambda: shop.orders()[0]["status"] == "shipped", what="the end of the chain")
