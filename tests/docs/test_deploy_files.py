@@ -65,7 +65,7 @@ def is_healthy(port: int, path: str) -> bool:
 
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd-analyze is not installed")
 def test_the_systemd_unit_is_valid(tmp_path: Path) -> None:
-    unit = tmp_path / "shop-worker@.service"
+    unit = tmp_path / "shop-worker.service"
     text = block("ini", "[Unit]")
     unit.write_text(text.replace("/srv/shop/.venv/bin/flask", sys.executable))
 
@@ -77,7 +77,7 @@ def test_the_systemd_unit_is_valid(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_the_systemd_command_starts_and_stops_in_time(start: Any) -> None:
     settings = dict(line.split("=", 1) for line in block("ini", "[Unit]").splitlines() if "=" in line)
-    command = settings["ExecStart"].replace("%i", "1").removeprefix("/srv/shop/.venv/bin/").split()
+    command = settings["ExecStart"].removeprefix("/srv/shop/.venv/bin/").split()
     worker, _ = start(command)
     worker.started().process.send_signal(signal.SIGTERM)
 
