@@ -109,7 +109,7 @@ def kill_a_worker(stage: Stage, shopper: Shopper, workers: Process) -> None:
         "Its supervisor notices immediately: the attempt counts, the job is retried, and a fresh worker takes "
         "over.\nSendInvoice is idempotent. ChargeOrder has already succeeded and does not run again.",
     )
-    (pid,) = workers.children()
+    pid = min(workers.children())
     print(f"\n  $ kill -9 {pid}")
     os.kill(pid, signal.SIGKILL)
     stage.wait_for(lambda: workers.has_exited or shopper.is_shipped(1), what="a fresh worker ships the order")
@@ -124,7 +124,7 @@ def fail(stage: Stage, shopper: Shopper, workers: Process) -> None:
     print_heading(
         "Bo's order fails",
         "He typed DR where he meant DE. The shop has no tax rate for that, and its author forgot to check.\n"
-        "ChargeOrder gets three attempts, here one second apart (--backoff 1). Then the chain stops, and its `catch`,\n"
+        "ChargeOrder gets three attempts, here one second apart. Then the chain stops, and its `catch`,\n"
         "HoldOrder, puts the order on hold and writes to Bo.",
     )
     print("\n    POST /orders")
@@ -161,11 +161,13 @@ def interrupt_export(stage: Stage, shopper: Shopper, workers: Process) -> str:
         "worker resumes instead of starting over.",
     )
     add_past_orders(stage.folder, EXPORTED_ORDERS - 2)
-    (pid,) = workers.children()
+    pools = stage.flask_json("jobs", "workers", "--json")["supervisors"]
+    orders = {worker["pid"] for pool in pools if pool["name"] == "orders" for worker in pool["workers"]}
     print("\n    POST /exports")
     job_id = shopper.start_export()
     stage.wait_for(lambda: shopper.export(job_id)["fraction"] >= 0.3, what="the export makes progress")
     say(shopper.export(job_id)["status"])
+    pid = min(set(workers.children()) - orders)  # the pool `reports` has started a process for the export
     print(f"\n  $ kill -9 {pid}")
     os.kill(pid, signal.SIGKILL)
     stage.wait_for(lambda: shopper.export(job_id)["url"], what="the next worker finishes the export", timeout=60)
