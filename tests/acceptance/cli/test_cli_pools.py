@@ -44,7 +44,7 @@ def test_a_pool_of_another_connection_needs_its_own_command(shop: Any) -> None:
 @pytest.mark.parametrize(
     ("options", "message"),
     [
-        (["--pool", "mial"], "Did you mean 'mail'?"),
+        (["--pool", "mails"], "Did you mean 'mail'?"),
         (["--pool", "mail", "--queue", "mail"], "Pass either --pool or --queue."),
         (["--balance"], "--balance needs a supervisor"),
     ],

@@ -101,7 +101,7 @@ def test_a_dead_worker_is_replaced_in_its_pool_and_its_job_follows_the_pools_opt
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("edited", [{"queue": "letters"}, {"qeue": "letters"}], ids=["valid", "misspelled"])
+@pytest.mark.parametrize("edited", [{"queue": "letters"}, {"queues": "letters"}], ids=["valid", "misspelled"])
 def test_edited_pools_apply_only_after_a_restart(site: Site, edited: dict[str, str]) -> None:
     settings = site.folder / "pools.json"
     settings.write_text(json.dumps({"mail": {"queue": "mail"}}))
@@ -120,7 +120,7 @@ def test_edited_pools_apply_only_after_a_restart(site: Site, edited: dict[str, s
     successor = site.supervise("--stop-when-empty")
     successor.wait()
     assert bool(site.ledger("end", label="letters")) == ("queue" in edited)
-    assert ("Did you mean 'queue'?" in successor.log) == ("qeue" in edited)
+    assert ("Did you mean 'queue'?" in successor.log) == ("queues" in edited)
 
 
 @pytest.mark.slow
