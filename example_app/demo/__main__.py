@@ -87,11 +87,11 @@ def start_workers(stage: Stage) -> Process:
     """Start the workers, and wait until one is writing an invoice."""
     print_heading(
         "The workers start",
-        "`flask jobs work` starts a worker process and supervises it. The card is charged first.\nThe printer that "
+        "`flask jobs work` starts and supervises the worker pools. The card is charged first.\nThe printer that "
         "writes the invoice is slow on purpose.",
     )
     slow: dict[str, Any] = {"FLASK_SHOP_PRINT_SECONDS": "3", "FLASK_SHOP_EXPORT_SECONDS": "0.5"}
-    workers = stage.start("workers", "jobs", "work", "--queue", "default,low", "--backoff", "1", **slow)
+    workers = stage.start("workers", "jobs", "work", FLASK_JOBS_POOLS__orders__backoff="1", **slow)
     stage.wait_for(
         lambda: workers.has_exited or any(_size(path) for path in (stage.folder / "invoices").glob("*.part")),
         what="half an invoice is written",
@@ -109,7 +109,7 @@ def kill_a_worker(stage: Stage, shopper: Shopper, workers: Process) -> None:
         "Its supervisor notices immediately: the attempt counts, the job is retried, and a fresh worker takes "
         "over.\nSendInvoice is idempotent. ChargeOrder has already succeeded and does not run again.",
     )
-    (pid,) = workers.children()
+    pid = min(workers.children())
     print(f"\n  $ kill -9 {pid}")
     os.kill(pid, signal.SIGKILL)
     stage.wait_for(lambda: workers.has_exited or shopper.is_shipped(1), what="a fresh worker ships the order")
@@ -124,7 +124,7 @@ def fail(stage: Stage, shopper: Shopper, workers: Process) -> None:
     print_heading(
         "Bo's order fails",
         "He typed DR where he meant DE. The shop has no tax rate for that, and its author forgot to check.\n"
-        "ChargeOrder gets three attempts, here one second apart (--backoff 1). Then the chain stops, and its `catch`,\n"
+        "ChargeOrder gets three attempts, here one second apart. Then the chain stops, and its `catch`,\n"
         "HoldOrder, puts the order on hold and writes to Bo.",
     )
     print("\n    POST /orders")
@@ -161,11 +161,13 @@ def interrupt_export(stage: Stage, shopper: Shopper, workers: Process) -> str:
         "worker resumes instead of starting over.",
     )
     add_past_orders(stage.folder, EXPORTED_ORDERS - 2)
-    (pid,) = workers.children()
+    pools = stage.flask_json("jobs", "workers", "--json")["supervisors"]
+    orders = {worker["pid"] for pool in pools if pool["name"] == "orders" for worker in pool["workers"]}
     print("\n    POST /exports")
     job_id = shopper.start_export()
     stage.wait_for(lambda: shopper.export(job_id)["fraction"] >= 0.3, what="the export makes progress")
     say(shopper.export(job_id)["status"])
+    pid = min(set(workers.children()) - orders)  # the pool `reports` has started a process for the export
     print(f"\n  $ kill -9 {pid}")
     os.kill(pid, signal.SIGKILL)
     stage.wait_for(lambda: shopper.export(job_id)["url"], what="the next worker finishes the export", timeout=60)
@@ -209,14 +211,14 @@ def summary(stage: Stage, shopper: Shopper, worker_code: int, export_id: str) ->
     say(f"{time.monotonic() - stage.started:.0f} seconds. To try it yourself, in three terminals:\n")
     print("  $ . .venv/bin/activate    # in each terminal")
     print("  $ flask --app example_app run")
-    print("  $ flask --app example_app jobs work --queue default,low")
+    print("  $ flask --app example_app jobs work")
     print("  $ flask --app example_app jobs dashboard")
     return 0 if all(checks.values()) else 1
 
 
 def stay_open(stage: Stage) -> None:
     """Leave the shop and its dashboard running, with workers, until Ctrl-C."""
-    workers = stage.start("workers", "jobs", "work", "--queue", "default,low", shown=False)
+    workers = stage.start("workers", "jobs", "work", shown=False)
     print()
     say("The shop and its dashboard stay open at the addresses above. Press Ctrl-C to quit.")
     with suppress(KeyboardInterrupt):
