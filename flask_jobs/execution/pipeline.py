@@ -45,6 +45,9 @@ GRACE = 1.0
 # seconds, whichever is less.
 _STOPPING_SHARE, _STOPPING_SECONDS = 0.1, 5.0
 
+# The number of heads for a line whose jobs no longer need its lock, because a deploy has removed or changed the lock.
+_UNLOCKED_LINE_LIMIT = 100
+
 
 class Timer(Protocol):
     """Calls a function with a time limit. `JobTimeout` and `JobInterrupted` are only raised inside that function."""
@@ -312,8 +315,10 @@ class JobRun:
         assert job is not None
         if self.has_started:
             raise RuntimeError(f"{self._innermost} called call_next() twice. The body can run only once per attempt.")
-        if self.reservation.envelope.ties is not None:
+        if (ties := self.reservation.envelope.ties) is not None:
             self._release_unique_key()
+            if ties.line is not None and self.line_limit is None:
+                self.line_limit = max(ties.line.limit, _UNLOCKED_LINE_LIMIT)
         self.has_started = True
         self._worker.scoreboard.body_started()
         try:

@@ -62,9 +62,6 @@ YIELDED = "yielded at a checkpoint"
 FIRST_LINE_DELAY = 0.05
 """How soon a blocked job tries again if it is at the front of its line, in seconds. It doubles with each try."""
 
-# The number of heads for a line whose jobs no longer need its lock, because a deploy has removed or changed the lock.
-_UNLOCKED_LINE_LIMIT = 100
-
 _NOT_REBUILT = {Event.UNKNOWN_JOB, Event.NEWER_VERSION}
 
 # This many doublings exceed LONGEST_DELAY. Capping the exponent avoids huge numbers.
@@ -84,13 +81,10 @@ def decide(
     """Decide how to settle the job after this outcome.
 
     `now` is the store's time. `jitter` is a number from 0 to 1. `seconds` is the attempt's duration, if known.
-    `line_limit` is the limit of the lock that the job waited in line for, if the attempt acquired that lock.
+    `line_limit` is the current limit of the job's line, if the attempt has determined it.
     """
     match outcome:
         case Done():
-            ties = reservation.envelope.ties
-            if ties is not None and ties.line is not None and line_limit is None:
-                line_limit = max(ties.line.limit, _UNLOCKED_LINE_LIMIT)
             return Ack(reservation, False, line_limit)
         case Skipped():
             return Ack(reservation, True, line_limit)

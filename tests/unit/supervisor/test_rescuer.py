@@ -21,7 +21,9 @@ from flask_jobs.execution.policy import decide
 from flask_jobs.registry.options import JobOptions, WorkerDefaults
 from flask_jobs.scoreboard.layout import TIMER_STOPPED, HeldEntry, JobStage, Running, ThreadView
 from flask_jobs.supervisor.rescuer import DeadWorker, Rescuer
+from flask_jobs.testing.contract.lines import line, push_in
 from flask_jobs.worker.outage import sleep
+from tests.support.processes import wait_until
 
 
 class LosesFirstReply(MemoryDriver):
@@ -104,6 +106,18 @@ def test_failed_hook_is_requested_even_if_the_settlement_reply_is_lost() -> None
     assert hooks.requested.wait(10)
     assert hooks == ["a"]
     assert driver.count_failed() == 1
+
+
+def test_rescuing_a_finished_head_enqueues_only_the_next_job_of_its_line() -> None:
+    driver = MemoryDriver()
+    push_in(driver, line(1), 5)
+    (head,) = driver.pop(["default"], "a", Room()).reservations
+    finished = HeldEntry(head.envelope.id, head.receipt, "default", head.envelope.name, head.attempt, JobStage.DONE)
+
+    start_rescuer(driver, Hooks()).rescue(dead_with(finished))
+    wait_until(lambda: not driver.size("default").reserved)
+
+    assert driver.size("default") == Sizes(ready=1, waiting=3)
 
 
 def test_failed_hook_is_requested_if_the_worker_died_just_after_failing_the_job() -> None:
