@@ -28,12 +28,16 @@ RollBack = Callable[[list[Push]], None]
 
 @dataclass
 class Stage:
-    """An empty store for one run of a machine: its driver, a frozen clock, and a rollback function if supported."""
+    """An empty store for one run of a machine: its driver, a frozen clock, and a rollback function if supported.
+
+    `count_heads` returns the number of rows or hash fields in which the store records the heads of lines.
+    """
 
     driver: object
     advance: Callable[[float], None]
     roll_back: RollBack | None = None
     close: Callable[[], None] = lambda: None
+    count_heads: Callable[[], int] | None = None
 
 
 @dataclass
@@ -47,7 +51,7 @@ class ExpectedJob:
 
 
 class Machine(RuleBasedStateMachine):
-    """The rules shared by both machines: jobs are popped one at a time, settled in every way, or lose their lease."""
+    """The rules shared by all machines: jobs are popped one at a time, settled in every way, or lose their lease."""
 
     def __init__(self, stage: Stage) -> None:
         super().__init__()
@@ -91,6 +95,10 @@ class Machine(RuleBasedStateMachine):
     def settle(self, data, how):
         self.settle_as(self.draw_one(data, self.ids(running=True)), how)
 
+    def settle_twice(self, settlements):
+        for _ in range(2):  # a caller that got no response repeats the call
+            assert self.driver.settle(settlements).stale == ()
+
     def settle_as(self, id_, how):
         expected = self.expected_jobs[id_]
         settlement = {
@@ -99,8 +107,7 @@ class Machine(RuleBasedStateMachine):
             "failed": fail(expected.reservation),
             "released": release(expected.reservation, After(0.0)),
         }[how]
-        for _ in range(2):  # a caller that got no response repeats the call
-            assert self.driver.settle([settlement]).stale == ()
+        self.settle_twice([settlement])
         expected.reservation = None
         expected.failed = how == "failed"
         if how in ("done", "skipped"):
@@ -139,7 +146,7 @@ class Machine(RuleBasedStateMachine):
     @rule()
     def clear(self):
         waiting = self.ids(waiting=True)
-        assert self.driver.clear("default") == len(waiting)
+        assert sum(iter(lambda: self.driver.clear("default"), 0)) == len(waiting)
         for id_ in waiting:
             self.on_finished(self.expected_jobs.pop(id_), "removed")
 
@@ -168,7 +175,7 @@ class Machine(RuleBasedStateMachine):
     @invariant()
     def job_states_match_the_model(self):
         sizes = self.driver.size("default")
-        assert sizes.ready + sizes.delayed == len(self.ids(waiting=True))
+        assert sizes.ready + sizes.delayed + sizes.waiting == len(self.ids(waiting=True))
         assert sizes.reserved == len(self.ids(running=True))
         assert self.driver.count_failed() == len(self.ids(failed=True))
 
@@ -308,7 +315,7 @@ class BatchesMachine(Machine):
         return Push(Envelope(new_id(), "shop.send-invoice", "default", "{}", ties=Ties(batch=batch_id)))
 
     def on_finished(self, expected, how):
-        batch_model = self.batch_models.get(expected.push.envelope.ties.batch)
+        batch_model = self.batch_models.get((expected.push.envelope.ties or Ties()).batch)
         if batch_model is None:  # the batch was pruned, so its failed and retried members are no longer counted
             return
         was_failed = expected.again or how in ("forgotten", "flushed")

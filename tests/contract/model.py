@@ -1,4 +1,4 @@
-"""A reference model of unique keys, partitions, chains and batches, written from the manual."""
+"""A reference model of unique keys, partitions, lines, chains and batches, written from the manual."""
 
 from __future__ import annotations
 
@@ -125,3 +125,24 @@ class Model:
     def _push_once(self, job):
         if job is not None and job.state == "planned":
             self.push(job)
+
+
+@dataclass
+class ModelLine:
+    """The heads of a line, and for each waiting job its dispatch time and its stored limit."""
+
+    heads: set[str] = field(default_factory=set)
+    waiting: dict[str, tuple[float, int]] = field(default_factory=dict)
+
+    def leave(self, job_id):
+        self.heads.discard(job_id)
+        self.waiting.pop(job_id, None)
+
+    def advance(self, limit, *, still_waiting):
+        """Promote the oldest jobs. Ties may be promoted in any order, so the store's `still_waiting` breaks them."""
+        in_order = sorted(self.waiting, key=lambda job_id: (self.waiting[job_id][0], job_id in still_waiting))
+        if in_order:
+            room = (limit or self.waiting[in_order[0]][1]) - len(self.heads)
+            for job_id in in_order[: max(room, 0)]:
+                del self.waiting[job_id]
+                self.heads.add(job_id)
