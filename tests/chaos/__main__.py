@@ -10,6 +10,7 @@ import tempfile
 from contextlib import ExitStack
 from pathlib import Path
 
+from tests.chaos import old_release
 from tests.chaos.faults import ALL, WORKERS_ONLY
 from tests.chaos.rounds import Rounds
 from tests.chaos.run import Plan, run
@@ -24,6 +25,7 @@ def main() -> int:
     violations = 0
     with ExitStack() as stack:
         stack.enter_context(running_tests())
+        release = None if args.rounds or args.no_old_worker else _extract_old_release(stack)
         for store in args.store or STORES:
             folder = Path(args.keep or stack.enter_context(tempfile.TemporaryDirectory(prefix="flask_jobs-")))
             (folder / store).mkdir(parents=True, exist_ok=True)
@@ -47,6 +49,7 @@ def main() -> int:
                 lease=args.lease,
                 preload=args.preload,
                 atomic=not args.own_engine,
+                old_release=release,
                 operator=not (args.kills_only or args.workers_only),
                 faults={"kill worker": 1} if args.kills_only else WORKERS_ONLY if args.workers_only else ALL,
             )
@@ -54,6 +57,13 @@ def main() -> int:
             violations += len(report.findings.violations)
             print("\n".join(report.lines()), flush=True)
     return 1 if violations else 0
+
+
+def _extract_old_release(stack: ExitStack) -> Path | None:
+    release = old_release.extract(Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="flask_jobs-"))))
+    if release is None:
+        print(old_release.UNAVAILABLE, flush=True)
+    return release
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -74,6 +84,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--lease", type=float, default=4.0, help="Seconds that a lease lasts.")
     parser.add_argument("--preload", action="store_true", help="Fork the workers from a process with the loaded app.")
     parser.add_argument("--own-engine", action="store_true", help="Give a SQL store its own engine: no atomic jobs.")
+    parser.add_argument("--no-old-worker", action="store_true", help=f"Run no worker of {old_release.VERSION}.")
     parser.add_argument("--workers-only", action="store_true", help="Kill and stop workers, and nothing else.")
     parser.add_argument("--kills-only", action="store_true", help="Kill workers, and nothing else.")
     parser.add_argument("--keep", help="A folder for ledgers and logs, which stay there.")

@@ -16,6 +16,7 @@ from flask import Flask, current_app
 from flask_sqlalchemy import SQLAlchemy
 
 from flask_jobs import (
+    ConcurrencyLimit,
     ConnectionLost,
     Job,
     Jobs,
@@ -36,6 +37,9 @@ jobs = Jobs()
 db = SQLAlchemy()
 
 PAGES = 3
+
+SLOTS = {"capped": 2, "serial": 1}
+"""How many jobs with the same key may run concurrently, for each kind of job that waits in line."""
 
 # No primary key, so that only the library prevents duplicates.
 written_pages = db.Table("chaos_pages", sa.Column("label", sa.String(40)), sa.Column("page", sa.Integer))
@@ -124,6 +128,32 @@ class Exclusive(Labelled):
 
     def middleware(self) -> list[Any]:
         return [WithoutOverlapping(self.key, release_after=0.1), RecordAdmission()]
+
+
+@jobs.register("chaos.capped")
+class Capped(Labelled):
+    """Joins the line of its key at dispatch, or when it is blocked after a delay."""
+
+    def __init__(self, label: str, key: str) -> None:
+        super().__init__(label, 0.05)
+        self.key = key
+
+    def middleware(self) -> list[Any]:
+        return [ConcurrencyLimit(self.key, SLOTS["capped"]), RecordAdmission()]
+
+    def work(self) -> dict[str, Any]:
+        super().work()
+        envelope = current_job.run.reservation.envelope
+        is_old = not hasattr(envelope, "line")  # 0.2.0 reads a line as a partition
+        return {"is_old": is_old, "was_in_line": (envelope.partition if is_old else envelope.line) is not None}
+
+
+@jobs.register("chaos.serial")
+class Serial(Capped):
+    """Joins the line of its key only when it is blocked."""
+
+    def middleware(self) -> list[Any]:
+        return [WithoutOverlapping(self.key), RecordAdmission()]
 
 
 @jobs.register("chaos.ordered")

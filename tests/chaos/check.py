@@ -9,7 +9,7 @@ from itertools import pairwise
 
 from flask_jobs.driver.envelope import Hook
 from flask_jobs.driver.stored import FailedJob
-from tests.chaos.app import PAGES
+from tests.chaos.app import PAGES, SLOTS
 from tests.chaos.ledger import Line
 from tests.chaos.timeline import JobTrace, Timeline
 
@@ -62,6 +62,7 @@ class Check:
         self._check_batches()
         self._check_keys()
         self._check_partitions()
+        self._check_lines()
         return self.findings
 
     def _report(self, trace: JobTrace | None, message: str) -> None:
@@ -223,6 +224,46 @@ class Check:
             for before, after in pairwise(ordered):
                 if after.begins[0]["at"] < before.ends[0]["at"]:
                     self._report(after, f"overtook {before.label} in the partition {key}")
+
+    def _check_lines(self) -> None:
+        for key, jobs in self._group_by("key"):
+            for kind, slots in SLOTS.items():
+                contenders = [trace for trace in jobs if trace.made["kind"] == kind]
+                self._check_limit(contenders, key, slots)
+                self._count_contention(contenders, kind)
+
+    def _check_limit(self, contenders: Iterable[JobTrace], key: str, slots: int) -> None:
+        """Check that at most `slots` jobs ran concurrently. A run that was killed or lost its lease holds no slot."""
+        runs = [
+            (begin["at"], end["at"], trace)
+            for trace in contenders
+            for begin in trace.begins
+            if (end := trace.ended(begin)) is not None and not self._may_have_lost_lease(trace, end)
+        ]
+        running: list[tuple[float, str]] = []
+        for began, ended, trace in sorted(runs, key=lambda run: run[0]):
+            running = [(until, label) for until, label in running if until > began]
+            if len(running) >= slots:
+                others = ", ".join(label for _, label in running)
+                self._report(trace, f"ran beside {others}, although the key {key} has a limit of {slots}")
+            running.append((ended, trace.label))
+
+    def _may_have_lost_lease(self, trace: JobTrace, end: Line) -> bool:
+        """Whether the run may have outlived its lease, which frees its lock even if no worker reclaims the job."""
+        taken = max(line["at"] for line in trace.taken if line["pid"] == end["pid"] and line["at"] <= end["at"])
+        return self._expired(trace) or (self._may_expire and self._timeline.was_hit(end["pid"], taken, end["at"]))
+
+    def _count_contention(self, contenders: Iterable[JobTrace], kind: str) -> None:
+        for trace in contenders:
+            in_line = [end for end in trace.ends if end["was_in_line"]]
+            counts = {
+                f"{kind} jobs": 1,
+                f"{kind} jobs that were blocked": len(trace.taken) > len(trace.admitted),
+                f"{kind} jobs that were cancelled": bool(trace.cancels),
+                f"{kind} jobs that ran from a line": bool(in_line),
+                f"{kind} jobs that ran from a line on an old worker": any(end["is_old"] for end in in_line),
+            }
+            self.findings.counts.update({what: int(amount) for what, amount in counts.items()})
 
     def _check_keys(self) -> None:
         """Check that jobs with the same key never overlap. A run that was killed does not count."""

@@ -25,13 +25,20 @@ _DISCONNECT_MESSAGES = (
 
 
 class Command:
-    """A supervisor and its workers, in a separate process session."""
+    """A supervisor and its workers, in a separate process session. `release` is a folder with another flask_jobs."""
 
     def __init__(
-        self, folder: Path, connection: Connection, number: int, *options: str, app: str = "tests.chaos.app"
+        self,
+        folder: Path,
+        connection: Connection,
+        number: int,
+        *options: str,
+        app: str = "tests.chaos.app",
+        release: Path | None = None,
     ) -> None:
         inherited = {key: os.environ[key] for key in ("PATH", "HOME", "TMPDIR") if key in os.environ}
-        variables = {"CHAOS_FOLDER": str(folder), "CHAOS_CONNECTION": json.dumps(connection), "PYTHONPATH": str(ROOT)}
+        path = os.pathsep.join(str(entry) for entry in (release, ROOT) if entry is not None)
+        variables = {"CHAOS_FOLDER": str(folder), "CHAOS_CONNECTION": json.dumps(connection), "PYTHONPATH": path}
         flask = [sys.executable, "-m", "flask", "--app", f"{app}:create_app"]
         self._process = Worker(
             [*flask, "jobs", "work", "--sleep", "0.5", *options],
@@ -39,6 +46,7 @@ class Command:
             folder=folder,
             log=folder / f"log-{number}",
         )
+        self.release = release
         self.expects_kill = False
         self.process = psutil.Process(self._process.pid)
 

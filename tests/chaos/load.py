@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from tests.chaos.app import (
     Atomic,
     Callback,
+    Capped,
     Exclusive,
     Labelled,
     Limited,
@@ -16,6 +17,7 @@ from tests.chaos.app import (
     Poison,
     Rejected,
     Resumable,
+    Serial,
     Unique,
     jobs,
 )
@@ -24,6 +26,7 @@ from tests.chaos.ledger import Ledger
 _LONG, _LONG_FRACTION = 0.2, 0.02
 _SHORTEST, _LONGEST = 0.001, 0.03
 _KEYS = 20
+_BUSY_KEYS = ("busy-0", "busy-1")
 
 
 class Load:
@@ -49,7 +52,7 @@ class Load:
         self.created = 0
 
     def push(self) -> None:
-        """Push a burst of about forty jobs."""
+        """Push a burst of about seventy jobs."""
         plain = [self.plain() for _ in range(20)]
         jobs.dispatch_many(plain)
         for _ in range(3):
@@ -64,6 +67,7 @@ class Load:
                 jobs.dispatch(Atomic(self._register("atomic"), self._seconds()))
         if self._with_rejected:
             jobs.dispatch(Rejected(self._register("ordered", key=(key := self._key())), key))
+        self._contend()
         self._chain()
         self._batch(poisoned=False)
         if self._with_poison and self._bursts % 10 == 0:
@@ -93,6 +97,13 @@ class Load:
         attempts = self._rng.choice([2, 3])
         return Poison(self._register("poison", attempts=attempts, **fields), attempts)
 
+    def _contend(self) -> None:
+        """Push more jobs with one key than its locks admit. The delayed ones compete with the heads of the lines."""
+        key = self._rng.choice(_BUSY_KEYS)
+        for kind, job, amount in (("capped", Capped, 6), ("serial", Serial, 10)):
+            jobs.dispatch_many([job(self._register(kind, key=key), key) for _ in range(amount)])
+            jobs.dispatch(job(self._register(kind, key=key), key), delay=self._rng.uniform(0.1, 1.5))
+
     def _unique(self) -> None:
         key, label = self._key(), f"unique-{self.created}"
         if jobs.dispatch(Unique(label, key)):
@@ -104,7 +115,12 @@ class Load:
 
     def _batch(self, *, poisoned: bool) -> None:
         name = f"batch-{self.created}"
-        members: Sequence[Labelled] = [self.plain(batch=name) for _ in range(4)]
+        key = self._rng.choice(_BUSY_KEYS)
+        members: Sequence[Labelled] = [
+            *(self.plain(batch=name) for _ in range(3)),
+            Capped(self._register("capped", key=key, batch=name), key),
+            Serial(self._register("serial", key=key, batch=name), key),
+        ]
         if poisoned:
             members = [*members, self._poison(batch=name)]
         roles = ("catch", "finally_") if poisoned else ("then", "finally_")

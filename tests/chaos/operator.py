@@ -25,7 +25,8 @@ class Operator:
     def act(self) -> None:
         """Run a random command if one is due."""
         if time.monotonic() >= self._due:
-            self._rng.choice([self.retry, self._cancel, self._run_now, self._pause, self._prune, self._inspect])()
+            actions = [self.retry, self._run_now, self._pause, self._prune, self._inspect]
+            self._rng.choice([*actions, self._cancel, self._cancel_contended])()
             self._due = time.monotonic() + self._rng.expovariate(2)
 
     def retry(self) -> None:
@@ -36,9 +37,14 @@ class Operator:
         """Replace the workers, which then read the current keys."""
         self._run("restart")
 
-    def _cancel(self) -> None:
+    def _cancel_contended(self) -> None:
+        """Cancel some of the jobs that compete for a lock, whether they are heads, waiting or outside their line."""
+        self._cancel(("chaos.capped", "chaos.serial"))
+
+    def _cancel(self, names: str | tuple[str, ...] = "chaos.") -> None:
         # Cancelling part of a chain or batch would change what the checks expect of its other jobs.
         listed = self._run("list", "--limit", "200").get("jobs", ())
+        listed = [job for job in listed if job["name"].startswith(names)]
         labels = {job["id"]: job["display_name"] for job in listed if not job.keys() & {"chain", "batch"}}
         if chosen := self._rng.sample(sorted(labels), min(len(labels), 3)):
             for job_id in self._run("cancel", "--force", *chosen).get("cancelled", ()):

@@ -19,7 +19,7 @@ from tests.chaos.faults import ALL, Faults
 from tests.chaos.ledger import Ledger, Line, Reader
 from tests.chaos.load import Load
 from tests.chaos.operator import Operator
-from tests.chaos.stores import Connection, held_locks, left_behind, open_store, proxied
+from tests.chaos.stores import Connection, has_heads, held_locks, left_behind, open_store, proxied
 from tests.chaos.timeline import Timeline
 from tests.support.processes import ServerProcess
 from tests.support.proxy import Proxy
@@ -29,6 +29,9 @@ _BACKLOG = 150
 
 # The poll interval and the maximum extra delay of a fault, in seconds.
 _POLL_INTERVAL, _JITTER = 0.01, 0.03
+
+# The prefix of the lock key for each kind of job that takes a lock.
+_LOCKS = {"exclusive": "overlap", "serial": "overlap", "capped": "concurrency"}
 
 
 @dataclass(frozen=True)
@@ -40,7 +43,8 @@ class Plan:
     are set, the faults are spread over the jobs instead. `drain_timeout` limits the wait for the remaining jobs.
 
     With `operator`, commands run throughout, and SECRET_KEY is rotated after a third of `seconds`. With `atomic`, a SQL
-    store uses the app's engine and also runs atomic jobs.
+    store uses the app's engine and also runs atomic jobs. With `old_release`, one more command runs a worker of the
+    release in that folder, and the run continues until that worker has finished a job from a line.
     """
 
     store: str
@@ -57,6 +61,7 @@ class Plan:
     preload: bool = False
     operator: bool = False
     atomic: bool = False
+    old_release: Path | None = None
     drain_timeout: float = 60.0
     faults: Mapping[str, int] = field(default_factory=lambda: ALL)
 
@@ -120,6 +125,7 @@ class Run:
         self._reader = Reader(folder / "ledger")
         self._operator = Operator(self._ledger, random.Random(plan.seed + 2))
         self._has_rotated = False
+        self._awaits_old_worker = plan.old_release is not None
         self._stack = stack
         stack.callback(self._close)
         stack.enter_context(self._app.app_context())
@@ -147,7 +153,10 @@ class Run:
         kinds, weights = list(plan.faults), list(plan.faults.values())
         began, strikes, pace = time.monotonic(), 0, self._pace()
         while (age := time.monotonic() - began) < plan.limit and (
-            age < plan.seconds or load.created < plan.jobs or strikes < plan.strikes
+            age < plan.seconds
+            or load.created < plan.jobs
+            or strikes < plan.strikes
+            or (self._awaits_old_worker and not self._violations)
         ):
             self._read_ledger()
             if load.created - len(self._ended) < _BACKLOG:
@@ -202,7 +211,7 @@ class Run:
             size = driver.size("default")
             if driver.count_failed(name="chaos.rejected"):
                 self._operator.retry()
-            elif not size.ready + size.delayed + size.reserved + size.waiting:
+            elif not size.ready + size.delayed + size.reserved + size.waiting and not self._awaits_scan():
                 break
             self._replace_exited()
             if time.monotonic() >= deadline:
@@ -217,6 +226,10 @@ class Run:
         _, left = psutil.wait_procs(list(_alive(self._known)), timeout=10)
         self._violations += [f"worker {process.pid} has outlived its command" for process in left]
 
+    def _awaits_scan(self) -> bool:
+        """Whether an old worker has left heads for the periodic scan to remove. Current workers leave none."""
+        return self._plan.old_release is not None and has_heads(self._connection)
+
     def _check(self) -> Findings:
         """Run the checks after all commands have exited."""
         self._read_ledger()
@@ -227,7 +240,8 @@ class Run:
         findings = Check(self._timeline, failed, self._written_pages() if self._is_atomic else ()).all()
         while driver.flush() or driver.prune_batches(older_than=0):
             pass
-        locks = {f"overlap/chaos.exclusive/{line['key']}" for line in self._lines if line.get("kind") == "exclusive"}
+        locking = (line for line in self._lines if line.get("kind") in _LOCKS)
+        locks = {f"{_LOCKS[line['kind']]}/chaos.{line['kind']}/{line['key']}" for line in locking}
         findings.violations += [f"still held: {key}" for key in held_locks(driver.store, locks)]
         left = (what for what in left_behind(self._connection) if "record" not in what)  # records outlive their jobs
         findings.violations += [f"left in the store: {what}" for what in left]
@@ -248,17 +262,24 @@ class Run:
                 self._busy.add(line["pid"])
             elif line["event"] in ("end", "hook", "cancelled"):
                 self._ended.add(line["label"])
+                if line.get("is_old") and line["was_in_line"]:
+                    self._awaits_old_worker = False
 
     def _replace_exited(self) -> None:
         """Replace each command that has exited."""
         exited = [command for command in self._commands if not command.is_alive]
         self._check_exits(exited)
         self._commands = [command for command in self._commands if command not in exited]
-        while len(self._commands) < self._plan.commands:
-            options = ["--processes", str(self._plan.processes), "--threads", str(self._plan.threads)]
-            options += ["--preload"] if self._plan.preload else []
-            self._commands.append(Command(self._folder, self._worker_connection, self._started, *options))
-            self._started += 1
+        while sum(command.release is None for command in self._commands) < self._plan.commands:
+            self._start(self._plan.processes)
+        if self._plan.old_release is not None and not any(command.release for command in self._commands):
+            self._start(1, self._plan.old_release)
+
+    def _start(self, processes: int, release: Path | None = None) -> None:
+        options = ["--processes", str(processes), "--threads", str(self._plan.threads)]
+        options += ["--preload"] if self._plan.preload else []
+        self._commands.append(Command(self._folder, self._worker_connection, self._started, *options, release=release))
+        self._started += 1
 
     def _check_exits(self, commands: list[Command]) -> None:
         self._violations += [

@@ -51,6 +51,11 @@ def left_behind(connection: Connection) -> list[str]:
     return [f"{count} rows in {table}" for table, count in tables_left(connection["url"]).items()]
 
 
+def has_heads(connection: Connection) -> bool:
+    """Whether the store still records the head of any line or partition."""
+    return any(what.endswith("partitions") for what in left_behind(connection))
+
+
 def held_locks(store: Store, keys: Iterable[str]) -> list[str]:
     """Return the locks that are still held. Those that a dead holder left behind are removed."""
     probe, held = Holder("the look at the end", "none"), []

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.chaos import old_release
 from tests.chaos.faults import ALL, WORKERS_ONLY
 from tests.chaos.rounds import Rounds
 from tests.chaos.run import Plan, run
@@ -30,6 +31,30 @@ def test_random_worker_kills_neither_lose_nor_duplicate_jobs(store: str, tmp_pat
 )
 def test_no_job_is_lost_under_all_fault_types(store: str, seconds: int, tmp_path: Path) -> None:
     plan = Plan(store, seed=7, seconds=seconds, every=0.8, lease=4, commands=2, processes=2, faults=ALL, operator=True)
+
+    report = run(plan, tmp_path)
+
+    assert report.findings.violations == [], "\n".join(report.lines())
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize("store", ["sqlite", "postgresql", "mariadb", "redis"])
+def test_lines_drain_despite_kills_cancellations_and_an_old_worker(store: str, tmp_path: Path) -> None:
+    if (release := old_release.extract(tmp_path)) is None:
+        pytest.skip(old_release.UNAVAILABLE)
+    faults = {"kill worker": 4, "kill supervisor": 1, "kill tree": 1}
+    plan = Plan(
+        store,
+        seed=2,
+        seconds=10,
+        every=1.5,
+        lease=4,
+        operator=True,
+        old_release=release,
+        drain_timeout=150,
+        faults=faults,
+    )
 
     report = run(plan, tmp_path)
 

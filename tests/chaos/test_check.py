@@ -1,7 +1,10 @@
-"""The checker's verdict on an attempt that was counted but wrote no ledger line."""
+"""The checker's verdicts on attempts that wrote no ledger line, and on jobs that exceed their limit."""
 
 from __future__ import annotations
 
+import pytest
+
+from tests.chaos.app import SLOTS
 from tests.chaos.check import Check
 from tests.chaos.ledger import Line
 from tests.chaos.timeline import Timeline
@@ -29,3 +32,26 @@ def test_a_kill_within_middleware_must_not_use_an_attempt() -> None:
     [finding] = Check(Timeline(KILLED_AND_RETRIED), []).all().violations
 
     assert "attempts [1] were charged" in finding
+
+
+def concurrent_runs(kind: str, amount: int) -> list[Line]:
+    """Return the ledger of jobs with one key that all run at the same time, each in its own process."""
+    facts = {"kind": kind, "key": "busy", "is_old": False, "was_in_line": True}
+    return [
+        line(event, at + number / 10, pid=number, label=f"job-{number}", id=f"job-{number}", **facts)
+        for number in range(amount)
+        for at, event in enumerate(("made", "taken", "begin", "end"))
+    ]
+
+
+@pytest.mark.parametrize(("kind", "slots"), SLOTS.items())
+def test_only_the_job_that_exceeds_the_limit_is_reported(kind: str, slots: int) -> None:
+    [finding] = Check(Timeline(concurrent_runs(kind, slots + 1)), []).all().violations
+
+    assert finding.startswith(f"job-{slots}: ran beside job-0")
+
+
+def test_a_job_that_is_frozen_past_its_lease_holds_no_slot() -> None:
+    frozen = line("fault", 2.05, pid=9, kind="freeze past lease", pids=[0])
+
+    assert Check(Timeline([*concurrent_runs("serial", 2), frozen]), []).all().violations == []
