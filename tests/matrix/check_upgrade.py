@@ -81,6 +81,8 @@ def test_two_releases_finish_each_others_work(operator):
         "unique": ["old"],
         "ordered": [f"{sender}{number}" for sender in PYTHONS for number in range(20)],
         "exclusive": ["alone"] * 12,
+        "blocked": ["alone"] * 6,
+        "limited": ["within"] * 10,
         "invoice": ["new", "new", "old", "old"],
     }
     lines = sum(map(len, expected.values()))

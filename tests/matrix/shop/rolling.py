@@ -1,13 +1,14 @@
 """Jobs for two releases that share a store. The queues `old` and `new` are each served by one release only."""
 
 import time
+import uuid
 from dataclasses import dataclass
 from pathlib import Path
 
 import click
 from app import Order, create_app, db, jobs
 
-from flask_jobs import Job, WithoutOverlapping
+from flask_jobs import ConcurrencyLimit, Job, WithoutOverlapping
 
 
 @jobs.register("log")
@@ -45,14 +46,36 @@ class Ordered(Log):
 
 @jobs.register("exclusive")
 class Exclusive(Log):
+    slots = 1
+
     def middleware(self):
         return [WithoutOverlapping("account", release_after=0.1)]
 
     def handle(self):
-        Path("running").mkdir()  # fails if two jobs overlap
+        running = Path(f"{self.name}-{uuid.uuid4()}.running")
+        running.touch()
         time.sleep(0.2)
-        Path("running").rmdir()
+        assert len(list(Path().glob(f"{self.name}-*.running"))) <= self.slots
+        running.unlink()
         super().handle()
+
+
+@jobs.register("blocked")
+class Blocked(Exclusive):
+    """Has the default options, so a current release puts it in line when it is blocked."""
+
+    def middleware(self):
+        return [WithoutOverlapping("account")]
+
+
+@jobs.register("limited")
+class Limited(Exclusive):
+    """A current release puts it in line at dispatch."""
+
+    slots = 2
+
+    def middleware(self):
+        return [ConcurrencyLimit("account", self.slots)]
 
 
 @jobs.task("invoice", max_attempts=1)
@@ -79,4 +102,6 @@ def dispatch(sender):
     for queue in ("old", "new"):
         jobs.dispatch(invoice(order), queue=queue, delay=1)
         jobs.dispatch_many([Exclusive("exclusive", "alone") for _ in range(3)], queue=queue)
+    jobs.dispatch_many(Blocked("blocked", "alone") for _ in range(3))
+    jobs.dispatch_many(Limited("limited", "within") for _ in range(5))
     db.session.commit()
