@@ -16,7 +16,7 @@ import sqlalchemy as sa
 from flask import Flask, current_app
 from flask_sqlalchemy import SQLAlchemy
 
-from flask_jobs import Job, Jobs, current_job
+from flask_jobs import ConcurrencyLimit, Job, Jobs, WithoutOverlapping, current_job
 
 db, jobs = SQLAlchemy(), Jobs()
 
@@ -64,6 +64,18 @@ def note(word: str) -> None:
 @jobs.task("stored.later", queue="later")
 def note_later(word: str) -> None:
     """Writes its word, on a separate queue."""
+    write(word)
+
+
+@jobs.task("stored.limited", middleware=lambda word: [ConcurrencyLimit("account", 2)])
+def note_limited(word: str) -> None:
+    """Writes its word. At most two of these jobs run concurrently."""
+    write(word)
+
+
+@jobs.task("stored.exclusive", middleware=lambda word: [WithoutOverlapping("account")])
+def note_exclusive(word: str) -> None:
+    """Writes its word. These jobs never overlap."""
     write(word)
 
 

@@ -1,7 +1,7 @@
 """Writes examples of the current storage formats: `python -m tests.stored.write FOLDER`.
 
 Whenever a format gets a new version, run it with the release that introduces the version, and commit the folder. It
-needs Redis on the default port.
+needs Redis on the default port. With `--lines`, it writes the example of jobs that wait in line instead.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import sqlite3
 import sys
 import tempfile
 import uuid
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -22,9 +22,23 @@ from flask import Flask
 
 from flask_jobs.cli import jobs_cli
 from flask_jobs.driver.envelope import Ack, After
+from flask_jobs.driver.locks import Holder
 from flask_jobs.drivers.database import DatabaseDriver, open_engine
 from flask_jobs.testing.contract.support import fail, pop_one, push, release
-from tests.stored.shop import VALUES, Fails, Order, Unique, compare, create_app, db, jobs, note, note_later
+from tests.stored.shop import (
+    VALUES,
+    Fails,
+    Order,
+    Unique,
+    compare,
+    create_app,
+    db,
+    jobs,
+    note,
+    note_exclusive,
+    note_later,
+    note_limited,
+)
 
 
 def fill(app: Flask) -> None:
@@ -66,6 +80,21 @@ def fill(app: Flask) -> None:
         jobs.driver().pause("paused")  # type: ignore[attr-defined]
 
 
+def fill_lines(app: Flask) -> None:
+    """Store a line that jobs joined when they were blocked, and one that jobs joined at dispatch."""
+    with app.app_context():
+        driver: Any = jobs.driver()
+        driver.prepare()
+        key, holder = "overlap/stored.exclusive/account", Holder("another job", "its receipt")
+        driver.store.acquire(key, holder, places=1, seconds=60)
+        jobs.dispatch_many(note_exclusive(f"exclusive {number}") for number in range(3))
+        while driver.size("default").waiting < 2:
+            app.test_cli_runner().invoke(jobs_cli, ["work", "--in-process", "--max-jobs", "1"], catch_exceptions=False)
+        driver.store.release(key, holder)
+        jobs.dispatch_many(note_limited(f"limited {number}") for number in range(4))
+        jobs.batch([note_limited("limited member")], then=note("batch done"))
+
+
 def limit_of_one() -> Any:
     """Return a fetch limit of one job."""
     from flask_jobs.driver.envelope import Room
@@ -74,11 +103,11 @@ def limit_of_one() -> Any:
 
 
 @contextmanager
-def filled(folder: Path, **config: Any) -> Iterator[Path]:
+def filled(folder: Path, store_jobs: Callable[[Flask], None], **config: Any) -> Iterator[Path]:
     """Yield the SQLite file of an application with these settings, after storing the example jobs."""
     file = folder / f"{uuid.uuid4().hex}.db"
     app = create_app(f"sqlite:///{file}", folder / f"{file.stem}.txt", **config)
-    fill(app)
+    store_jobs(app)
     yield file
     with app.app_context():
         jobs.driver().close()
@@ -112,18 +141,19 @@ def record_worker_statements(file: Path) -> str:
     return "".join(f"{statement};\n" for statement in statements if not statement.startswith("PRAGMA"))
 
 
-def main(target: Path) -> None:
-    """Write `sqlite.sql`, `worker.sql` and `redis.json` into the folder."""
+def main(target: Path, store_jobs: Callable[[Flask], None]) -> None:
+    """Write `sqlite.sql` and `redis.json` into the folder, and `worker.sql` for the main example."""
     target.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
-        with filled(folder) as file, sqlite3.connect(file) as connection:
+        with filled(folder, store_jobs) as file, sqlite3.connect(file) as connection:
             (target / "sqlite.sql").write_text("\n".join(connection.iterdump()) + "\n", encoding="utf-8")
-            (target / "worker.sql").write_text(record_worker_statements(file), encoding="utf-8")
+            if store_jobs is fill:
+                (target / "worker.sql").write_text(record_worker_statements(file), encoding="utf-8")
         client = redis.Redis(decode_responses=True, encoding="latin-1", protocol=2)  # some values are bytes
         prefix = f"stored-{uuid.uuid4().hex}"
         try:
-            with filled(folder, JOBS_DEFAULT="redis", JOBS_CONNECTIONS={"redis": {"prefix": prefix}}):
+            with filled(folder, store_jobs, JOBS_DEFAULT="redis", JOBS_CONNECTIONS={"redis": {"prefix": prefix}}):
                 text = json.dumps(dump_keys(client, prefix), indent=0, ensure_ascii=True)
             (target / "redis.json").write_text(text.replace(prefix, "PREFIX") + "\n", encoding="utf-8")
         finally:
@@ -132,4 +162,4 @@ def main(target: Path) -> None:
 
 
 if __name__ == "__main__":
-    main(Path(sys.argv[1]))
+    main(Path(sys.argv[1]), fill_lines if "--lines" in sys.argv[2:] else fill)
