@@ -1,4 +1,4 @@
-"""Measure flask_jobs and its peers on the shop workload. Three runs take about 10 minutes on two cores."""
+"""Measure flask_jobs and its peers on the shop workload. Three runs take about 15 minutes on two cores."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from .deployment import LIBRARIES, database_for
 from .measurements import RECOVERY, Size
 from .sections import SECTIONS, Results, Section
 
-TINY = Size(warm_up=2, slice=3, slices=2, feature_slice=4, feature_slices=1, bulk=20)
+TINY = Size(warm_up=2, slice=3, slices=2, feature_slice=4, feature_slices=1, bulk=20, jobs_per_slot=3, backlog=20)
 
 SLOW_RECOVERY = 15.0
 

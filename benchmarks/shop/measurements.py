@@ -6,11 +6,12 @@ A machine's speed drifts within seconds, so the compared variants alternate in s
 from __future__ import annotations
 
 import statistics
+import time
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TypeVar
 
 from ..contenders import Contender, SideError
@@ -18,6 +19,7 @@ from ..record import Run, now
 from ..stores import Store
 from ..workloads import staged
 from .deployment import TIMEOUT, Shop, deploy
+from .exports import SECOND_CUSTOMER, SLOTS
 
 T = TypeVar("T")
 
@@ -32,6 +34,10 @@ VARIANTS = {
     "partition": "partition key",
     "unique": "unique key",
 }
+
+LOCKS = {"exclusive": "`WithoutOverlapping`", "limited": "`ConcurrencyLimit`"}
+MEASURED, HELD, SECOND_START = "measured", "slots held, %", "second customer starts after, s"
+EMPTY_JOBS = {"limited-empty": "empty job in line, ms", "ordered-empty": "empty ordered job with a lock, ms"}
 
 DRAIN_LIMIT = 4.0
 
@@ -52,6 +58,8 @@ class Size:
     feature_slice: int = 100
     feature_slices: int = 3
     bulk: int = 10_000
+    jobs_per_slot: int = 50
+    backlog: int = 3_000
     recovery: float = 45
 
 
@@ -132,6 +140,59 @@ def measure_recovery(lineup: Lineup, size: Size) -> Iterator[Sample]:
             wait([kills[key]], timeout=2)  # so that restarting workers do not compete for the CPU
         for key, kill in kills.items():
             yield *key, RECOVERY, kill.result() or f"not within {size.recovery:.0f}"
+
+
+def measure_contention(lineup: Lineup, size: Size) -> Iterator[Sample]:
+    """Run backlogs under one key on eight threads, and then empty jobs on one thread."""
+    for store, (library,) in lineup.items():
+        for lock, title in LOCKS.items():
+            with deploy(replace(library, option="--threads 8"), store) as shop:
+                shop.request(1, f"{lock}-backlog")
+                with shop.worker as worker:
+                    worker.wait_for_first()
+                    yield store.name, f"{title}: {HELD}", MEASURED, _measure_held_share(shop, lock, size)
+                    yield store.name, f"{title}: {SECOND_START}", MEASURED, _time_second_customer(shop, lock, size)
+        with deploy(library, store) as shop:
+            for variant, milliseconds in _time_empty_jobs(shop, size).items():
+                yield store.name, EMPTY_JOBS[variant], MEASURED, milliseconds
+
+
+def _measure_held_share(shop: Shop, lock: str, size: Size) -> float:
+    """Return the percentage of the slots' time that jobs used, from the first start to the last end."""
+    amount = size.jobs_per_slot * SLOTS[lock]
+    shop.worker.forget()
+    shop.request(amount, f"{lock}-backlog")
+    if not shop.worker.wait_for(amount, TIMEOUT):
+        raise SideError(f"The jobs under {LOCKS[lock]} did not finish within {TIMEOUT:.0f} s.")
+    runs = shop.worker.recorded()
+    elapsed = max(run.ended for run in runs) - min(run.began for run in runs)
+    return 100 * sum(run.ended - run.began for run in runs) / (elapsed * SLOTS[lock])
+
+
+def _time_second_customer(shop: Shop, lock: str, size: Size) -> float | str:
+    """Return the seconds from the dispatch of a job to its start, right after another key's backlog was dispatched."""
+    shop.request(size.backlog, f"{lock}-backlog")
+    dispatched = now()
+    shop.request(1, f"{lock}-second")
+    while now() - dispatched < TIMEOUT * 1e9:
+        for run in shop.worker.recorded():
+            if run.number == SECOND_CUSTOMER:
+                return (run.began - dispatched) / 1e9
+        time.sleep(0.05)
+    return f"not within {TIMEOUT:.0f}"
+
+
+def _time_empty_jobs(shop: Shop, size: Size) -> dict[str, float]:
+    """Return the milliseconds that it takes to dispatch and to run one job of each variant."""
+    milliseconds = defaultdict(list)
+    shop.request(0)
+    with shop.worker:
+        for variant in EMPTY_JOBS:
+            _fill_and_drain(shop, variant, size.warm_up)
+        for variant in _alternate(list(EMPTY_JOBS), 2 * size.feature_slices):
+            rates = _fill_and_drain(shop, variant, size.feature_slice)
+            milliseconds[variant].append(1e3 / rates[REQUESTS] + 1e3 / rates[JOBS])
+    return {variant: statistics.mean(values) for variant, values in milliseconds.items()}
 
 
 def _time_requests(shops: Mapping[str, Shop], variant: str, size: Size, slices: int) -> dict[str, list[float]]:

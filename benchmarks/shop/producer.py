@@ -1,6 +1,7 @@
 """The web process: `python -m benchmarks.shop.producer LIBRARY`.
 
-For each input line `AMOUNT VARIANT`, it serves that many requests and prints the seconds that they took.
+For each input line `AMOUNT VARIANT`, it serves that many requests and prints the seconds that they took. A
+variant in the library's `WITHOUT_REQUEST` dispatches that many jobs directly instead.
 """
 
 from __future__ import annotations
@@ -35,8 +36,12 @@ def main() -> None:
     for line in sys.stdin:
         amount, app.config["VARIANT"] = line.split()
         began = time.perf_counter()
-        for _ in range(int(amount)):
-            client.post("/")
+        if dispatch := getattr(library, "WITHOUT_REQUEST", {}).get(app.config["VARIANT"]):
+            with app.app_context():
+                dispatch(int(amount))
+        else:
+            for _ in range(int(amount)):
+                client.post("/")
         print(time.perf_counter() - began, flush=True)
 
 

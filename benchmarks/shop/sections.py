@@ -10,7 +10,7 @@ from ..contenders import EVERYWHERE, OURS
 from ..report import format_cell, format_table
 from . import measurements
 from .deployment import LIBRARIES, NO_QUEUE, THREADED
-from .measurements import JOBS, OVERHEAD, REQUESTS, VARIANTS, Lineup, Sample, Size
+from .measurements import EMPTY_JOBS, HELD, JOBS, LOCKS, MEASURED, OVERHEAD, REQUESTS, VARIANTS, Lineup, Sample, Size
 
 Results = dict[str, dict[str, dict[str, list[float | str]]]]
 """The value of each run, by store, row and column."""
@@ -94,6 +94,17 @@ def _bulk_targets(results: Results) -> Targets:
     return _compare(f"PostgreSQL: {JOBS} relative to PgQueuer", ours, theirs, 0.8)
 
 
+def _contention_targets(results: Results) -> Targets:
+    for store in results:
+        for row in (f"{title}: {HELD}" for title in LOCKS.values() if store in ("Redis", "PostgreSQL")):
+            held = _numbers(results, store, row, MEASURED)
+            yield [f"{store}: {row}", "≥ 85", format_cell(held), "yes" if statistics.median(held) >= 85 else "no"]
+        in_line, ordered = (_numbers(results, store, row, MEASURED) for row in EMPTY_JOBS.values())
+        ratios = [one / other for one, other in zip(in_line, ordered, strict=True)]
+        subject = f"{store}: cost of a job in line relative to an ordered job"
+        yield [subject, "≤ 1.50", format_cell(ratios), "yes" if statistics.median(ratios) <= 1.5 else "no"]
+
+
 _THROUGHPUT = """\
 A route inserts an order and dispatches a job. The job loads the row, changes it and commits. Every library loads the
 same Flask-SQLAlchemy app and has one worker process. The orders are in the same database as the jobs, or in PostgreSQL
@@ -117,6 +128,14 @@ _FEATURES = """\
 The shop's job with one feature added, without contention. "All three" adds `ThrottlesExceptions` to the other two.
 Partitioned jobs share 20 keys. In each run, the variants take turns in one worker, with
 {size.feature_slices} slices of {size.feature_slice} jobs. Targets are relative to the plain job."""
+
+_CONTENTION = """\
+One worker with eight threads runs jobs of 0.1 s that share a key, under `WithoutOverlapping` or under a
+`ConcurrencyLimit` of 3. A slot counts as held only while a job's body runs, over {size.jobs_per_slot} jobs per slot.
+The second customer's job has another key, and is dispatched right after {size.backlog:,} jobs of the first.
+
+The cost of an empty job is the time to dispatch it plus the time to run it on one thread. Both variants take the same
+`ConcurrencyLimit`; the ordered job also has a partition key, and so never joins the line."""
 
 _OVERHEAD = "The shop's route without the dispatch, compared with a process that does not import flask_jobs."
 
@@ -144,6 +163,14 @@ SECTIONS = {
         stores={"Redis", "PostgreSQL"},
         libraries={OURS},
         targets=_feature_targets,
+    ),
+    "contention": Section(
+        "Contended locks",
+        _CONTENTION,
+        measurements.measure_contention,
+        stores=EVERYWHERE,
+        libraries={OURS},
+        targets=_contention_targets,
     ),
     "overhead": Section(
         "Requests without a dispatch",

@@ -4,11 +4,25 @@ from __future__ import annotations
 
 import fcntl
 import logging
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
-from flask_jobs import Job, Jobs, Limit, Middleware, RateLimited, ThrottlesExceptions, WithoutOverlapping
+from flask_jobs import (
+    ConcurrencyLimit,
+    Job,
+    Jobs,
+    Limit,
+    Middleware,
+    RateLimited,
+    ThrottlesExceptions,
+    WithoutOverlapping,
+)
 
+from ..record import perform
 from .app import HANG, STORE, URL, Order, app, commit, invoice
+from .exports import JOB_SECONDS, SECOND_CUSTOMER, SLOTS
 
 PARTITIONS = 20
 
@@ -62,6 +76,32 @@ class UniqueInvoice(Invoice):
         return str(self.order.id)
 
 
+@jobs.register("export")
+@dataclass
+class Export(Job):
+    number: int
+    customer: int = 1
+    seconds: float = 0.0
+
+    def middleware(self) -> list[Middleware]:
+        return [ConcurrencyLimit(self.customer, SLOTS["limited"])]
+
+    def handle(self) -> None:
+        perform(self.number, self.seconds)
+
+
+@jobs.register("exclusive-export")
+class ExclusiveExport(Export):
+    def middleware(self) -> list[Middleware]:
+        return [WithoutOverlapping(self.customer)]
+
+
+@jobs.register("ordered-export")
+class OrderedExport(Export):
+    def partition_key(self) -> int:
+        return self.customer
+
+
 @jobs.task("gate")
 def wait_at_gate() -> None:
     """Block the worker for as long as the benchmark holds the lock on the file `gate`."""
@@ -80,6 +120,29 @@ VARIANTS: dict[str, type[Invoice]] = {
     "all": GuardedInvoice,
     "partition": PartitionedInvoice,
     "unique": UniqueInvoice,
+}
+
+
+def _dispatch_backlog(job: type[Export], amount: int) -> None:
+    jobs.dispatch_many(job(number, seconds=JOB_SECONDS) for number in range(amount))
+
+
+def _dispatch_for_second_customer(job: type[Export], amount: int) -> None:
+    jobs.dispatch_many(job(SECOND_CUSTOMER, customer=2) for _ in range(amount))
+
+
+def _dispatch_empty(job: type[Export], amount: int) -> None:
+    for number in range(amount):
+        jobs.dispatch(job(number))
+
+
+WITHOUT_REQUEST: dict[str, Callable[[int], None]] = {
+    "limited-backlog": partial(_dispatch_backlog, Export),
+    "exclusive-backlog": partial(_dispatch_backlog, ExclusiveExport),
+    "limited-second": partial(_dispatch_for_second_customer, Export),
+    "exclusive-second": partial(_dispatch_for_second_customer, ExclusiveExport),
+    "limited-empty": partial(_dispatch_empty, Export),
+    "ordered-empty": partial(_dispatch_empty, OrderedExport),
 }
 
 

@@ -40,11 +40,12 @@ def test_the_shop_benchmark_replaces_only_the_sections_it_measured(tmp_path: Pat
 
     _run_python("-m", "benchmarks.shop", *TINY, "--only", "no queue", "--write", str(results_file))
 
-    _, shop, killed, empty = results_file.read_text().split("\n## ")
+    _, shop, contended, killed, empty = results_file.read_text().split("\n## ")
     for name in ("flask_jobs", "no queue"):
         assert re.search(rf"^\| {name} *{NUMBERS}{{4}}$", shop, re.MULTILINE), shop
     assert "outdated" not in shop
     assert "1 run of" in shop
+    assert len(re.findall(rf"^\| [^|]+, (?:%|s|ms) *{NUMBERS}$", contended, re.MULTILINE)) == 6, contended
     assert re.search(rf"^\| flask_jobs *{NUMBERS}$", killed, re.MULTILINE), killed
     assert empty == "Empty jobs\n\n7 runs\n"
 
