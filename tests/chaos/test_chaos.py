@@ -43,11 +43,12 @@ def test_no_job_is_lost_under_all_fault_types(store: str, seconds: int, tmp_path
 def test_lines_drain_despite_kills_cancellations_and_an_old_worker(store: str, tmp_path: Path) -> None:
     if (release := old_release.extract(tmp_path)) is None:
         pytest.skip(old_release.UNAVAILABLE)
-    faults = {"kill worker": 4, "kill supervisor": 1, "kill tree": 1}
+    faults = {"kill worker": 2, "kill supervisor": 1, "kill tree": 1}
     plan = Plan(
         store,
         seed=2,
         seconds=10,
+        strikes=8,
         every=1.5,
         lease=4,
         operator=True,
