@@ -152,6 +152,9 @@ class Run(Protocol):
     def find_batch(self) -> Batch | None:
         """Return the job's batch, or None if the job is not part of a batch."""
 
+    def promote(self, job_id: str) -> None:
+        """Make a delayed job of the same connection due now."""
+
     def open_checkpoints(self) -> Steps:
         """Return the steps and cursors of this attempt."""
 

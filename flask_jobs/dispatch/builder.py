@@ -94,6 +94,8 @@ class EnvelopeBuilder:
         due, overrides = _due(options), options.overrides
         if expires := _own_expiry(job) if options.expires is None else expiry(options.expires):
             overrides = {**(overrides or {}), **_expiry_option(expires, due, connection)}
+        if options.front and type(job).middleware is not Job.middleware:  # a lock puts the job in a separate line
+            overrides = {**(overrides or {}), "front": True}
         envelope, layers = self._envelope(job, connection, queue, None, id_, overrides)
         # Pass the arguments positionally, because keyword arguments would allocate a dictionary for every job.
         push = Push(envelope, due, options.front, deadline(job), False, not is_named, is_named)

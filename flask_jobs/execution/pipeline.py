@@ -21,6 +21,7 @@ from .._internal.redaction import Redactor, redact
 from ..control import DiscardJob, FailJob, JobInterrupted, JobStopped, JobTimeout, MiddlewareServices, ReleaseJob, Steps
 from ..driver import Driver, HoldsKeys, RunsLines
 from ..driver.envelope import Envelope, Event, Progress, Reservation
+from ..driver.operator_capabilities import Promotable
 from ..errors import ConfigurationError, ModelNotFound
 from ..events import log_fields
 from ..job import Job, Middleware, TaskJob, advice_on_missing_field, body_of
@@ -223,6 +224,11 @@ class JobRun:
 
         yield sleep
         self._worker.scoreboard.busy()
+
+    def promote(self, job_id: str) -> None:
+        """Make a delayed job of the same connection due now."""
+        if isinstance(self.driver, Promotable):
+            self.driver.promote(job_id)
 
     def open_checkpoints(self) -> AttemptRecord:
         """Return the steps and cursors of this attempt."""

@@ -11,13 +11,14 @@ from .._internal.redaction import redact
 from ..config import Config
 from ..control import LockBackend, Run
 from ..driver.envelope import LINE_NUMBERS, MAX_LINE_LIMIT, Envelope, Line
-from ..driver.locks import Holder, Taken
+from ..driver.locks import Holder, Store, Taken
 from ..driver.validation import count
 from ..driver.validation import seconds as as_seconds
 from ..errors import InvalidArgument
 from ..job import Duration, Middleware
 from ..registry.limits import MAX_AMOUNT
 from ..registry.options import shown_key
+from ..serializer.metadata import options_of
 from .base import ReleasingMiddleware, current_run, key_text, utc_text
 
 
@@ -27,6 +28,9 @@ class _Default(int):
 
 # How often a blocked job tries again if it cannot wait in line, in seconds.
 _RELEASE_AFTER = _Default(5)
+
+NEXT = "next"
+"""The key prefix and the receipt of a marker lock, with which a blocked head asks to be woken when a slot is free."""
 
 
 class ConcurrencyLimit(ReleasingMiddleware):
@@ -94,11 +98,16 @@ class ConcurrencyLimit(ReleasingMiddleware):
         holder = _holder(run, backend)
         lock_seconds = backend.lock_seconds if self._expire_after is None else self._expire_after
         result = backend.store.acquire(key, holder, places=self._limit, seconds=lock_seconds)
+        may_wait = backend.shares_connection and (isinstance(result, Taken) or envelope.line is not None)
+        line = _line_of(self, name, envelope) if may_wait else None
+        is_head = line is not None and envelope.line is not None and line.number == envelope.line.number
         if isinstance(result, Taken):
-            line = _line_of(self, name, envelope.queue) if backend.shares_connection else None
+            if is_head:
+                backend.store.acquire(f"{NEXT}/{key}", Holder(envelope.id, NEXT), seconds=2 * _RELEASE_AFTER)
             self._release_or_drop(_RELEASE_AFTER, self._reason(result), line)
-        if envelope.line and (line := _line_of(self, name, envelope.queue)) and line.number == envelope.line.number:
-            run.line_limit = line.limit
+        if is_head:
+            run.line_limit = self._limit
+            run.cleanups.append(lambda: _wake_next(run, backend.store, f"{NEXT}/{key}"))
         run.cleanups.append(lambda: backend.store.release(key, holder))
         if not backend.shares_connection:
             run.cleanups.append(_keep_extending(run, backend, key, holder, lock_seconds))
@@ -154,17 +163,28 @@ def line_at_dispatch(
         if isinstance(layer, ConcurrencyLimit) and not isinstance(layer, WithoutOverlapping):
             spends = config.releases_spend if layer._spend_attempt is None else layer._spend_attempt
             if not spends and (layer._store or config.store or connection) == connection:
-                return _line_of(layer, envelope.name, envelope.queue, redact)
+                return _line_of(layer, envelope.name, envelope, redact)
     return None
 
 
-def _line_of(limit: ConcurrencyLimit, name: str, queue: str, redact: Callable[[str], str] = redact) -> Line | None:
-    """Return the line for jobs with this name and queue, or None if the options require polling or dropping."""
+def _line_of(
+    limit: ConcurrencyLimit, name: str, envelope: Envelope, redact: Callable[[str], str] = redact
+) -> Line | None:
+    """Return the job's line, or None if the options require polling or dropping. `front` jobs have their own line."""
     if limit._release_after is not None or limit._drops or limit._limit > MAX_LINE_LIMIT:
         return None
-    key = limit.lock_key(name)
-    digest = hashlib.sha256(f"{queue}\0{key}".encode("utf-8", "surrogatepass")).digest()
+    key, queue = limit.lock_key(name), envelope.queue
+    front = "\0front" if options_of(envelope).get("front") else ""
+    digest = hashlib.sha256(f"{queue}\0{key}{front}".encode("utf-8", "surrogatepass")).digest()
     return Line(queue, LINE_NUMBERS[int.from_bytes(digest) % (1 << 41)], shown_key(redact(key)), limit._limit)
+
+
+def _wake_next(run: Run, store: Store, marker: str) -> None:
+    """Wake the head that has asked for the next free slot. Otherwise, a busy line would starve other lines."""
+    # Trying to acquire the marker is the only cheap way to read its holder.
+    asked = store.acquire(marker, Holder(run.reservation.envelope.id, f"read-{NEXT}"), seconds=0.001)
+    if isinstance(asked, Taken) and store.release(marker, Holder(asked.job_id, NEXT)):
+        run.promote(asked.job_id)
 
 
 def _holder(run: Run, backend: LockBackend) -> Holder:

@@ -13,7 +13,7 @@ from ..driver.locks import BookedTurn, Hold, InspectableStore, stored_key
 from ..driver.stored import StoredJob, StoredLine
 from ..errors import CapabilityMissing
 from ..job import Job
-from ..middleware.locks import ConcurrencyLimit
+from ..middleware.locks import NEXT, ConcurrencyLimit
 from ..middleware.rate_limited import RateLimited
 from .notes.audit_log import Action, record_action
 
@@ -59,9 +59,9 @@ def inspectable_store(bound: BoundConnection) -> InspectableStore:
 
 def read_locks(bound: BoundConnection, *, after: tuple[str, int] = ("", -1), limit: int = 50) -> list[LockStatus]:
     """Return a page of held locks. `after` is the ``(key, place)`` of the last `hold` on the previous page."""
-    # Read one extra row, because the leader election lock is filtered out.
-    holds = inspectable_store(bound).holds(after=after, limit=limit + 1)
-    held_by_jobs = [hold for hold in holds if hold.job_id != SUPERVISOR][:limit]
+    # Read extra rows, because the leader election lock and the markers of blocked jobs are filtered out.
+    holds = inspectable_store(bound).holds(after=after, limit=2 * limit + 1)
+    held_by_jobs = [hold for hold in holds if hold.job_id != SUPERVISOR and not hold.holder.endswith(NEXT)][:limit]
     found = [(hold, _find(bound, hold.job_id)) for hold in held_by_jobs]
     return [LockStatus(_display_key(bound.state, hold.key, job), hold, job) for hold, job in found]
 

@@ -253,7 +253,30 @@ def test_delayed_and_urgent_jobs_bypass_the_line_until_they_are_blocked(frozen, 
     frozen.work()
 
     assert dispatched == Sizes(ready=2, delayed=1)
-    assert size(frozen) == Sizes(delayed=1, waiting=2)
+    assert size(frozen) == Sizes(delayed=2, waiting=1)
+
+
+@pytest.mark.parametrize("options", [{"queue": "high"}, {"front": True}])
+def test_an_urgent_job_gets_the_lock_next_instead_of_waiting_for_a_busy_line(frozen, now, options):
+    def body(job):
+        if job.number != 0:
+            return
+        frozen.jobs.dispatch(export("big", 99), **options)
+        for _ in range(3):  # another worker finds the urgent job blocked, again and again
+            now.shift(0.5)
+            other = threading.Thread(target=frozen.worker(queues=("high", "default")).run)
+            other.start()
+            other.join()
+        listed.extend(json.loads(run_command(frozen, "locks", "--json").stdout)["locks"])
+
+    now.move_to(time.time(), tick=True)  # the job that is due earlier goes first
+    export, listed = register(frozen, limit_of(1), body), []
+    frozen.jobs.dispatch_many(export("big", number) for number in range(4))
+
+    frozen.work(queues=("high", "default"))
+
+    assert frozen.noted == ["big0", "big99", "big1", "big2", "big3"]
+    assert [lock["key"] for lock in listed] == ["concurrency/export/big"]
 
 
 def test_an_uncontended_exclusive_lock_sends_no_statement_about_lines(open_on):
