@@ -15,12 +15,11 @@ from ..errors import JobsError
 from ..operations import documents
 from ..operations.findings import Finding
 from ..operations.health.checks import check_app, check_grace, check_pool_grace, collect_warnings
-from ..operations.health.metrics import expected_series
 from . import output, parameters
 from .group import jobs_cli
 from .output import exit_with, json_option, say, show_json, show_lines
 from .parameters import is_given
-from .pools import plan_pools, read_pools
+from .pools import find_unserved_queues, plan_pools, read_pools
 from .target import CommandTarget, connection_option
 from .work import work
 
@@ -82,10 +81,7 @@ def _check_pools(connection: str | None, *, grace: float) -> Iterator[Finding]:
             continue
         plan_pools(target, defaults, own)
         yield from check_pool_grace({pool["name"]: pool.get("timeout") for pool in own}, grace)
-        for queue, job in expected_series(target):
-            if not any(queue in pool["queues"] for pool in own):
-                problem = f"The job {job} uses queue {queue}, which no pool of connection {name} serves."
-                yield Finding("queue", problem, "Add the queue to a pool in JOBS_POOLS.", job, name)
+        yield from find_unserved_queues(target, own)
 
 
 @runtime_checkable

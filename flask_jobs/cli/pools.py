@@ -16,6 +16,7 @@ from ..app_state import current_state
 from ..driver import KeepsNotes, Renewable
 from ..driver.validation import did_you_mean
 from ..errors import ConfigurationError, InvalidArgument
+from ..operations.findings import Finding
 from ..registry.options import WorkerDefaults
 from ..worker.settings import PoolRules, WorkerSettings, WorkSettings, check_timeouts, job_timeouts, safety_margin
 from .parameters import is_given
@@ -63,6 +64,8 @@ def read_pools(work: click.Command) -> dict[str, Options]:
 
 
 def _as_text(value: object) -> str:
+    if isinstance(value, Mapping):
+        return ",".join(f"{queue}:{weight}" for queue, weight in value.items())
     if isinstance(value, list | tuple):
         return ",".join(map(_as_text, value))
     return str(value.total_seconds() if isinstance(value, timedelta) else value)
@@ -96,6 +99,16 @@ def select_pools(work: click.Command, options: Options) -> list[Options]:
                 raise click.UsageError(message)
             click.echo(f"Warning: {message}", err=True)
     return [pools[name] for name in names or pools if pools[name]["connection"] == connection]
+
+
+def find_unserved_queues(target: CommandTarget, pools: Sequence[Options]) -> Iterator[Finding]:
+    """Yield a warning for each of the connection's queues that a job uses and none of these pools serves."""
+    from ..operations.health.metrics import expected_series  # deferred, so that worker processes start faster
+
+    for queue, job in dict(expected_series(target)).items():
+        if not any(queue in pool["queues"] for pool in pools):
+            problem = f"The job {job} uses queue {queue}, which no pool of connection {target.name} serves."
+            yield Finding("queue", problem, "Add the queue to a pool in JOBS_POOLS.", job, target.name)
 
 
 def merge_pools(pools: Sequence[Options], *, is_supervised: bool) -> Options:

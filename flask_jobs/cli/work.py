@@ -36,7 +36,7 @@ from . import parameters
 from .group import jobs_cli
 from .log_output import json_events, log_to_stderr, thread_named
 from .output import exit_with, say
-from .pools import Options, build_settings, merge_pools, plan_pools, select_pools
+from .pools import Options, build_settings, find_unserved_queues, merge_pools, plan_pools, select_pools
 from .stoppable import StoppableCommand, watch_outputs
 from .target import CommandTarget, connection_option
 
@@ -314,6 +314,8 @@ def _supervise(
     def on_ready() -> None:
         for pool in plan or [settings]:
             _announce(target, pool)
+        for finding in find_unserved_queues(target, pools) if pools and not options["pools"] else ():
+            say(f"Warning: {finding}", err=True)
         with suppress(ConnectionLost, StoreRefused):  # the workers will log the outage
             target.warn_of_misspelling(*settings.worker.queues)
         grace = None if parameters.is_given("grace") else settings.grace

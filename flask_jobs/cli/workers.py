@@ -66,8 +66,8 @@ def _worker_rows(report: SupervisorReport) -> Iterator[tuple[str, ...]]:
     if report.is_silent:
         yield report.host, report.name or "-", *common, f"silent for {duration(report.seconds_ago)}"
         return
-    if not report.workers and report.most_workers is not None:
-        state = "paused" if report.is_paused else "scaled to zero"
+    if not report.workers and (report.is_closed or report.most_workers is not None):
+        state = "stopped" if report.is_closed else "paused" if report.is_paused else "scaled to zero"
         yield report.host, f"{report.name or 'worker'} (pid {report.pid})", *common, state
         return
     is_numbered = len(report.workers) > 1 or report.is_pool or report.position > 0

@@ -66,6 +66,11 @@ def _merge_connections(raw: Mapping[Any, Any], defaults: Collection[str]) -> dic
     return merged
 
 
+def _pools(value: object) -> object:
+    pools = _mapping(value)
+    return _merge_connections(pools, ()) if isinstance(pools, Mapping) else pools
+
+
 def _normalize_options(
     raw: Mapping[Any, Any], default_driver: object, connections: Collection[str], driver_keys: DriverKeys
 ) -> dict[str, Any]:
@@ -201,7 +206,7 @@ _SETTINGS: _Converters = {
     "JOBS_VERSION": _version,
     "JOBS_TRACE": _trace,
     "JOBS_TRACE_URL": _url,
-    "JOBS_POOLS": _mapping,
+    "JOBS_POOLS": _pools,
 }
 
 _COMMON_OPTIONS: _Converters = {

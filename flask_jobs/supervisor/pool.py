@@ -23,6 +23,8 @@ class Pool:
         self.slots = [ProcessSlot(first_slot + offset, settings=settings) for offset in range(settings.processes)]
         self.deaths: deque[tuple[float, str]] = deque(maxlen=10)
         """The time and cause of the most recent unexpected worker deaths."""
+        self.may_have_jobs = False
+        """Whether another pool has run a job, which may have dispatched jobs to this one."""
         self.autoscaler = None
         if settings.pool is not None:
             key = supervisor_key(socket.gethostname(), os.getpid(), position)
@@ -42,3 +44,10 @@ class Pool:
     def is_finished(self) -> bool:
         """Whether a worker has exited permanently, and no slot needs another one."""
         return any(slot.is_closed for slot in self.slots) and not self.desired_processes
+
+    def reopen_if_needed(self) -> None:
+        """With `--stop-when-empty`, start another worker if jobs may have arrived after the pool found none."""
+        worker = self.settings.worker
+        if self.may_have_jobs and self.is_finished and worker.stop_when_empty and not (worker.once or worker.max_jobs):
+            slot = next(slot for slot in self.slots if slot.is_closed)
+            self.may_have_jobs = slot.is_closed = slot.is_inactive = False

@@ -61,11 +61,8 @@ class PendingRestart:
         self._delays.update(set(running.values()))
         if not running or max(self._delays.values()) > _MAX_DELAYS:
             return True
-        serving = dict.fromkeys(
-            queue for pool in self._pools if not self.is_draining(pool) for queue in pool.settings.worker.queues
-        )
-        message = "The restart is waiting for %s. Queues served meanwhile, possibly with the old code: %s."
-        log.write(logger, logging.INFO, message, names_of(running_jobs(processes)), ", ".join(serving) or "none")
+        message = "The restart is waiting for %s. Until then, other jobs may run the old code."
+        log.write(logger, logging.INFO, message, names_of(running_jobs(processes)))
         return False
 
     def is_draining(self, pool: Pool) -> bool:

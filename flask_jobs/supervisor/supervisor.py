@@ -206,6 +206,7 @@ class Supervisor:
             is_pool=settings.is_pool,
             position=pool.position,
             is_restarting=restart is not None and self._shutdown.reason is None,
+            is_closed=not workers and len(self.pools) > 1 and (pool.is_finished or self._shutdown.reason is not None),
         )
 
     def _poll_store(self) -> None:
@@ -220,6 +221,7 @@ class Supervisor:
             self._starter.retry_after_change,
             self._autoscale,
             *(partial(self._check_slot, pool, slot) for pool in self.pools for slot in pool.slots),
+            *(pool.reopen_if_needed for pool in self.pools),
             lambda: self._hook_queue.send_to_one_of(slot.process for slot in self._slots if slot.process),
             lambda: self._systemd.send_heartbeat(is_starting=not self._starter.has_been_ready),
             lambda: self._adopted_processes.reap([process.pid for process in self._processes()]),
@@ -274,6 +276,8 @@ class Supervisor:
         exited = process.poll()
         for message in process.read_messages():
             self._record(message)
+            for other in self.pools:
+                other.may_have_jobs |= other is not pool
             if pool.autoscaler is not None:
                 pool.autoscaler.record_attempts(message)
         # This also covers a process that became ready and died since the last check.
@@ -314,8 +318,7 @@ class Supervisor:
             if self._restart is None:
                 self._starter.count_failed_start(process, has_exited=exited.code is not None and exited.code >= 0)
             else:  # the deploy may have removed this release; giving up would interrupt the long jobs
-                _warn("Worker %d could not start, and is not replaced until the restart.", slot.number)
-                slot.is_closed = True
+                _warn("Worker %d could not start; trying again until the restart. See its error above.", slot.number)
         if not was_replaced:
             self._schedule_restart(slot, process, dead_worker)
         self._shutdown.on_exit(process)

@@ -74,8 +74,9 @@ class LeaseRenewer:
     def _start(self, driver: Renewable, *, at_once: bool = False) -> None:
         # A supervised worker checks twice as often as the supervisor renews, to notice an overdue renewal in time.
         lease = self._retry_after / 2 if self._is_supervised else self._retry_after
-        self._thread = _renewal_thread(partial(self._renew, driver), lease=lease, at_once=at_once)
-        self._thread.start()
+        thread = _renewal_thread(partial(self._renew, driver), lease=lease, at_once=at_once)
+        thread.start()
+        self._thread = thread  # assigned last, because another thread may stop it at any time
 
     def hold(self, reservations: Sequence[Reservation], *, sent: float) -> list[HeldJob]:
         """Start renewing these reservations. `sent` is the monotonic time when they were requested from the store."""

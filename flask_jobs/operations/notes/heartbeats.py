@@ -93,6 +93,7 @@ class SupervisorReport:
 
     `version` is the app's `JOBS_VERSION`. `most_workers` is set if the pool autoscales. If `is_pool`, `name` is a key
     of `JOBS_POOLS`. `position` numbers a command's heartbeats. `is_restarting` means that a restart is pending.
+    `is_closed` means that the pool has no workers and will start none, while other pools are still running.
     """
 
     host: str
@@ -109,6 +110,7 @@ class SupervisorReport:
     is_pool: bool = False
     position: int = 0
     is_restarting: bool = False
+    is_closed: bool = False
 
     @property
     def key(self) -> str:
@@ -122,8 +124,9 @@ class SupervisorReport:
 
     @property
     def is_draining(self) -> bool:
-        """Whether all workers are shutting down, and some still have a job to finish."""
-        return all(worker.is_stopping for worker in self.workers) and any(worker.jobs for worker in self.workers)
+        """Whether all workers are shutting down, and the command is waiting for jobs to finish."""
+        has_jobs = any(worker.jobs for worker in self.workers)
+        return self.is_closed or (has_jobs and all(worker.is_stopping for worker in self.workers))
 
     @property
     def started_ago(self) -> float:
@@ -154,7 +157,7 @@ class SupervisorHeartbeat(RunsPeriodically):
         states = [(worker.pid, worker.is_ready, worker.is_paused, worker.is_stopping) for worker in report.workers]
         # Report the end of a long job promptly, because `status` alerts on it.
         long = [job.id for worker in report.workers for job in worker.jobs if job.seconds >= LONG_RUN]
-        changing = (report.is_paused, report.is_restarting, len(report.deaths), states, long)
+        changing = (report.is_paused, report.is_restarting, report.is_closed, len(report.deaths), states, long)
         if changing == self._written and now - self._written_at < _REPORT_INTERVAL:
             return
         # A failed write is retried at the normal interval, because the outage may be a long one.
@@ -267,6 +270,7 @@ def _parse(note: StoredNote) -> SupervisorReport | None:
             is_pool=bool(values.get("is_pool")),
             position=int(values.get("position", 0)),
             is_restarting=bool(values.get("is_restarting")),
+            is_closed=bool(values.get("is_closed")),
         )
     except (ValueError, KeyError, TypeError, AttributeError):
         return None

@@ -108,3 +108,12 @@ def test_keys_that_resemble_the_setting_are_still_accepted(shop: Any) -> None:
 
     assert result.exit_code == 0
     assert "JOBS_POOL is not a setting of flask_jobs. Set JOBS_POOLS" in result.stdout
+
+
+def test_environment_variables_override_the_settings_of_a_pool(shop: Any) -> None:
+    shop.config["JOBS_POOLS"] = {"mail": {"queue": "video"}, "MAIL": {"QUEUE": {"mail": 2, "reports": 1}}}
+
+    result = shop.invoke("work", "--once")
+
+    assert "queues mail, reports." in result.stderr
+    assert "uses queue default, which no pool of connection database serves." in result.stderr

@@ -95,7 +95,9 @@ def test_the_long_job_finishes_even_if_new_workers_can_no_longer_start(site: Sit
 
     settings.unlink()
     os.kill(idle, signal.SIGKILL)
-    wait_until(lambda: "could not start, and is not replaced until the restart" in supervisor.log)
+    wait_until(lambda: "could not start; trying again until the restart" in supervisor.log)
+    settings.write_text("{}")
+    run_brief_job(site)
     site.open_gate("long", 1)
 
     assert supervisor.wait() == 0

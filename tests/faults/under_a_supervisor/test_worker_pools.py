@@ -180,3 +180,31 @@ def test_a_pool_option_on_the_command_line_is_a_usage_error(site: Site) -> None:
 
     assert supervisor.wait() == 2
     assert "Set --threads for each pool in JOBS_POOLS, or pass --queue to ignore pools." in supervisor.log
+
+
+@pytest.mark.slow
+def test_a_pool_that_has_stopped_does_not_count_as_serving_its_queue(site: Site) -> None:
+    site.config["JOBS_POOLS"] = MAIL_AND_VIDEO
+    site.dispatch(Gated("video"), queue="video")
+    supervisor = site.supervise("--preload", "--grace", "600")
+    wait_until(lambda: site.ledger("begin", label="video") and pids(site, "mail"))
+
+    os.kill(supervisor.pid, signal.SIGTERM)
+    wait_until(lambda: "stopped" in site.command("workers"))
+    site.dispatch(Brief("mail"), queue="mail")
+
+    wait_until(lambda: "Queue mail has no active workers" in site.command("status"))
+
+
+@pytest.mark.slow
+def test_stop_when_empty_runs_jobs_that_arrive_while_another_pool_is_busy(site: Site) -> None:
+    site.config["JOBS_POOLS"] = MAIL_AND_VIDEO
+    site.dispatch(Gated("video"), queue="video")
+    supervisor = site.supervise("--preload", "--stop-when-empty")
+    wait_until(lambda: site.ledger("begin", label="video") and "stopped" in site.command("workers"))
+
+    (job_id,) = site.dispatch(Brief("mail"), queue="mail")
+    site.open_gate("video", 1)
+
+    assert supervisor.wait() == 0
+    assert site.ledger("end", job=job_id)
