@@ -8,7 +8,7 @@ from typing import Any
 
 import sqlalchemy as sa
 from sqlalchemy.dialects import mysql
-from sqlalchemy.schema import CreateColumn, CreateIndex, CreateTable
+from sqlalchemy.schema import CreateColumn, CreateIndex, CreateTable, SchemaItem
 
 from ...driver.locks import READABLE
 
@@ -46,6 +46,10 @@ metadata = sa.MetaData()
 _KEY = sa.String(READABLE)
 
 
+def _table(name: str, *parts: SchemaItem, options: Mapping[str, Any] = TABLE_OPTIONS) -> sa.Table:
+    return sa.Table(name, metadata, *parts, **options)
+
+
 def _job_columns() -> Sequence[sa.Column[Any]]:
     """Return the columns that a job keeps when it moves from `flask_jobs` to `flask_jobs_failed` or back."""
     return [
@@ -69,9 +73,8 @@ _HAS_KEY = sa.literal_column("unique_key IS NOT NULL", sa.Boolean)
 
 COUNTERS = ("attempts", "errors", "releases", "interruptions")
 
-jobs = sa.Table(
+jobs = _table(
     "flask_jobs",
-    metadata,
     sa.Column("seq", SEQUENCE, primary_key=True, autoincrement=True),
     sa.Column("state", sa.SmallInteger, nullable=False),
     sa.Column("at", sa.Double, nullable=False),
@@ -86,14 +89,12 @@ jobs = sa.Table(
     sa.Index("ix_flask_jobs_next", "state", "queue", "at", "seq"),
     # Deleting a job's row releases its unique key. SQLite and PostgreSQL do not index rows without a key.
     sa.Index("uq_flask_jobs_key", "unique_key", unique=True, postgresql_where=_HAS_KEY, sqlite_where=_HAS_KEY),
-    **TABLE_OPTIONS,
 )
 
 # Positions are never reused, so that retrying all failed jobs has a fixed end point. The id is not unique here, because
 # a failure must be recorded even if a job with the same id has failed before.
-failed = sa.Table(
+failed = _table(
     "flask_jobs_failed",
-    metadata,
     sa.Column("seq", SEQUENCE, primary_key=True, autoincrement=True),
     sa.Column("failed_at", sa.Double, nullable=False),
     sa.Column("hook", sa.String(10), nullable=False),
@@ -109,39 +110,33 @@ failed = sa.Table(
     sa.Index("ix_flask_jobs_failed_queue", "queue", "seq", "name"),
     sa.Index("ix_flask_jobs_failed_name", "name", "seq"),
     sa.Index("ix_flask_jobs_failed_cause", "cause", "seq"),
-    sqlite_autoincrement=True,
-    **TABLE_OPTIONS,
+    options={"sqlite_autoincrement": True, **TABLE_OPTIONS},
 )
 
 # Reservation outcomes, used to detect retried settlements. `until` is when deduplication of the job's id ends.
-ended = sa.Table(
+ended = _table(
     "flask_jobs_ended",
-    metadata,
     sa.Column("seq", SEQUENCE, primary_key=True, autoincrement=True),
     sa.Column("id", sa.String(36), nullable=False),
     sa.Column("settlement", sa.String(100)),
     sa.Column("at", sa.Double, nullable=False),
     sa.Column("until", sa.Double, nullable=False),
     sa.Index("ix_flask_jobs_ended_id", "id"),
-    **TABLE_OPTIONS,
 )
 
 # An unfinished chain, with the 1-based position and job id of its current link, which is waiting, running or failed.
-chains = sa.Table(
+chains = _table(
     "flask_jobs_chains",
-    metadata,
     sa.Column("id", sa.String(36), primary_key=True),
     sa.Column("total", sa.Integer, nullable=False),
     sa.Column("link", sa.Integer, nullable=False),
     sa.Column("job_id", sa.String(36), nullable=False),
     sa.Column("created_at", sa.Double, nullable=False),
-    **TABLE_OPTIONS,
 )
 
 # A batch and its member counts. `total` is the sum of the four columns after it.
-batches = sa.Table(
+batches = _table(
     "flask_jobs_batches",
-    metadata,
     sa.Column("id", sa.String(36), primary_key=True),
     sa.Column("name", LONG_TEXT, nullable=False),
     *(sa.Column(count, sa.Integer, nullable=False) for count in ("total", "pending", "done", "failed", "skipped")),
@@ -151,45 +146,37 @@ batches = sa.Table(
     sa.Column("finished_at", sa.Double),
     sa.Column("callbacks", sa.Integer, nullable=False),
     sa.Index("ix_flask_jobs_batches_finished", "finished_at"),
-    **TABLE_OPTIONS,
 )
 
 # Serialized pushes that are not due yet: later chain links, and callbacks of chains and batches.
-planned = sa.Table(
+planned = _table(
     "flask_jobs_planned",
-    metadata,
     sa.Column("owner", sa.String(36), primary_key=True),
     sa.Column("role", sa.String(10), primary_key=True),
     sa.Column("place", sa.Integer, primary_key=True, autoincrement=False),
     sa.Column("push", LONG_TEXT, nullable=False),
-    **TABLE_OPTIONS,
 )
 
 # The first job of each partition. That job is queued, running, or has failed and blocks the partition (`stops`). A
 # transaction locks the row when it adds a job to the partition or enqueues the next job.
-partitions = sa.Table(
+partitions = _table(
     "flask_jobs_partitions",
-    metadata,
     sa.Column("number", sa.Double, primary_key=True, autoincrement=False),
     sa.Column("queue", sa.String(80), nullable=False),
     sa.Column("first", sa.String(36)),
     sa.Column("stops", sa.Boolean(create_constraint=False)),
-    **TABLE_OPTIONS,
 )
 
-paused = sa.Table(
+paused = _table(
     "flask_jobs_paused",
-    metadata,
     sa.Column("queue", sa.String(80), primary_key=True),
     sa.Column("until", sa.Double),
-    **TABLE_OPTIONS,
 )
 
 # The holders of lock slots. A job holds its slot while its reservation is live, and `until` is when to check whether
 # the slot is abandoned. For any other holder, the slot expires at `until`.
-locks = sa.Table(
+locks = _table(
     "flask_jobs_locks",
-    metadata,
     sa.Column("key", _KEY, primary_key=True),
     sa.Column("place", sa.Integer, primary_key=True, autoincrement=False),
     sa.Column("holder", _KEY, nullable=False),
@@ -198,36 +185,30 @@ locks = sa.Table(
     sa.Column("token", sa.String(64)),
     sa.Column("until", sa.Double, nullable=False),
     sa.Index("ix_flask_jobs_locks_until", "until"),
-    **TABLE_OPTIONS,
 )
 
 # One row per rate limit quota, with the range of time slices to search for capacity (see `driver.rate_limits`).
-limits = sa.Table(
+limits = _table(
     "flask_jobs_limits",
-    metadata,
     sa.Column("key", _KEY, primary_key=True),
     sa.Column("amount", sa.Integer, nullable=False),
     sa.Column("frontier", sa.BigInteger, nullable=False),
     sa.Column("last", sa.BigInteger, nullable=False),
     sa.Column("until", sa.Double, nullable=False),
     sa.Index("ix_flask_jobs_limits_until", "until"),
-    **TABLE_OPTIONS,
 )
 
 # The number of job starts charged to each time slice of a quota.
-slices = sa.Table(
+slices = _table(
     "flask_jobs_slices",
-    metadata,
     sa.Column("key", _KEY, primary_key=True),
     sa.Column("number", sa.BigInteger, primary_key=True, autoincrement=False),
     sa.Column("taken", sa.Integer, nullable=False),
-    **TABLE_OPTIONS,
 )
 
 # The time slices that jobs have reserved, per limiter. `reopens` is the first slice that a cancellation may free up.
-bookings = sa.Table(
+bookings = _table(
     "flask_jobs_bookings",
-    metadata,
     sa.Column("owner", sa.String(36), primary_key=True),
     sa.Column("name", _KEY, primary_key=True),
     sa.Column("key", _KEY, primary_key=True),
@@ -235,23 +216,19 @@ bookings = sa.Table(
     sa.Column("reopens", sa.BigInteger, nullable=False),
     sa.Column("until", sa.Double, nullable=False),
     sa.Index("ix_flask_jobs_bookings_until", "until"),
-    **TABLE_OPTIONS,
 )
 
-tallies = sa.Table(
+tallies = _table(
     "flask_jobs_tallies",
-    metadata,
     sa.Column("key", _KEY, primary_key=True),
     sa.Column("count", sa.BigInteger, nullable=False),
     sa.Column("until", sa.Double, nullable=False),
     sa.Index("ix_flask_jobs_tallies_until", "until"),
-    **TABLE_OPTIONS,
 )
 
 # Small, expiring documents written by supervisors, commands and dashboards.
-notes = sa.Table(
+notes = _table(
     "flask_jobs_notes",
-    metadata,
     sa.Column("kind", sa.String(150), primary_key=True),
     sa.Column("key", sa.String(150), primary_key=True),
     sa.Column("at", sa.Double, nullable=False),
@@ -259,13 +236,11 @@ notes = sa.Table(
     sa.Column("text", LONG_TEXT, nullable=False),
     sa.Index("ix_flask_jobs_notes_at", "kind", "at", "key"),
     sa.Index("ix_flask_jobs_notes_until", "until"),
-    **TABLE_OPTIONS,
 )
 
 # A job's steps, cursors and result (see `StoredRecord`). The row may be deleted after `until`.
-records = sa.Table(
+records = _table(
     "flask_jobs_records",
-    metadata,
     sa.Column("job_id", sa.String(36), primary_key=True),
     sa.Column("first_id", sa.String(36), nullable=False),
     sa.Column("owner", sa.String(36)),
@@ -275,14 +250,11 @@ records = sa.Table(
     sa.Index("ix_flask_jobs_records_first", "first_id"),
     sa.Index("ix_flask_jobs_records_owner", "owner", "first_id"),
     sa.Index("ix_flask_jobs_records_until", "until"),
-    **TABLE_OPTIONS,
 )
 
-schema = sa.Table(
+schema = _table(
     "flask_jobs_schema",
-    metadata,
     sa.Column("version", sa.Integer, primary_key=True, autoincrement=False),
-    **TABLE_OPTIONS,
 )
 
 _insert_version = sa.insert(schema).values(version=sa.literal_column(str(VERSION)))
