@@ -1757,11 +1757,11 @@ FOR UPDATE;
 
 -- settle, retry: notes which link is current, and its job.
 -- [Chains._advance]
---   :link_now  number of the current link
---   :job_now   id of the job of the current link
---   :chain     id of the chain
+--   :link_now    number of the current link
+--   :job_id_now  id of the job of the current link
+--   :chain       id of the chain
 UPDATE flask_jobs_chains
-SET link=:link_now::INTEGER, job_id=:job_now::VARCHAR
+SET link=:link_now::INTEGER, job_id=:job_id_now::VARCHAR
 WHERE flask_jobs_chains.id = :chain::VARCHAR;
 
 -- settle, cancel, clear, forget: removes a chain that has ended.
@@ -2332,24 +2332,6 @@ OFFSET 0;
 -- failed: reads a page of failed jobs.
 -- [_FailedStatements.page]
 --   :before  position of the last job of the page before, or a number above all
---   :name    name of the job
---   :limit   how many rows at most
-SELECT flask_jobs_failed.seq, flask_jobs_failed.failed_at, flask_jobs_failed.hook, flask_jobs_failed.error_type,
-    flask_jobs_failed.error_message, flask_jobs_failed.error_traceback, flask_jobs_failed.error_causes,
-    flask_jobs_failed.id, flask_jobs_failed.name, flask_jobs_failed.queue, flask_jobs_failed.attempts,
-    flask_jobs_failed.errors, flask_jobs_failed.releases, flask_jobs_failed.interruptions,
-    flask_jobs_failed.pushed_at, flask_jobs_failed.history, flask_jobs_failed.retried_from, flask_jobs_failed.ties,
-    flask_jobs_failed.body
-FROM flask_jobs_failed
-WHERE flask_jobs_failed.seq < :before::BIGINT
-    AND flask_jobs_failed.name = :name::VARCHAR
-ORDER BY flask_jobs_failed.seq DESC
-LIMIT :limit::INTEGER
-OFFSET 0;
-
--- failed: reads a page of failed jobs.
--- [_FailedStatements.page]
---   :before  position of the last job of the page before, or a number above all
 --   :queue   name of the queue
 --   :limit   how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.failed_at, flask_jobs_failed.hook, flask_jobs_failed.error_type,
@@ -2368,7 +2350,6 @@ OFFSET 0;
 -- failed: reads a page of failed jobs.
 -- [_FailedStatements.page]
 --   :before  position of the last job of the page before, or a number above all
---   :queue   name of the queue
 --   :name    name of the job
 --   :limit   how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.failed_at, flask_jobs_failed.hook, flask_jobs_failed.error_type,
@@ -2379,7 +2360,6 @@ SELECT flask_jobs_failed.seq, flask_jobs_failed.failed_at, flask_jobs_failed.hoo
     flask_jobs_failed.body
 FROM flask_jobs_failed
 WHERE flask_jobs_failed.seq < :before::BIGINT
-    AND flask_jobs_failed.queue = :queue::VARCHAR
     AND flask_jobs_failed.name = :name::VARCHAR
 ORDER BY flask_jobs_failed.seq DESC
 LIMIT :limit::INTEGER
@@ -2406,8 +2386,8 @@ OFFSET 0;
 -- failed: reads a page of failed jobs.
 -- [_FailedStatements.page]
 --   :before  position of the last job of the page before, or a number above all
+--   :queue   name of the queue
 --   :name    name of the job
---   :cause   The cause of a failure, as `flask jobs failed --by-cause` names it.
 --   :limit   how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.failed_at, flask_jobs_failed.hook, flask_jobs_failed.error_type,
     flask_jobs_failed.error_message, flask_jobs_failed.error_traceback, flask_jobs_failed.error_causes,
@@ -2417,8 +2397,8 @@ SELECT flask_jobs_failed.seq, flask_jobs_failed.failed_at, flask_jobs_failed.hoo
     flask_jobs_failed.body
 FROM flask_jobs_failed
 WHERE flask_jobs_failed.seq < :before::BIGINT
+    AND flask_jobs_failed.queue = :queue::VARCHAR
     AND flask_jobs_failed.name = :name::VARCHAR
-    AND flask_jobs_failed.cause = :cause::VARCHAR
 ORDER BY flask_jobs_failed.seq DESC
 LIMIT :limit::INTEGER
 OFFSET 0;
@@ -2438,6 +2418,26 @@ SELECT flask_jobs_failed.seq, flask_jobs_failed.failed_at, flask_jobs_failed.hoo
 FROM flask_jobs_failed
 WHERE flask_jobs_failed.seq < :before::BIGINT
     AND flask_jobs_failed.queue = :queue::VARCHAR
+    AND flask_jobs_failed.cause = :cause::VARCHAR
+ORDER BY flask_jobs_failed.seq DESC
+LIMIT :limit::INTEGER
+OFFSET 0;
+
+-- failed: reads a page of failed jobs.
+-- [_FailedStatements.page]
+--   :before  position of the last job of the page before, or a number above all
+--   :name    name of the job
+--   :cause   The cause of a failure, as `flask jobs failed --by-cause` names it.
+--   :limit   how many rows at most
+SELECT flask_jobs_failed.seq, flask_jobs_failed.failed_at, flask_jobs_failed.hook, flask_jobs_failed.error_type,
+    flask_jobs_failed.error_message, flask_jobs_failed.error_traceback, flask_jobs_failed.error_causes,
+    flask_jobs_failed.id, flask_jobs_failed.name, flask_jobs_failed.queue, flask_jobs_failed.attempts,
+    flask_jobs_failed.errors, flask_jobs_failed.releases, flask_jobs_failed.interruptions,
+    flask_jobs_failed.pushed_at, flask_jobs_failed.history, flask_jobs_failed.retried_from, flask_jobs_failed.ties,
+    flask_jobs_failed.body
+FROM flask_jobs_failed
+WHERE flask_jobs_failed.seq < :before::BIGINT
+    AND flask_jobs_failed.name = :name::VARCHAR
     AND flask_jobs_failed.cause = :cause::VARCHAR
 ORDER BY flask_jobs_failed.seq DESC
 LIMIT :limit::INTEGER
@@ -2493,6 +2493,13 @@ FROM flask_jobs_failed;
 
 -- count_failed: counts failed jobs.
 -- [_FailedStatements.count]
+--   :queue  name of the queue
+SELECT count(*) AS count_1
+FROM flask_jobs_failed
+WHERE flask_jobs_failed.queue = :queue::VARCHAR;
+
+-- count_failed: counts failed jobs.
+-- [_FailedStatements.count]
 --   :name  name of the job
 SELECT count(*) AS count_1
 FROM flask_jobs_failed
@@ -2500,10 +2507,10 @@ WHERE flask_jobs_failed.name = :name::VARCHAR;
 
 -- count_failed: counts failed jobs.
 -- [_FailedStatements.count]
---   :queue  name of the queue
+--   :cause  The cause of a failure, as `flask jobs failed --by-cause` names it.
 SELECT count(*) AS count_1
 FROM flask_jobs_failed
-WHERE flask_jobs_failed.queue = :queue::VARCHAR;
+WHERE flask_jobs_failed.cause = :cause::VARCHAR;
 
 -- count_failed: counts failed jobs.
 -- [_FailedStatements.count]
@@ -2516,10 +2523,12 @@ WHERE flask_jobs_failed.queue = :queue::VARCHAR
 
 -- count_failed: counts failed jobs.
 -- [_FailedStatements.count]
+--   :queue  name of the queue
 --   :cause  The cause of a failure, as `flask jobs failed --by-cause` names it.
 SELECT count(*) AS count_1
 FROM flask_jobs_failed
-WHERE flask_jobs_failed.cause = :cause::VARCHAR;
+WHERE flask_jobs_failed.queue = :queue::VARCHAR
+    AND flask_jobs_failed.cause = :cause::VARCHAR;
 
 -- count_failed: counts failed jobs.
 -- [_FailedStatements.count]
@@ -2528,15 +2537,6 @@ WHERE flask_jobs_failed.cause = :cause::VARCHAR;
 SELECT count(*) AS count_1
 FROM flask_jobs_failed
 WHERE flask_jobs_failed.name = :name::VARCHAR
-    AND flask_jobs_failed.cause = :cause::VARCHAR;
-
--- count_failed: counts failed jobs.
--- [_FailedStatements.count]
---   :queue  name of the queue
---   :cause  The cause of a failure, as `flask jobs failed --by-cause` names it.
-SELECT count(*) AS count_1
-FROM flask_jobs_failed
-WHERE flask_jobs_failed.queue = :queue::VARCHAR
     AND flask_jobs_failed.cause = :cause::VARCHAR;
 
 -- count_failed: counts failed jobs.
@@ -2853,31 +2853,6 @@ FOR UPDATE SKIP LOCKED;
 -- retry_many: locks the oldest failed jobs whose unique keys are free.
 -- [_FailedStatements.oldest]
 --   :upto   position of the newest job to retry
---   :name   name of the job
---   :limit  how many rows at most
-SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.queue, flask_jobs_failed.attempts,
-    flask_jobs_failed.pushed_at, flask_jobs_failed.retry_until, flask_jobs_failed.history, flask_jobs_failed.ties,
-    flask_jobs_failed.unique_key
-FROM flask_jobs_failed
-WHERE flask_jobs_failed.seq <= :upto::BIGINT
-    AND (flask_jobs_failed.unique_key IS NULL OR NOT (EXISTS (
-        SELECT flask_jobs.seq
-        FROM flask_jobs
-        WHERE flask_jobs.unique_key = flask_jobs_failed.unique_key
-            AND (flask_jobs.key_until IS NULL
-                OR flask_jobs.key_until > CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION))
-        LIMIT 1
-        OFFSET 0
-    )))
-    AND flask_jobs_failed.name = :name::VARCHAR
-ORDER BY flask_jobs_failed.seq
-LIMIT :limit::INTEGER
-OFFSET 0
-FOR UPDATE SKIP LOCKED;
-
--- retry_many: locks the oldest failed jobs whose unique keys are free.
--- [_FailedStatements.oldest]
---   :upto   position of the newest job to retry
 --   :queue  name of the queue
 --   :limit  how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.queue, flask_jobs_failed.attempts,
@@ -2903,7 +2878,6 @@ FOR UPDATE SKIP LOCKED;
 -- retry_many: locks the oldest failed jobs whose unique keys are free.
 -- [_FailedStatements.oldest]
 --   :upto   position of the newest job to retry
---   :queue  name of the queue
 --   :name   name of the job
 --   :limit  how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.queue, flask_jobs_failed.attempts,
@@ -2920,7 +2894,6 @@ WHERE flask_jobs_failed.seq <= :upto::BIGINT
         LIMIT 1
         OFFSET 0
     )))
-    AND flask_jobs_failed.queue = :queue::VARCHAR
     AND flask_jobs_failed.name = :name::VARCHAR
 ORDER BY flask_jobs_failed.seq
 LIMIT :limit::INTEGER
@@ -2955,8 +2928,8 @@ FOR UPDATE SKIP LOCKED;
 -- retry_many: locks the oldest failed jobs whose unique keys are free.
 -- [_FailedStatements.oldest]
 --   :upto   position of the newest job to retry
+--   :queue  name of the queue
 --   :name   name of the job
---   :cause  The cause of a failure, as `flask jobs failed --by-cause` names it.
 --   :limit  how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.queue, flask_jobs_failed.attempts,
     flask_jobs_failed.pushed_at, flask_jobs_failed.retry_until, flask_jobs_failed.history, flask_jobs_failed.ties,
@@ -2972,8 +2945,8 @@ WHERE flask_jobs_failed.seq <= :upto::BIGINT
         LIMIT 1
         OFFSET 0
     )))
+    AND flask_jobs_failed.queue = :queue::VARCHAR
     AND flask_jobs_failed.name = :name::VARCHAR
-    AND flask_jobs_failed.cause = :cause::VARCHAR
 ORDER BY flask_jobs_failed.seq
 LIMIT :limit::INTEGER
 OFFSET 0
@@ -3000,6 +2973,33 @@ WHERE flask_jobs_failed.seq <= :upto::BIGINT
         OFFSET 0
     )))
     AND flask_jobs_failed.queue = :queue::VARCHAR
+    AND flask_jobs_failed.cause = :cause::VARCHAR
+ORDER BY flask_jobs_failed.seq
+LIMIT :limit::INTEGER
+OFFSET 0
+FOR UPDATE SKIP LOCKED;
+
+-- retry_many: locks the oldest failed jobs whose unique keys are free.
+-- [_FailedStatements.oldest]
+--   :upto   position of the newest job to retry
+--   :name   name of the job
+--   :cause  The cause of a failure, as `flask jobs failed --by-cause` names it.
+--   :limit  how many rows at most
+SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.queue, flask_jobs_failed.attempts,
+    flask_jobs_failed.pushed_at, flask_jobs_failed.retry_until, flask_jobs_failed.history, flask_jobs_failed.ties,
+    flask_jobs_failed.unique_key
+FROM flask_jobs_failed
+WHERE flask_jobs_failed.seq <= :upto::BIGINT
+    AND (flask_jobs_failed.unique_key IS NULL OR NOT (EXISTS (
+        SELECT flask_jobs.seq
+        FROM flask_jobs
+        WHERE flask_jobs.unique_key = flask_jobs_failed.unique_key
+            AND (flask_jobs.key_until IS NULL
+                OR flask_jobs.key_until > CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION))
+        LIMIT 1
+        OFFSET 0
+    )))
+    AND flask_jobs_failed.name = :name::VARCHAR
     AND flask_jobs_failed.cause = :cause::VARCHAR
 ORDER BY flask_jobs_failed.seq
 LIMIT :limit::INTEGER
@@ -3126,7 +3126,7 @@ DELETE FROM flask_jobs_failed
 WHERE flask_jobs_failed.id = :job_id::VARCHAR;
 
 -- flush: locks the oldest failed jobs.
--- [_FailedStatements.old]
+-- [_FailedStatements.flushable]
 --   :limit  how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.ties
 FROM flask_jobs_failed
@@ -3135,7 +3135,7 @@ OFFSET 0
 FOR UPDATE;
 
 -- flush: locks the oldest failed jobs.
--- [_FailedStatements.old]
+-- [_FailedStatements.flushable]
 --   :queue  name of the queue
 --   :limit  how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.ties
@@ -3146,6 +3146,30 @@ OFFSET 0
 FOR UPDATE;
 
 -- flush: locks the oldest failed jobs.
+-- [_FailedStatements.flushable]
+--   :cause  The cause of a failure, as `flask jobs failed --by-cause` names it.
+--   :limit  how many rows at most
+SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.ties
+FROM flask_jobs_failed
+WHERE flask_jobs_failed.cause = :cause::VARCHAR
+LIMIT :limit::INTEGER
+OFFSET 0
+FOR UPDATE;
+
+-- flush: locks the oldest failed jobs.
+-- [_FailedStatements.flushable]
+--   :queue  name of the queue
+--   :cause  The cause of a failure, as `flask jobs failed --by-cause` names it.
+--   :limit  how many rows at most
+SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.ties
+FROM flask_jobs_failed
+WHERE flask_jobs_failed.queue = :queue::VARCHAR
+    AND flask_jobs_failed.cause = :cause::VARCHAR
+LIMIT :limit::INTEGER
+OFFSET 0
+FOR UPDATE;
+
+-- flush: locks failed jobs that are older than a given age.
 -- [_FailedStatements.old]
 --   :age       seconds since the end
 --   :stopping  a pattern for the ties of a job that stops its partition
@@ -3158,73 +3182,49 @@ LIMIT :limit::INTEGER
 OFFSET 0
 FOR UPDATE;
 
--- flush: locks the oldest failed jobs.
+-- flush: locks failed jobs that are older than a given age.
 -- [_FailedStatements.old]
---   :queue     name of the queue
 --   :age       seconds since the end
 --   :stopping  a pattern for the ties of a job that stops its partition
+--   :queue     name of the queue
 --   :limit     how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.ties
 FROM flask_jobs_failed
-WHERE flask_jobs_failed.queue = :queue::VARCHAR
-    AND flask_jobs_failed.failed_at <= CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION) - :age
+WHERE flask_jobs_failed.failed_at <= CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION) - :age
     AND (flask_jobs_failed.ties IS NULL OR flask_jobs_failed.ties NOT LIKE :stopping::VARCHAR)
+    AND flask_jobs_failed.queue = :queue::VARCHAR
 LIMIT :limit::INTEGER
 OFFSET 0
 FOR UPDATE;
 
--- flush: locks the oldest failed jobs.
+-- flush: locks failed jobs that are older than a given age.
 -- [_FailedStatements.old]
---   :cause  The cause of a failure, as `flask jobs failed --by-cause` names it.
---   :limit  how many rows at most
+--   :age       seconds since the end
+--   :stopping  a pattern for the ties of a job that stops its partition
+--   :cause     The cause of a failure, as `flask jobs failed --by-cause` names it.
+--   :limit     how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.ties
 FROM flask_jobs_failed
-WHERE flask_jobs_failed.cause = :cause::VARCHAR
-LIMIT :limit::INTEGER
-OFFSET 0
-FOR UPDATE;
-
--- flush: locks the oldest failed jobs.
--- [_FailedStatements.old]
---   :queue  name of the queue
---   :cause  The cause of a failure, as `flask jobs failed --by-cause` names it.
---   :limit  how many rows at most
-SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.ties
-FROM flask_jobs_failed
-WHERE flask_jobs_failed.queue = :queue::VARCHAR
+WHERE flask_jobs_failed.failed_at <= CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION) - :age
+    AND (flask_jobs_failed.ties IS NULL OR flask_jobs_failed.ties NOT LIKE :stopping::VARCHAR)
     AND flask_jobs_failed.cause = :cause::VARCHAR
 LIMIT :limit::INTEGER
 OFFSET 0
 FOR UPDATE;
 
--- flush: locks the oldest failed jobs.
+-- flush: locks failed jobs that are older than a given age.
 -- [_FailedStatements.old]
---   :cause     The cause of a failure, as `flask jobs failed --by-cause` names it.
 --   :age       seconds since the end
 --   :stopping  a pattern for the ties of a job that stops its partition
---   :limit     how many rows at most
-SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.ties
-FROM flask_jobs_failed
-WHERE flask_jobs_failed.cause = :cause::VARCHAR
-    AND flask_jobs_failed.failed_at <= CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION) - :age
-    AND (flask_jobs_failed.ties IS NULL OR flask_jobs_failed.ties NOT LIKE :stopping::VARCHAR)
-LIMIT :limit::INTEGER
-OFFSET 0
-FOR UPDATE;
-
--- flush: locks the oldest failed jobs.
--- [_FailedStatements.old]
 --   :queue     name of the queue
 --   :cause     The cause of a failure, as `flask jobs failed --by-cause` names it.
---   :age       seconds since the end
---   :stopping  a pattern for the ties of a job that stops its partition
 --   :limit     how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.ties
 FROM flask_jobs_failed
-WHERE flask_jobs_failed.queue = :queue::VARCHAR
-    AND flask_jobs_failed.cause = :cause::VARCHAR
-    AND flask_jobs_failed.failed_at <= CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION) - :age
+WHERE flask_jobs_failed.failed_at <= CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION) - :age
     AND (flask_jobs_failed.ties IS NULL OR flask_jobs_failed.ties NOT LIKE :stopping::VARCHAR)
+    AND flask_jobs_failed.queue = :queue::VARCHAR
+    AND flask_jobs_failed.cause = :cause::VARCHAR
 LIMIT :limit::INTEGER
 OFFSET 0
 FOR UPDATE;
@@ -3759,8 +3759,8 @@ FROM (
         CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION) - flask_jobs_notes.at AS anon_2,
         flask_jobs_notes.kind AS kind
     FROM flask_jobs_notes
-    WHERE flask_jobs_notes.kind = :note_kind0::VARCHAR
-        AND flask_jobs_notes.until > CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION)
+    WHERE flask_jobs_notes.until > CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION)
+        AND flask_jobs_notes.kind = :note_kind0::VARCHAR
     ORDER BY flask_jobs_notes.at DESC, flask_jobs_notes.key DESC
     LIMIT :most0::INTEGER
     OFFSET 0
@@ -3773,8 +3773,8 @@ FROM (
         CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION) - flask_jobs_notes.at AS anon_2,
         flask_jobs_notes.kind AS kind
     FROM flask_jobs_notes
-    WHERE flask_jobs_notes.kind = :note_kind1::VARCHAR
-        AND flask_jobs_notes.until > CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION)
+    WHERE flask_jobs_notes.until > CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION)
+        AND flask_jobs_notes.kind = :note_kind1::VARCHAR
     ORDER BY flask_jobs_notes.at DESC, flask_jobs_notes.key DESC
     LIMIT :most1::INTEGER
     OFFSET 0
@@ -3833,7 +3833,7 @@ WHERE flask_jobs_notes.kind = :note_kind::VARCHAR
     AND flask_jobs_notes.at = :note_at;
 
 -- advance: writes a schedule, unless another process has changed it.
--- [_ScheduleStatements.change]
+-- [_NoteStatements.change]
 --   :note_at      the instant that the note is about
 --   :note_until   when the note ends
 --   :note_text    text of the note
@@ -3848,7 +3848,7 @@ WHERE flask_jobs_notes.kind = :note_kind::VARCHAR
     AND flask_jobs_notes.until > CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION);
 
 -- advance: deletes the ended note of a schedule that is new again.
--- [_ScheduleStatements.remove_ended]
+-- [_NoteStatements.remove_ended]
 --   :note_kind  kind of the note
 --   :note_key   key of the note
 DELETE FROM flask_jobs_notes
@@ -3857,7 +3857,7 @@ WHERE flask_jobs_notes.kind = :note_kind::VARCHAR
     AND flask_jobs_notes.until <= CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION);
 
 -- advance: stores a new schedule.
--- [_ScheduleStatements.add]
+-- [_NoteStatements.add]
 --   :note_kind   kind of the note
 --   :note_key    key of the note
 --   :note_text   text of the note
@@ -3870,7 +3870,7 @@ WHERE true
 ON CONFLICT DO NOTHING;
 
 -- advance: notes that the job of a tick was dropped.
--- [_ScheduleStatements.correct]
+-- [_NoteStatements.correct]
 --   :note_text  text of the note
 --   :note_kind  kind of the note
 --   :note_key   key of the note
@@ -4126,7 +4126,7 @@ FROM set_config('synchronous_commit', 'off', true) AS u
 LEFT JOIN granted g ON true;
 
 -- acquire: takes the lowest place that has no row.
--- [PostgresqlLocks._take_unused]
+-- [PostgresqlStore._take_unused]
 --   :lock_key     key of the lock
 --   :lock_holder  id of the holder
 --   :lock_job     id of the holder's job
@@ -4173,11 +4173,11 @@ LEFT OUTER JOIN flask_jobs ON flask_jobs.seq = flask_jobs_locks.seq
     AND flask_jobs.token = flask_jobs_locks.token
     AND flask_jobs.state = 2
     AND flask_jobs.at > CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION)
-WHERE flask_jobs_locks.key = :lock_key::VARCHAR
-    AND flask_jobs_locks.place < :places::INTEGER
-    AND (flask_jobs_locks.seq IS NULL
-        AND flask_jobs_locks.until > CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION)
-        OR flask_jobs.seq IS NOT NULL);
+WHERE (flask_jobs_locks.seq IS NULL
+    AND flask_jobs_locks.until > CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION)
+    OR flask_jobs.seq IS NOT NULL)
+    AND flask_jobs_locks.key = :lock_key::VARCHAR
+    AND flask_jobs_locks.place < :places::INTEGER;
 
 -- acquire: takes a place whose holder is gone.
 -- [Locks._take_over]
@@ -4261,11 +4261,11 @@ LEFT OUTER JOIN flask_jobs ON flask_jobs.seq = flask_jobs_locks.seq
     AND flask_jobs.token = flask_jobs_locks.token
     AND flask_jobs.state = 2
     AND flask_jobs.at > CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION)
-WHERE flask_jobs_locks.key >= :lock_key::VARCHAR
+WHERE (flask_jobs_locks.seq IS NULL
+    AND flask_jobs_locks.until > CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION)
+    OR flask_jobs.seq IS NOT NULL)
+    AND flask_jobs_locks.key >= :lock_key::VARCHAR
     AND (flask_jobs_locks.key > :lock_key::VARCHAR OR flask_jobs_locks.place > :lock_place::INTEGER)
-    AND (flask_jobs_locks.seq IS NULL
-        AND flask_jobs_locks.until > CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION)
-        OR flask_jobs.seq IS NOT NULL)
 ORDER BY flask_jobs_locks.key, flask_jobs_locks.place
 LIMIT :limit::INTEGER
 OFFSET 0;
@@ -4318,7 +4318,7 @@ WHERE flask_jobs_locks.key = :lock_key::VARCHAR
     AND flask_jobs_locks.place = :lock_place::INTEGER;
 
 -- tally: reads the server's time and a count.
--- [Counts._read]
+-- [_CountStatements.read]
 --   :tally_key  key of the count
 SELECT CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION) AS anon_1, (
     SELECT flask_jobs_tallies.count
@@ -4331,7 +4331,7 @@ SELECT CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION) AS an
 ) AS anon_3;
 
 -- counts: reads those of several counts that are not over.
--- [Counts._read_many]
+-- [_CountStatements.read_many]
 --   :tally_key0  key of the count
 --   :tally_key1  key of the count
 SELECT flask_jobs_tallies.key, flask_jobs_tallies.count
@@ -4340,14 +4340,14 @@ WHERE flask_jobs_tallies.key IN (:tally_key0::VARCHAR, :tally_key1::VARCHAR)
     AND flask_jobs_tallies.until > CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION);
 
 -- clear: reads a count.
--- [Counts._find]
+-- [_CountStatements.find]
 --   :tally_key  key of the count
 SELECT flask_jobs_tallies.count, flask_jobs_tallies.until
 FROM flask_jobs_tallies
 WHERE flask_jobs_tallies.key = :tally_key::VARCHAR;
 
 -- tally: locks a count.
--- [Counts._lock]
+-- [_CountStatements.lock]
 --   :tally_key  key of the count
 SELECT flask_jobs_tallies.count, flask_jobs_tallies.until
 FROM flask_jobs_tallies
@@ -4355,7 +4355,7 @@ WHERE flask_jobs_tallies.key = :tally_key::VARCHAR
 FOR UPDATE;
 
 -- tally: stores a new count.
--- [Counts._add]
+-- [_CountStatements.add]
 --   :tally_key  key of the count
 INSERT INTO flask_jobs_tallies (key, count, until)
 SELECT :tally_key::VARCHAR AS anon_1, 0, CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION) AS anon_2
@@ -4363,7 +4363,7 @@ WHERE true
 ON CONFLICT (key) DO NOTHING;
 
 -- tally: changes a count.
--- [Counts._write]
+-- [_CountStatements.write]
 --   :count_now  the new count
 --   :until_now  when the row is of no more use, in epoch seconds
 --   :tally_key  key of the count
@@ -4372,13 +4372,13 @@ SET count=:count_now::BIGINT, until=:until_now
 WHERE flask_jobs_tallies.key = :tally_key::VARCHAR;
 
 -- clear, and tally now and then: removes a count.
--- [Counts._remove]
+-- [_CountStatements.remove]
 --   :tally_key  key of the count
 DELETE FROM flask_jobs_tallies
 WHERE flask_jobs_tallies.key = :tally_key::VARCHAR;
 
 -- tally, now and then: finds counts that are over.
--- [Counts._old]
+-- [_CountStatements.old]
 --   :limit  how many rows at most
 SELECT flask_jobs_tallies.key
 FROM flask_jobs_tallies

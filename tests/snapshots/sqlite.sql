@@ -686,11 +686,11 @@ WHERE flask_jobs_chains.id = :chain;
 
 -- settle, retry: notes which link is current, and its job.
 -- [Chains._advance]
---   :link_now  number of the current link
---   :job_now   id of the job of the current link
---   :chain     id of the chain
+--   :link_now    number of the current link
+--   :job_id_now  id of the job of the current link
+--   :chain       id of the chain
 UPDATE flask_jobs_chains
-SET link=:link_now, job_id=:job_now
+SET link=:link_now, job_id=:job_id_now
 WHERE flask_jobs_chains.id = :chain;
 
 -- settle, cancel, clear, forget: removes a chain that has ended.
@@ -1214,24 +1214,6 @@ OFFSET 0;
 -- failed: reads a page of failed jobs.
 -- [_FailedStatements.page]
 --   :before  position of the last job of the page before, or a number above all
---   :name    name of the job
---   :limit   how many rows at most
-SELECT flask_jobs_failed.seq, flask_jobs_failed.failed_at, flask_jobs_failed.hook, flask_jobs_failed.error_type,
-    flask_jobs_failed.error_message, flask_jobs_failed.error_traceback, flask_jobs_failed.error_causes,
-    flask_jobs_failed.id, flask_jobs_failed.name, flask_jobs_failed.queue, flask_jobs_failed.attempts,
-    flask_jobs_failed.errors, flask_jobs_failed.releases, flask_jobs_failed.interruptions,
-    flask_jobs_failed.pushed_at, flask_jobs_failed.history, flask_jobs_failed.retried_from, flask_jobs_failed.ties,
-    flask_jobs_failed.body
-FROM flask_jobs_failed
-WHERE flask_jobs_failed.seq < :before
-    AND flask_jobs_failed.name = :name
-ORDER BY flask_jobs_failed.seq DESC
-LIMIT :limit
-OFFSET 0;
-
--- failed: reads a page of failed jobs.
--- [_FailedStatements.page]
---   :before  position of the last job of the page before, or a number above all
 --   :queue   name of the queue
 --   :limit   how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.failed_at, flask_jobs_failed.hook, flask_jobs_failed.error_type,
@@ -1250,7 +1232,6 @@ OFFSET 0;
 -- failed: reads a page of failed jobs.
 -- [_FailedStatements.page]
 --   :before  position of the last job of the page before, or a number above all
---   :queue   name of the queue
 --   :name    name of the job
 --   :limit   how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.failed_at, flask_jobs_failed.hook, flask_jobs_failed.error_type,
@@ -1261,7 +1242,6 @@ SELECT flask_jobs_failed.seq, flask_jobs_failed.failed_at, flask_jobs_failed.hoo
     flask_jobs_failed.body
 FROM flask_jobs_failed
 WHERE flask_jobs_failed.seq < :before
-    AND flask_jobs_failed.queue = :queue
     AND flask_jobs_failed.name = :name
 ORDER BY flask_jobs_failed.seq DESC
 LIMIT :limit
@@ -1288,8 +1268,8 @@ OFFSET 0;
 -- failed: reads a page of failed jobs.
 -- [_FailedStatements.page]
 --   :before  position of the last job of the page before, or a number above all
+--   :queue   name of the queue
 --   :name    name of the job
---   :cause   The cause of a failure, as `flask jobs failed --by-cause` names it.
 --   :limit   how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.failed_at, flask_jobs_failed.hook, flask_jobs_failed.error_type,
     flask_jobs_failed.error_message, flask_jobs_failed.error_traceback, flask_jobs_failed.error_causes,
@@ -1299,8 +1279,8 @@ SELECT flask_jobs_failed.seq, flask_jobs_failed.failed_at, flask_jobs_failed.hoo
     flask_jobs_failed.body
 FROM flask_jobs_failed
 WHERE flask_jobs_failed.seq < :before
+    AND flask_jobs_failed.queue = :queue
     AND flask_jobs_failed.name = :name
-    AND flask_jobs_failed.cause = :cause
 ORDER BY flask_jobs_failed.seq DESC
 LIMIT :limit
 OFFSET 0;
@@ -1320,6 +1300,26 @@ SELECT flask_jobs_failed.seq, flask_jobs_failed.failed_at, flask_jobs_failed.hoo
 FROM flask_jobs_failed
 WHERE flask_jobs_failed.seq < :before
     AND flask_jobs_failed.queue = :queue
+    AND flask_jobs_failed.cause = :cause
+ORDER BY flask_jobs_failed.seq DESC
+LIMIT :limit
+OFFSET 0;
+
+-- failed: reads a page of failed jobs.
+-- [_FailedStatements.page]
+--   :before  position of the last job of the page before, or a number above all
+--   :name    name of the job
+--   :cause   The cause of a failure, as `flask jobs failed --by-cause` names it.
+--   :limit   how many rows at most
+SELECT flask_jobs_failed.seq, flask_jobs_failed.failed_at, flask_jobs_failed.hook, flask_jobs_failed.error_type,
+    flask_jobs_failed.error_message, flask_jobs_failed.error_traceback, flask_jobs_failed.error_causes,
+    flask_jobs_failed.id, flask_jobs_failed.name, flask_jobs_failed.queue, flask_jobs_failed.attempts,
+    flask_jobs_failed.errors, flask_jobs_failed.releases, flask_jobs_failed.interruptions,
+    flask_jobs_failed.pushed_at, flask_jobs_failed.history, flask_jobs_failed.retried_from, flask_jobs_failed.ties,
+    flask_jobs_failed.body
+FROM flask_jobs_failed
+WHERE flask_jobs_failed.seq < :before
+    AND flask_jobs_failed.name = :name
     AND flask_jobs_failed.cause = :cause
 ORDER BY flask_jobs_failed.seq DESC
 LIMIT :limit
@@ -1375,6 +1375,13 @@ FROM flask_jobs_failed;
 
 -- count_failed: counts failed jobs.
 -- [_FailedStatements.count]
+--   :queue  name of the queue
+SELECT count(*) AS count_1
+FROM flask_jobs_failed
+WHERE flask_jobs_failed.queue = :queue;
+
+-- count_failed: counts failed jobs.
+-- [_FailedStatements.count]
 --   :name  name of the job
 SELECT count(*) AS count_1
 FROM flask_jobs_failed
@@ -1382,10 +1389,10 @@ WHERE flask_jobs_failed.name = :name;
 
 -- count_failed: counts failed jobs.
 -- [_FailedStatements.count]
---   :queue  name of the queue
+--   :cause  The cause of a failure, as `flask jobs failed --by-cause` names it.
 SELECT count(*) AS count_1
 FROM flask_jobs_failed
-WHERE flask_jobs_failed.queue = :queue;
+WHERE flask_jobs_failed.cause = :cause;
 
 -- count_failed: counts failed jobs.
 -- [_FailedStatements.count]
@@ -1398,10 +1405,12 @@ WHERE flask_jobs_failed.queue = :queue
 
 -- count_failed: counts failed jobs.
 -- [_FailedStatements.count]
+--   :queue  name of the queue
 --   :cause  The cause of a failure, as `flask jobs failed --by-cause` names it.
 SELECT count(*) AS count_1
 FROM flask_jobs_failed
-WHERE flask_jobs_failed.cause = :cause;
+WHERE flask_jobs_failed.queue = :queue
+    AND flask_jobs_failed.cause = :cause;
 
 -- count_failed: counts failed jobs.
 -- [_FailedStatements.count]
@@ -1410,15 +1419,6 @@ WHERE flask_jobs_failed.cause = :cause;
 SELECT count(*) AS count_1
 FROM flask_jobs_failed
 WHERE flask_jobs_failed.name = :name
-    AND flask_jobs_failed.cause = :cause;
-
--- count_failed: counts failed jobs.
--- [_FailedStatements.count]
---   :queue  name of the queue
---   :cause  The cause of a failure, as `flask jobs failed --by-cause` names it.
-SELECT count(*) AS count_1
-FROM flask_jobs_failed
-WHERE flask_jobs_failed.queue = :queue
     AND flask_jobs_failed.cause = :cause;
 
 -- count_failed: counts failed jobs.
@@ -1728,29 +1728,6 @@ OFFSET 0;
 -- retry_many: locks the oldest failed jobs whose unique keys are free.
 -- [_FailedStatements.oldest]
 --   :upto   position of the newest job to retry
---   :name   name of the job
---   :limit  how many rows at most
-SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.queue, flask_jobs_failed.attempts,
-    flask_jobs_failed.pushed_at, flask_jobs_failed.retry_until, flask_jobs_failed.history, flask_jobs_failed.ties,
-    flask_jobs_failed.unique_key
-FROM flask_jobs_failed
-WHERE flask_jobs_failed.seq <= :upto
-    AND (flask_jobs_failed.unique_key IS NULL OR NOT (EXISTS (
-        SELECT flask_jobs.seq
-        FROM flask_jobs
-        WHERE flask_jobs.unique_key = flask_jobs_failed.unique_key
-            AND (flask_jobs.key_until IS NULL OR flask_jobs.key_until > (julianday('now') - 2440587.5) * 86400.0)
-        LIMIT 1
-        OFFSET 0
-    )))
-    AND flask_jobs_failed.name = :name
-ORDER BY flask_jobs_failed.seq
-LIMIT :limit
-OFFSET 0;
-
--- retry_many: locks the oldest failed jobs whose unique keys are free.
--- [_FailedStatements.oldest]
---   :upto   position of the newest job to retry
 --   :queue  name of the queue
 --   :limit  how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.queue, flask_jobs_failed.attempts,
@@ -1774,7 +1751,6 @@ OFFSET 0;
 -- retry_many: locks the oldest failed jobs whose unique keys are free.
 -- [_FailedStatements.oldest]
 --   :upto   position of the newest job to retry
---   :queue  name of the queue
 --   :name   name of the job
 --   :limit  how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.queue, flask_jobs_failed.attempts,
@@ -1790,7 +1766,6 @@ WHERE flask_jobs_failed.seq <= :upto
         LIMIT 1
         OFFSET 0
     )))
-    AND flask_jobs_failed.queue = :queue
     AND flask_jobs_failed.name = :name
 ORDER BY flask_jobs_failed.seq
 LIMIT :limit
@@ -1822,8 +1797,8 @@ OFFSET 0;
 -- retry_many: locks the oldest failed jobs whose unique keys are free.
 -- [_FailedStatements.oldest]
 --   :upto   position of the newest job to retry
+--   :queue  name of the queue
 --   :name   name of the job
---   :cause  The cause of a failure, as `flask jobs failed --by-cause` names it.
 --   :limit  how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.queue, flask_jobs_failed.attempts,
     flask_jobs_failed.pushed_at, flask_jobs_failed.retry_until, flask_jobs_failed.history, flask_jobs_failed.ties,
@@ -1838,8 +1813,8 @@ WHERE flask_jobs_failed.seq <= :upto
         LIMIT 1
         OFFSET 0
     )))
+    AND flask_jobs_failed.queue = :queue
     AND flask_jobs_failed.name = :name
-    AND flask_jobs_failed.cause = :cause
 ORDER BY flask_jobs_failed.seq
 LIMIT :limit
 OFFSET 0;
@@ -1864,6 +1839,31 @@ WHERE flask_jobs_failed.seq <= :upto
         OFFSET 0
     )))
     AND flask_jobs_failed.queue = :queue
+    AND flask_jobs_failed.cause = :cause
+ORDER BY flask_jobs_failed.seq
+LIMIT :limit
+OFFSET 0;
+
+-- retry_many: locks the oldest failed jobs whose unique keys are free.
+-- [_FailedStatements.oldest]
+--   :upto   position of the newest job to retry
+--   :name   name of the job
+--   :cause  The cause of a failure, as `flask jobs failed --by-cause` names it.
+--   :limit  how many rows at most
+SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.queue, flask_jobs_failed.attempts,
+    flask_jobs_failed.pushed_at, flask_jobs_failed.retry_until, flask_jobs_failed.history, flask_jobs_failed.ties,
+    flask_jobs_failed.unique_key
+FROM flask_jobs_failed
+WHERE flask_jobs_failed.seq <= :upto
+    AND (flask_jobs_failed.unique_key IS NULL OR NOT (EXISTS (
+        SELECT flask_jobs.seq
+        FROM flask_jobs
+        WHERE flask_jobs.unique_key = flask_jobs_failed.unique_key
+            AND (flask_jobs.key_until IS NULL OR flask_jobs.key_until > (julianday('now') - 2440587.5) * 86400.0)
+        LIMIT 1
+        OFFSET 0
+    )))
+    AND flask_jobs_failed.name = :name
     AND flask_jobs_failed.cause = :cause
 ORDER BY flask_jobs_failed.seq
 LIMIT :limit
@@ -1982,7 +1982,7 @@ DELETE FROM flask_jobs_failed
 WHERE flask_jobs_failed.id = :job_id;
 
 -- flush: locks the oldest failed jobs.
--- [_FailedStatements.old]
+-- [_FailedStatements.flushable]
 --   :limit  how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.ties
 FROM flask_jobs_failed
@@ -1990,7 +1990,7 @@ LIMIT :limit
 OFFSET 0;
 
 -- flush: locks the oldest failed jobs.
--- [_FailedStatements.old]
+-- [_FailedStatements.flushable]
 --   :queue  name of the queue
 --   :limit  how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.ties
@@ -2000,6 +2000,28 @@ LIMIT :limit
 OFFSET 0;
 
 -- flush: locks the oldest failed jobs.
+-- [_FailedStatements.flushable]
+--   :cause  The cause of a failure, as `flask jobs failed --by-cause` names it.
+--   :limit  how many rows at most
+SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.ties
+FROM flask_jobs_failed
+WHERE flask_jobs_failed.cause = :cause
+LIMIT :limit
+OFFSET 0;
+
+-- flush: locks the oldest failed jobs.
+-- [_FailedStatements.flushable]
+--   :queue  name of the queue
+--   :cause  The cause of a failure, as `flask jobs failed --by-cause` names it.
+--   :limit  how many rows at most
+SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.ties
+FROM flask_jobs_failed
+WHERE flask_jobs_failed.queue = :queue
+    AND flask_jobs_failed.cause = :cause
+LIMIT :limit
+OFFSET 0;
+
+-- flush: locks failed jobs that are older than a given age.
 -- [_FailedStatements.old]
 --   :age       seconds since the end
 --   :stopping  a pattern for the ties of a job that stops its partition
@@ -2011,69 +2033,47 @@ WHERE flask_jobs_failed.failed_at <= (julianday('now') - 2440587.5) * 86400.0 - 
 LIMIT :limit
 OFFSET 0;
 
--- flush: locks the oldest failed jobs.
+-- flush: locks failed jobs that are older than a given age.
 -- [_FailedStatements.old]
---   :queue     name of the queue
 --   :age       seconds since the end
 --   :stopping  a pattern for the ties of a job that stops its partition
+--   :queue     name of the queue
 --   :limit     how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.ties
 FROM flask_jobs_failed
-WHERE flask_jobs_failed.queue = :queue
-    AND flask_jobs_failed.failed_at <= (julianday('now') - 2440587.5) * 86400.0 - :age
+WHERE flask_jobs_failed.failed_at <= (julianday('now') - 2440587.5) * 86400.0 - :age
     AND (flask_jobs_failed.ties IS NULL OR flask_jobs_failed.ties NOT LIKE :stopping)
+    AND flask_jobs_failed.queue = :queue
 LIMIT :limit
 OFFSET 0;
 
--- flush: locks the oldest failed jobs.
+-- flush: locks failed jobs that are older than a given age.
 -- [_FailedStatements.old]
---   :cause  The cause of a failure, as `flask jobs failed --by-cause` names it.
---   :limit  how many rows at most
+--   :age       seconds since the end
+--   :stopping  a pattern for the ties of a job that stops its partition
+--   :cause     The cause of a failure, as `flask jobs failed --by-cause` names it.
+--   :limit     how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.ties
 FROM flask_jobs_failed
-WHERE flask_jobs_failed.cause = :cause
-LIMIT :limit
-OFFSET 0;
-
--- flush: locks the oldest failed jobs.
--- [_FailedStatements.old]
---   :queue  name of the queue
---   :cause  The cause of a failure, as `flask jobs failed --by-cause` names it.
---   :limit  how many rows at most
-SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.ties
-FROM flask_jobs_failed
-WHERE flask_jobs_failed.queue = :queue
+WHERE flask_jobs_failed.failed_at <= (julianday('now') - 2440587.5) * 86400.0 - :age
+    AND (flask_jobs_failed.ties IS NULL OR flask_jobs_failed.ties NOT LIKE :stopping)
     AND flask_jobs_failed.cause = :cause
 LIMIT :limit
 OFFSET 0;
 
--- flush: locks the oldest failed jobs.
+-- flush: locks failed jobs that are older than a given age.
 -- [_FailedStatements.old]
---   :cause     The cause of a failure, as `flask jobs failed --by-cause` names it.
 --   :age       seconds since the end
 --   :stopping  a pattern for the ties of a job that stops its partition
---   :limit     how many rows at most
-SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.ties
-FROM flask_jobs_failed
-WHERE flask_jobs_failed.cause = :cause
-    AND flask_jobs_failed.failed_at <= (julianday('now') - 2440587.5) * 86400.0 - :age
-    AND (flask_jobs_failed.ties IS NULL OR flask_jobs_failed.ties NOT LIKE :stopping)
-LIMIT :limit
-OFFSET 0;
-
--- flush: locks the oldest failed jobs.
--- [_FailedStatements.old]
 --   :queue     name of the queue
 --   :cause     The cause of a failure, as `flask jobs failed --by-cause` names it.
---   :age       seconds since the end
---   :stopping  a pattern for the ties of a job that stops its partition
 --   :limit     how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.ties
 FROM flask_jobs_failed
-WHERE flask_jobs_failed.queue = :queue
-    AND flask_jobs_failed.cause = :cause
-    AND flask_jobs_failed.failed_at <= (julianday('now') - 2440587.5) * 86400.0 - :age
+WHERE flask_jobs_failed.failed_at <= (julianday('now') - 2440587.5) * 86400.0 - :age
     AND (flask_jobs_failed.ties IS NULL OR flask_jobs_failed.ties NOT LIKE :stopping)
+    AND flask_jobs_failed.queue = :queue
+    AND flask_jobs_failed.cause = :cause
 LIMIT :limit
 OFFSET 0;
 
@@ -2593,8 +2593,8 @@ FROM (
         flask_jobs_notes.until AS until, (julianday('now') - 2440587.5) * 86400.0 - flask_jobs_notes.at AS anon_2,
         flask_jobs_notes.kind AS kind
     FROM flask_jobs_notes
-    WHERE flask_jobs_notes.kind = :note_kind0
-        AND flask_jobs_notes.until > (julianday('now') - 2440587.5) * 86400.0
+    WHERE flask_jobs_notes.until > (julianday('now') - 2440587.5) * 86400.0
+        AND flask_jobs_notes.kind = :note_kind0
     ORDER BY flask_jobs_notes.at DESC, flask_jobs_notes."key" DESC
     LIMIT :most0
     OFFSET 0
@@ -2606,8 +2606,8 @@ FROM (
         flask_jobs_notes.until AS until, (julianday('now') - 2440587.5) * 86400.0 - flask_jobs_notes.at AS anon_2,
         flask_jobs_notes.kind AS kind
     FROM flask_jobs_notes
-    WHERE flask_jobs_notes.kind = :note_kind1
-        AND flask_jobs_notes.until > (julianday('now') - 2440587.5) * 86400.0
+    WHERE flask_jobs_notes.until > (julianday('now') - 2440587.5) * 86400.0
+        AND flask_jobs_notes.kind = :note_kind1
     ORDER BY flask_jobs_notes.at DESC, flask_jobs_notes."key" DESC
     LIMIT :most1
     OFFSET 0
@@ -2666,7 +2666,7 @@ WHERE flask_jobs_notes.kind = :note_kind
     AND flask_jobs_notes.at = :note_at;
 
 -- advance: writes a schedule, unless another process has changed it.
--- [_ScheduleStatements.change]
+-- [_NoteStatements.change]
 --   :note_at      the instant that the note is about
 --   :note_until   when the note ends
 --   :note_text    text of the note
@@ -2681,7 +2681,7 @@ WHERE flask_jobs_notes.kind = :note_kind
     AND flask_jobs_notes.until > (julianday('now') - 2440587.5) * 86400.0;
 
 -- advance: deletes the ended note of a schedule that is new again.
--- [_ScheduleStatements.remove_ended]
+-- [_NoteStatements.remove_ended]
 --   :note_kind  kind of the note
 --   :note_key   key of the note
 DELETE FROM flask_jobs_notes
@@ -2690,7 +2690,7 @@ WHERE flask_jobs_notes.kind = :note_kind
     AND flask_jobs_notes.until <= (julianday('now') - 2440587.5) * 86400.0;
 
 -- advance: stores a new schedule.
--- [_ScheduleStatements.add]
+-- [_NoteStatements.add]
 --   :note_kind   kind of the note
 --   :note_key    key of the note
 --   :note_text   text of the note
@@ -2702,7 +2702,7 @@ WHERE 1 = 1
 ON CONFLICT DO NOTHING;
 
 -- advance: notes that the job of a tick was dropped.
--- [_ScheduleStatements.correct]
+-- [_NoteStatements.correct]
 --   :note_text  text of the note
 --   :note_kind  kind of the note
 --   :note_key   key of the note
@@ -2891,10 +2891,10 @@ LEFT OUTER JOIN flask_jobs ON flask_jobs.seq = flask_jobs_locks.seq
     AND flask_jobs.token = flask_jobs_locks.token
     AND flask_jobs.state = 2
     AND flask_jobs.at > (julianday('now') - 2440587.5) * 86400.0
-WHERE flask_jobs_locks."key" = :lock_key
-    AND flask_jobs_locks.place < :places
-    AND (flask_jobs_locks.seq IS NULL AND flask_jobs_locks.until > (julianday('now') - 2440587.5) * 86400.0
-        OR flask_jobs.seq IS NOT NULL);
+WHERE (flask_jobs_locks.seq IS NULL AND flask_jobs_locks.until > (julianday('now') - 2440587.5) * 86400.0
+    OR flask_jobs.seq IS NOT NULL)
+    AND flask_jobs_locks."key" = :lock_key
+    AND flask_jobs_locks.place < :places;
 
 -- acquire: takes a place whose holder is gone.
 -- [Locks._take_over]
@@ -2976,10 +2976,10 @@ LEFT OUTER JOIN flask_jobs ON flask_jobs.seq = flask_jobs_locks.seq
     AND flask_jobs.token = flask_jobs_locks.token
     AND flask_jobs.state = 2
     AND flask_jobs.at > (julianday('now') - 2440587.5) * 86400.0
-WHERE flask_jobs_locks."key" >= :lock_key
+WHERE (flask_jobs_locks.seq IS NULL AND flask_jobs_locks.until > (julianday('now') - 2440587.5) * 86400.0
+    OR flask_jobs.seq IS NOT NULL)
+    AND flask_jobs_locks."key" >= :lock_key
     AND (flask_jobs_locks."key" > :lock_key OR flask_jobs_locks.place > :lock_place)
-    AND (flask_jobs_locks.seq IS NULL AND flask_jobs_locks.until > (julianday('now') - 2440587.5) * 86400.0
-        OR flask_jobs.seq IS NOT NULL)
 ORDER BY flask_jobs_locks."key", flask_jobs_locks.place
 LIMIT :limit
 OFFSET 0;
@@ -3031,7 +3031,7 @@ WHERE flask_jobs_locks."key" = :lock_key
     AND flask_jobs_locks.place = :lock_place;
 
 -- tally: reads the server's time and a count.
--- [Counts._read]
+-- [_CountStatements.read]
 --   :tally_key  key of the count
 SELECT (julianday('now') - 2440587.5) * 86400.0 AS anon_1, (
     SELECT flask_jobs_tallies.count
@@ -3044,7 +3044,7 @@ SELECT (julianday('now') - 2440587.5) * 86400.0 AS anon_1, (
 ) AS anon_3;
 
 -- counts: reads those of several counts that are not over.
--- [Counts._read_many]
+-- [_CountStatements.read_many]
 --   :tally_key0  key of the count
 --   :tally_key1  key of the count
 SELECT flask_jobs_tallies."key", flask_jobs_tallies.count
@@ -3053,14 +3053,14 @@ WHERE flask_jobs_tallies."key" IN (:tally_key0, :tally_key1)
     AND flask_jobs_tallies.until > (julianday('now') - 2440587.5) * 86400.0;
 
 -- clear: reads a count.
--- [Counts._find]
+-- [_CountStatements.find]
 --   :tally_key  key of the count
 SELECT flask_jobs_tallies.count, flask_jobs_tallies.until
 FROM flask_jobs_tallies
 WHERE flask_jobs_tallies."key" = :tally_key;
 
 -- tally: stores a new count.
--- [Counts._add]
+-- [_CountStatements.add]
 --   :tally_key  key of the count
 INSERT INTO flask_jobs_tallies ("key", count, until)
 SELECT :tally_key AS anon_1, 0, (julianday('now') - 2440587.5) * 86400.0 AS anon_2
@@ -3068,7 +3068,7 @@ WHERE 1 = 1
 ON CONFLICT ("key") DO NOTHING;
 
 -- tally: changes a count.
--- [Counts._write]
+-- [_CountStatements.write]
 --   :count_now  the new count
 --   :until_now  when the row is of no more use, in epoch seconds
 --   :tally_key  key of the count
@@ -3077,13 +3077,13 @@ SET count=:count_now, until=:until_now
 WHERE flask_jobs_tallies."key" = :tally_key;
 
 -- clear, and tally now and then: removes a count.
--- [Counts._remove]
+-- [_CountStatements.remove]
 --   :tally_key  key of the count
 DELETE FROM flask_jobs_tallies
 WHERE flask_jobs_tallies."key" = :tally_key;
 
 -- tally, now and then: finds counts that are over.
--- [Counts._old]
+-- [_CountStatements.old]
 --   :limit  how many rows at most
 SELECT flask_jobs_tallies."key"
 FROM flask_jobs_tallies

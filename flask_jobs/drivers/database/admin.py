@@ -251,11 +251,7 @@ class _QueueStatements:
         self.is_paused = compile_(sa.select(paused.c.queue).where(paused.c.queue == _QUEUE, is_active))
         self.resume = compile_(sa.delete(paused).where(paused.c.queue == _QUEUE))
         until = compile_.now + parameter("seconds", sa.Double)
-        self.pause = compile_(
-            compile_.dialect.insert_new(
-                paused, ["queue", "until"], sa.select(_QUEUE, until).where(sa.true()), unique=paused.c.queue
-            )
-        )
+        self.pause = compile_(compile_.dialect.insert_new(paused, {"queue": _QUEUE, "until": until}))
 
 
 _NO_NAME = sa.literal_column("''", sa.String)

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import replace
-from typing import Any, NamedTuple
+from dataclasses import fields, replace
+from typing import Any
 
 import sqlalchemy as sa
 
@@ -16,7 +16,7 @@ from .chains import JobEnd, PlannedJobs
 from .push import JobInserter, UniqueKeys
 from .schema import batches
 from .servers.charsets import Charsets
-from .statements import Compiler, Transaction, constant, limited, parameter
+from .statements import Compiler, Transaction, constant, limited, parameter, update_columns
 
 _BATCH = batches.c.id == parameter("batch", sa.String)
 
@@ -144,37 +144,24 @@ class Batches:
         return followed
 
 
-class _Row(NamedTuple):
-    """One row of `flask_jobs_batches`."""
-
-    id: str
-    name: str
-    total: int
-    pending: int
-    done: int
-    failed: int
-    skipped: int
-    allow_failures: bool
-    created_at: float
-    cancelled_at: float | None
-    finished_at: float | None
-    callbacks: int
+# The columns of `flask_jobs_batches` are named after the fields of `StoredBatch`.
+_FIELDS = [field.name for field in fields(StoredBatch) if field.name in batches.c]
 
 
 def _load_batch(row: Sequence[Any]) -> StoredBatch:
-    found = _Row._make(row)
-    return StoredBatch(**{**found._asdict(), "allow_failures": bool(found.allow_failures)})
+    found = dict(zip(_FIELDS, row, strict=True))
+    return StoredBatch(**{**found, "allow_failures": bool(found["allow_failures"])})
 
 
 class _BatchStatements:
     def __init__(self, compile_: Compiler) -> None:
-        columns = [batches.c[name] for name in _Row._fields]
+        columns = [batches.c[name] for name in _FIELDS]
         row = sa.select(*columns)
         page = limited(row.order_by(batches.c.id.desc()))
         self.insert = compile_(_insert(compile_))
         self.find = compile_(row.where(_BATCH))
         self.lock = compile_(compile_.dialect.for_update(sa.select(compile_.now, *columns).where(_BATCH)))
-        self.update = compile_(_update())
+        self.update = compile_(update_columns(batches, *_COUNTS, *_TIMESTAMPS).where(_BATCH))
         self.newest = compile_(page)
         self.before = compile_(page.where(batches.c.id < parameter("batch", sa.String)))
         is_open = (batches.c.cancelled_at.is_(None), batches.c.finished_at.is_(None))
@@ -192,14 +179,7 @@ def _insert(compile_: Compiler) -> sa.Insert:
         **{count: constant(0) for count in _COUNTS},
         **dict.fromkeys(("total", "pending"), parameter("size", sa.Integer)),
     }
-    new = sa.select(*values.values()).where(sa.true())
-    return compile_.dialect.insert_unless_taken(batches, list(values), new)
-
-
-def _update() -> sa.Update:
-    counts = {name: parameter(f"{name}_now", sa.Integer) for name in _COUNTS}
-    timestamps = {name: parameter(f"{name}_now", sa.Double) for name in _TIMESTAMPS}
-    return sa.update(batches).where(_BATCH).values(**counts, **timestamps)
+    return compile_.dialect.insert_unless_taken(batches, values)
 
 
 def _finished(compile_: Compiler) -> sa.Select[Any]:

@@ -17,7 +17,7 @@ from ..transitions import End, has_failed_before
 from .push import JobInserter, join_partitions
 from .rows import dump_push, load_push, load_ties
 from .schema import chains, planned
-from .statements import Compiler, Transaction, constant, parameter
+from .statements import Compiler, Transaction, column_parameters, constant, parameter, update_columns
 
 logger = logging.getLogger(__name__)
 
@@ -33,20 +33,9 @@ class Chains:
         self._planned = planned
         self._find = compile_(_find())
         self._lock = compile_(compile_.dialect.for_update(sa.select(chains.c.total, chains.c.link).where(_CHAIN)))
-        self._insert = compile_(
-            sa.insert(chains).values(
-                id=parameter("id", sa.String),
-                total=parameter("total", sa.Integer),
-                link=constant(1),
-                job_id=parameter("job_id", sa.String),
-                created_at=compile_.now,
-            )
-        )
-        self._advance = compile_(
-            sa.update(chains)
-            .where(_CHAIN)
-            .values(link=parameter("link_now", sa.Integer), job_id=parameter("job_now", sa.String))
-        )
+        new = column_parameters(chains, "id", "total", "job_id")
+        self._insert = compile_(sa.insert(chains).values(**new, link=constant(1), created_at=compile_.now))
+        self._advance = compile_(update_columns(chains, "link", "job_id").where(_CHAIN))
         self._end = compile_(sa.delete(chains).where(_CHAIN))
 
     def push(self, transaction: Transaction, chain: ChainPush) -> Pushed:
@@ -92,14 +81,14 @@ class Chains:
     def replace_failed_link(self, transaction: Transaction, ties: Ties, new_id: str) -> None:
         """Record which job has replaced a chain's failed link."""
         if ties.chain is not None and not ties.is_callback:
-            transaction.run(self._advance, {"chain": ties.chain, "link_now": ties.link, "job_now": new_id})
+            transaction.run(self._advance, {"chain": ties.chain, "link_now": ties.link, "job_id_now": new_id})
 
     def _push_link(self, transaction: Transaction, chain_id: str, link: int) -> Followed | None:
         followed = self._planned.push_planned(transaction, chain_id, Role.LINK, link)
         if followed is None or followed.holder is not None:
             self._end_chain(transaction, chain_id)
         else:
-            advanced = {"chain": chain_id, "link_now": link, "job_now": followed.envelope.id}
+            advanced = {"chain": chain_id, "link_now": link, "job_id_now": followed.envelope.id}
             transaction.run(self._advance, advanced)
         return followed
 
@@ -132,14 +121,7 @@ class PlannedJobs:
 
     def __init__(self, compile_: Compiler, inserter: JobInserter) -> None:
         self._inserter = inserter
-        self._keep = compile_(
-            sa.insert(planned).values(
-                owner=parameter("owner", sa.String),
-                role=parameter("role", sa.String),
-                place=parameter("place", sa.Integer),
-                push=parameter("push", sa.Text),
-            )
-        )
+        self._keep = compile_(sa.insert(planned).values(column_parameters(planned, "owner", "role", "place", "push")))
         # The chain or batch may be newer than the snapshot of the app's transaction.
         self._find = compile_(compile_.dialect.latest_committed(sa.select(planned.c.push).where(_OWNER, _ROLE, _PLACE)))
         self._take = compile_(sa.delete(planned).where(_OWNER, _ROLE, _PLACE))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from functools import cache, cached_property
+from itertools import combinations
 from typing import Any, NamedTuple
 
 import sqlalchemy as sa
@@ -21,9 +22,9 @@ from .push import MAX_KEY_ATTEMPTS, UniqueKeys, conflict_error, holds_key, key_u
 from .records import Records
 from .rows import FAILED_COLUMNS, FailedRow, load_ties
 from .schema import DELAYED, READY, failed, jobs
-from .servers.dialect import Parameters, Statement
+from .servers.dialect import Parameters, Statement, Values, select_row
 from .servers.errors import retry_on_conflict
-from .statements import Compiler, OwnTransaction, constant, limited, padded, parameter, placeholders
+from .statements import Compiler, OwnTransaction, constant, limited, padded, parameter, placeholders, update_columns
 from .workflows import Workflows
 
 _ID = parameter("job_id", sa.String)
@@ -46,13 +47,10 @@ class FailedJobs(Records, Diagnostics, GroupsFailedJobs, RetriesInPlace, Spreads
         limit: int = 50,
     ) -> list[FailedJob]:
         """Return a page of failed jobs, newest first. `before` is the last `position` of the previous page."""
-        filters = {
-            **self._filters(queue, name, cause),
-            "before": before if before is not None else _MAX_POSITION,
-            "limit": limit,
-        }
+        filters = self._filters(queue, name, cause)
+        page = {**filters, "before": _MAX_POSITION if before is None else before, "limit": limit}
         with self.reading() as transaction:
-            rows = transaction.rows(self._failed_statements.page[_filter_key(queue, name, cause)], filters)
+            rows = transaction.rows(self._failed_statements.page[tuple(filters)], page)
             return [FailedRow._make(row).failed_job() for row in rows]
 
     def find_failed(self, job_id: str) -> FailedJob | None:
@@ -65,8 +63,7 @@ class FailedJobs(Records, Diagnostics, GroupsFailedJobs, RetriesInPlace, Spreads
         """Count the failed jobs."""
         filters = self._filters(queue, name, cause)
         with self.reading() as transaction:
-            count = self._failed_statements.count[_filter_key(queue, name, cause)]
-            return int(transaction.rows(count, filters)[0][0])
+            return int(transaction.rows(self._failed_statements.count[tuple(filters)], filters)[0][0])
 
     def causes(self, *, limit: int = 50) -> list[FailureCause]:
         """Return the failure causes, most recent first."""
@@ -107,10 +104,12 @@ class FailedJobs(Records, Diagnostics, GroupsFailedJobs, RetriesInPlace, Spreads
                 self._failed_statements.set_cause, [{"row_seq": seq, "cause_now": cause} for seq, cause in rows]
             )
 
-    def _filters(self, queue: str | None, name: str | None, cause: str | None = None) -> dict[str, object]:
+    def _filters(self, queue: str | None, name: str | None, cause: str | None) -> dict[str, str]:
+        """Return the filters that are set, as parameters. Their names select the statement (see `_for_each_filter`)."""
         if cause is not None:
             self.require_table(failed)
-        return {"queue": None if queue is None else queue_name(queue), "name": name, "cause": cause}
+        filters = {"queue": None if queue is None else queue_name(queue), "name": name, "cause": cause}
+        return {column: value for column, value in filters.items() if value is not None}
 
     def newest_failed(self) -> int:
         """Return the `position` of the newest failed job, or 0 if there is none."""
@@ -129,7 +128,8 @@ class FailedJobs(Records, Diagnostics, GroupsFailedJobs, RetriesInPlace, Spreads
                 transaction.run(self._failed_statements.set_body, {"job_id": job_id, "new_body": body})
             retried_ids, holder = self._put_back(transaction, found, lambda: new_id)
             if holder is not None:
-                raise key_held(self._load(transaction, job_id).envelope, holder)
+                row = transaction.rows(self._failed_statements.find, {"job_id": job_id})[0]
+                raise key_held(FailedRow._make(row).failed_job().envelope, holder)
             if has_records:
                 self.move_records(transaction, dict(retried_ids))
             return bool(retried_ids)
@@ -148,12 +148,12 @@ class FailedJobs(Records, Diagnostics, GroupsFailedJobs, RetriesInPlace, Spreads
         every: float = 0.0,
     ) -> list[tuple[str, str]]:
         """Retry up to `limit` of the oldest failed jobs whose `position` is at most `upto`, in one transaction."""
-        filters = {**self._filters(queue, name, cause), "upto": upto, "limit": min(limit, PORTION)}
-        oldest = self._failed_statements.oldest[_filter_key(queue, name, cause)]
+        filters = self._filters(queue, name, cause)
+        oldest, chunk = self._failed_statements.oldest[tuple(filters)], {"upto": upto, "limit": min(limit, PORTION)}
         has_records = self.has_records_table()
         with self.writing() as transaction:
             # If several jobs need the same unique key, the first takes it and the next query skips the others.
-            while found := transaction.rows(oldest, filters):
+            while found := transaction.rows(oldest, {**filters, **chunk}):
                 jobs_found, spread = [_Retried._make(row) for row in found], (delay, every)
                 retried_ids, _ = self._put_back(transaction, jobs_found, new_id, spread if delay or every else None)
                 if has_records:
@@ -190,10 +190,11 @@ class FailedJobs(Records, Diagnostics, GroupsFailedJobs, RetriesInPlace, Spreads
     ) -> int:
         """Delete up to `limit` jobs that failed at least `older_than` seconds ago, and return the count."""
         age = 0.0 if older_than is None else seconds(older_than, what="older_than")
-        filters = {**self._filters(queue, None, cause), "age": age, "limit": min(limit, PORTION)}
+        filters = self._filters(queue, None, cause)
+        old = self._failed_statements.flushable if older_than is None else self._failed_statements.old
+        chunk = {**filters, "age": age, "limit": min(limit, PORTION), "stopping": _STOPS_PARTITION}
         with self.writing() as transaction:
-            old = self._failed_statements.old[older_than is not None, queue is not None, cause is not None]
-            found = transaction.rows(old, {**filters, "stopping": _STOPS_PARTITION})
+            found = transaction.rows(old[tuple(filters)], chunk)
             if not found:
                 return 0
             flushed = transaction.run_many(self._failed_statements.remove, [{"row_seq": seq} for seq, *_ in found])
@@ -205,10 +206,6 @@ class FailedJobs(Records, Diagnostics, GroupsFailedJobs, RetriesInPlace, Spreads
         """Store the state of the job's `failed()` hook."""
         with self.writing() as transaction:
             transaction.run(self._failed_statements.note_hook, {"job_id": job_id, "hook_now": hook.value})
-
-    def _load(self, transaction: OwnTransaction, job_id: str) -> FailedJob:
-        (row, *_) = transaction.rows(self._failed_statements.find, {"job_id": job_id})
-        return FailedRow._make(row).failed_job()
 
     def _put_back(
         self,
@@ -279,18 +276,6 @@ _GROUP_CHUNK_SIZE = 200
 # Matches the serialized ties of a job that blocks its partition. A join would need a table that older databases lack.
 _STOPS_PARTITION = '%"partition":[%,true]}'
 
-_BOOLEANS = (False, True)
-
-_FilterKey = tuple[bool, bool, bool]
-
-_FILTER_KEYS: Sequence[_FilterKey] = [
-    (queue, name, cause) for cause in (False, True) for queue in (False, True) for name in (False, True)
-]
-
-
-def _filter_key(queue: str | None, name: str | None, cause: str | None) -> _FilterKey:
-    return queue is not None, name is not None, cause is not None
-
 
 def _failure_cause(key: str, count: int, first: Sequence[Any], last: Sequence[Any]) -> FailureCause:
     failed_at, job_id, name, *error = last
@@ -341,21 +326,24 @@ class _FailedStatements:
         self.forget = compile_(sa.delete(failed).where(of_id))
         self.remove = compile_(sa.delete(failed).where(_ROW))
         self.set_body = compile_(sa.update(failed).where(of_id).values(body=parameter("new_body", sa.Text)))
-        self.note_hook = compile_(sa.update(failed).where(of_id).values(hook=parameter("hook_now", sa.String)))
+        self.note_hook = compile_(update_columns(failed, "hook").where(of_id))
         key = {"unique_key": failed.c.unique_key, "key_until": compile_.timestamp("key")}
         # Keyed by whether the jobs are delayed.
-        self.put_back = {
-            is_delayed: compile_(sa.insert(jobs).from_select(*_put_back(is_delayed))) for is_delayed in _BOOLEANS
-        }
-        self.put_back_keyed = {
-            is_delayed: compile_(compile_.dialect.insert_unless_taken(jobs, *_put_back(is_delayed, **key)))
-            for is_delayed in _BOOLEANS
-        }
-        self.old = {key: compile_(for_update(_oldest(compile_, *key))) for key in _FILTER_KEYS}
+        self.put_back: dict[bool, Statement] = {}
+        self.put_back_keyed: dict[bool, Statement] = {}
+        for is_delayed in (False, True):
+            row = _retried_row(is_delayed)
+            self.put_back[is_delayed] = compile_(sa.insert(jobs).from_select(list(row), select_row(row, _ROW)))
+            self.put_back_keyed[is_delayed] = compile_(compile_.dialect.insert_unless_taken(jobs, {**row, **key}, _ROW))
+        flushable = for_update(limited(sa.select(failed.c.seq, failed.c.id, failed.c.ties)))
+        has_expired = failed.c.failed_at <= compile_.now - parameter("age", sa.Double)
+        can_expire = sa.or_(failed.c.ties.is_(None), failed.c.ties.not_like(parameter("stopping", sa.String)))
+        self.flushable = _for_each_filter(compile_, flushable, ("queue", "cause"))
+        self.old = _for_each_filter(compile_, flushable.where(has_expired, can_expire), ("queue", "cause"))
         error = (failed.c.error_type, failed.c.error_message, failed.c.error_traceback)
         without_cause = sa.select(failed.c.seq, failed.c.name, *error).where(failed.c.cause.is_(None))
         self.without_cause = compile_(limited(without_cause.order_by(failed.c.seq)))
-        self.set_cause = compile_(sa.update(failed).where(_ROW).values(cause=parameter("cause_now", sa.String)))
+        self.set_cause = compile_(update_columns(failed, "cause").where(_ROW))
         last = sa.func.max(failed.c.seq)
         grouped = sa.select(failed.c.cause, sa.func.count(), sa.func.min(failed.c.seq), last)
         grouped = grouped.where(failed.c.cause.is_not(None)).group_by(failed.c.cause)
@@ -366,20 +354,14 @@ class _FailedStatements:
         )
 
 
-def _for_each_filter(compile_: Compiler, select: sa.Select[Any]) -> dict[_FilterKey, Any]:
-    """Compile the query for every combination of the queue, job name and cause filters."""
-    columns = (failed.c.queue, failed.c.name, failed.c.cause)
+def _for_each_filter(
+    compile_: Compiler, select: sa.Select[Any], columns: Sequence[str] = ("queue", "name", "cause")
+) -> dict[tuple[str, ...], Statement]:
+    """Compile the query for every combination of filters on these columns, keyed by the filtered columns."""
     return {
-        key: compile_(
-            select.where(
-                *(
-                    column == parameter(column.name, sa.String)
-                    for column, is_filtered in zip(columns, key, strict=True)
-                    if is_filtered
-                )
-            )
-        )
-        for key in _FILTER_KEYS
+        names: compile_(select.where(*(failed.c[name] == parameter(name, sa.String) for name in names)))
+        for size in range(len(columns) + 1)
+        for names in combinations(columns, size)
     }
 
 
@@ -390,22 +372,9 @@ def _key_is_free(compile_: Compiler) -> sa.ColumnElement[bool]:
     return sa.or_(failed.c.unique_key.is_(None), ~sa.exists(holder))
 
 
-def _oldest(compile_: Compiler, by_age: bool, by_queue: bool, by_cause: bool) -> sa.Select[Any]:
-    """Select the oldest failed jobs, in index order."""
-    old = limited(sa.select(failed.c.seq, failed.c.id, failed.c.ties))
-    if by_queue:
-        old = old.where(failed.c.queue == parameter("queue", sa.String))
-    if by_cause:
-        old = old.where(failed.c.cause == parameter("cause", sa.String))
-    if not by_age:
-        return old
-    can_expire = sa.or_(failed.c.ties.is_(None), failed.c.ties.not_like(parameter("stopping", sa.String)))
-    return old.where(failed.c.failed_at <= compile_.now - parameter("age", sa.Double), can_expire)
-
-
-def _put_back(is_delayed: bool, **more: sa.ColumnElement[Any]) -> tuple[list[str], sa.Select[Any]]:
-    """Return the column names and the SELECT for reinserting a failed job."""
-    values: dict[str, sa.ColumnElement[Any]] = {
+def _retried_row(is_delayed: bool) -> Values:
+    """Return the values for reinserting a failed job."""
+    return {
         "id": parameter("new_id", sa.String),
         "name": failed.c.name,
         "queue": failed.c.queue,
@@ -417,6 +386,4 @@ def _put_back(is_delayed: bool, **more: sa.ColumnElement[Any]) -> tuple[list[str
         "retried_from": failed.c.id,
         "history": parameter("past", sa.Text),
         "ties": failed.c.ties,
-        **more,
     }
-    return list(values), sa.select(*values.values()).where(_ROW)

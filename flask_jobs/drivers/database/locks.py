@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from itertools import count
 from typing import Any
 
 import sqlalchemy as sa
 
 from ... import clock
-from ...driver.locks import Held, Hold, Holder, Taken
+from ...driver.locks import Held, Hold, Holder, InspectableStore, Taken, stored_key
+from ...driver.validation import seconds as length
 from ...errors import StoreRefused
 from .base import DatabaseBase
 from .schema import RESERVED, jobs, locks
 from .servers.errors import retry_on_conflict
-from .statements import Compiler, OwnTransaction, constant, limited, parameter
+from .statements import Compiler, OwnTransaction, constant, limited, parameter, select_expired
 
 _KEY = parameter("lock_key", sa.String)
 _PLACE = parameter("lock_place", sa.Integer)
@@ -28,61 +30,75 @@ _SWEEP_THRESHOLD, _SWEEP_LIMIT = 50, 20
 _MAX_ATTEMPTS = 100
 
 
-class Locks:
+class Locks(InspectableStore):
     """Acquires, extends and releases lock slots."""
 
-    def __init__(self, database: DatabaseBase, *, retry_after: float) -> None:
+    def __init__(self, database: DatabaseBase) -> None:
         compile_ = database.compile
-        for_update, skip_locked = compile_.dialect.for_update, compile_.dialect.skip_locked
         self._database = database
-        self._retry_after = retry_after
-        rows = sa.select(locks.c.place).where(_OF_KEY, locks.c.place < parameter("places", sa.Integer))
-        self._rows = compile_(for_update(rows.order_by(locks.c.place)))
-        self._live = compile_(_live(compile_))
+        of_lock = (_OF_KEY, locks.c.place < parameter("places", sa.Integer))
+        rows = sa.select(locks.c.place).where(*of_lock)
+        self._rows = compile_(compile_.dialect.for_update(rows.order_by(locks.c.place)))
+        self._live = compile_(_select_held(compile_).where(*of_lock))
         self._take_over = compile_(sa.update(locks).where(*_ROW).values(**_values(compile_)))
-        self._add = compile_(_add(compile_))
+        self._add = compile_(compile_.dialect.insert_new(locks, {"key": _KEY, "place": _PLACE, **_values(compile_)}))
         is_own = (_OF_KEY, locks.c.holder == _HOLDER, _is_live(compile_))
         self._is_held = compile_(sa.select(locks.c.place).where(*is_own))
-        self._extend = compile_(_extend(compile_))
+        extend = sa.update(locks).where(_OF_KEY, locks.c.holder == _HOLDER, _has_own_expiry(compile_))
+        self._extend = compile_(extend.values(until=_in_seconds(compile_)))
         self._release = compile_(sa.delete(locks).where(_OF_KEY, locks.c.holder == _HOLDER))
-        self._page = compile_(limited(_page(compile_)))
-        self._old = compile_(skip_locked(limited(_old(compile_))))
+        is_next = (locks.c.key >= _KEY, sa.or_(locks.c.key > _KEY, locks.c.place > _PLACE))
+        page = _select_held(compile_, locks.c.key).where(*is_next)
+        self._page = compile_(limited(page.order_by(locks.c.key, locks.c.place)))
+        self._old = compile_(select_expired(compile_, locks))
         self._is_live = compile_(sa.select(locks.c.place).where(*_ROW, _is_live(compile_)))
         self._remove = compile_(sa.delete(locks).where(*_ROW))
         self._postpone_check = compile_(sa.update(locks).where(*_ROW).values(until=_in_seconds(compile_)))
-        self._calls = _SWEEP_THRESHOLD
+        self._acquisitions = count()
+
+    def acquire(self, key: str, holder: Holder, *, places: int = 1, seconds: float) -> Held | Taken:
+        """Acquire one of the lock's slots. If all are taken, return the holder whose slot expires first."""
+        if next(self._acquisitions) % _SWEEP_THRESHOLD == 0:
+            self._sweep_locks()
+        row = {"lock_key": stored_key(key), "places": places}
+        return self._acquire({**row, **self._holder_parameters(holder, length(seconds, what="seconds"))})
 
     @retry_on_conflict
-    def acquire(self, key: str, holder: Holder, places: int, seconds: float) -> Held | Taken:
-        """Acquire one of the lock's slots. If all are taken, return the holder whose slot expires first."""
-        row = {"lock_key": key, "places": places, **self._holder_parameters(holder, seconds)}
+    def _acquire(self, row: Mapping[str, object]) -> Held | Taken:
         with self._database.writing(durable=False) as transaction:
             for _ in range(_MAX_ATTEMPTS):
-                result = self._try_acquire(transaction, holder.id, row)
+                result = self._try_acquire(transaction, row)
                 if result is not None:
                     return result
         raise StoreRefused(
-            f"The lock {key!r} was not acquired, because other processes took every free slot first. Nothing was "
-            "written."
+            f"The lock {row['lock_key']!r} was not acquired, because other processes took every free slot first. "
+            "Nothing was written."
         )
 
     @retry_on_conflict
-    def extend(self, key: str, holder: Holder, seconds: float) -> bool:
-        """Extend a slot. Return False if the holder has lost it."""
-        row = {"lock_key": key, "lock_holder": holder.id, "seconds": seconds}
+    def extend(self, key: str, holder: Holder, *, seconds: float) -> bool:
+        """Extend the slot to `seconds` from now. Return False if the holder has lost it."""
+        row = {"lock_key": stored_key(key), "lock_holder": holder.id, "seconds": length(seconds, what="seconds")}
         with self._database.writing(durable=False) as transaction:
             if holder.delivery is not None:
                 # A job holds its slot for the duration of its lease, which the worker renews.
                 return bool(transaction.rows(self._is_held, row))
             return transaction.run(self._extend, row) > 0
 
+    def release(self, key: str, holder: Holder) -> bool:
+        """Release the holder's slot, leaving the lock's other slots untouched."""
+        return self._release_slot(stored_key(key), holder.id)
+
+    def free(self, hold: Hold) -> bool:
+        """Release a slot on behalf of its holder. Return False if the slot is no longer held."""
+        return self._release_slot(hold.key, hold.holder)
+
     @retry_on_conflict
-    def release(self, key: str, holder_id: str) -> bool:
-        """Release the holder's slot. Return False if the holder has no slot."""
+    def _release_slot(self, key: str, holder_id: str) -> bool:
         with self._database.writing(durable=False) as transaction:
             return transaction.run(self._release, {"lock_key": key, "lock_holder": holder_id}) > 0
 
-    def page(self, after: tuple[str, int], limit: int) -> list[Hold]:
+    def holds(self, *, after: tuple[str, int] = ("", -1), limit: int = 50) -> list[Hold]:
         """Return a page of held slots, starting after the given (key, slot) pair."""
         key, place = after
         page = {"lock_key": key, "lock_place": place, "limit": limit, "now": clock.now()}
@@ -90,17 +106,13 @@ class Locks:
             return [Hold(*row) for row in transaction.rows(self._page, page)]
 
     @retry_on_conflict
-    def sweep(self) -> None:
-        """Delete some abandoned slots, once every `_SWEEP_THRESHOLD` calls."""
-        self._calls += 1
-        if self._calls < _SWEEP_THRESHOLD:
-            return
-        self._calls = 0
+    def _sweep_locks(self) -> None:
+        """Delete some abandoned slots."""
         with self._database.writing(durable=False) as transaction:
             for key, place in transaction.rows(self._old, {"limit": _SWEEP_LIMIT}):
                 row = {"lock_key": key, "lock_place": place}
                 if transaction.rows(self._is_live, row):
-                    transaction.run(self._postpone_check, {**row, "seconds": self._retry_after})
+                    transaction.run(self._postpone_check, {**row, "seconds": self._database.retry_after})
                 else:
                     transaction.run(self._remove, row)
 
@@ -109,14 +121,14 @@ class Locks:
         if holder.delivery is None:
             return {**row, "lock_seq": None, "lock_token": None}
         seq, _, token = holder.delivery.receipt.partition(":")
-        return {**row, "lock_seq": int(seq), "lock_token": token, "seconds": self._retry_after}
+        return {**row, "lock_seq": int(seq), "lock_token": token, "seconds": self._database.retry_after}
 
-    def _try_acquire(self, transaction: OwnTransaction, holder: str, row: Mapping[str, object]) -> Held | Taken | None:
+    def _try_acquire(self, transaction: OwnTransaction, row: Mapping[str, object]) -> Held | Taken | None:
         """Try once to acquire a slot. Return None if the caller must try again because a row was missing."""
         known = {place for (place,) in transaction.rows(self._rows, row)}
         # A separate statement, so that it sees what was committed during the wait for the row locks.
         live = transaction.rows(self._live, {**row, "now": clock.now()})
-        if any(found == holder for _, found, _, _ in live):
+        if any(found == row["lock_holder"] for _, found, _, _ in live):
             return Held()
         held = {place for place, _, _, _ in live}
         free_slot = next((place for place in range(int(str(row["places"]))) if place not in held), None)
@@ -148,12 +160,6 @@ def _values(compile_: Compiler) -> dict[str, sa.ColumnElement[Any]]:
     }
 
 
-def _add(compile_: Compiler) -> sa.Insert:
-    values: dict[str, sa.ColumnElement[Any]] = {"key": _KEY, "place": _PLACE, **_values(compile_)}
-    row = sa.select(*values.values()).where(sa.true())
-    return compile_.dialect.insert_new(locks, list(values), row, unique=(locks.c.key, locks.c.place))
-
-
 def _live_reservation(compile_: Compiler) -> list[sa.ColumnElement[bool]]:
     return [
         jobs.c.seq == locks.c.seq,
@@ -163,40 +169,18 @@ def _live_reservation(compile_: Compiler) -> list[sa.ColumnElement[bool]]:
     ]
 
 
+def _has_own_expiry(compile_: Compiler) -> sa.ColumnElement[bool]:
+    """Whether a slot is held without a reservation, and has not expired."""
+    return sa.and_(locks.c.seq.is_(None), locks.c.until > compile_.now)
+
+
 def _is_live(compile_: Compiler) -> sa.ColumnElement[bool]:
-    has_end = sa.and_(locks.c.seq.is_(None), locks.c.until > compile_.now)
-    return sa.or_(has_end, sa.exists().where(*_live_reservation(compile_)))
+    return sa.or_(_has_own_expiry(compile_), sa.exists().where(*_live_reservation(compile_)))
 
 
-def _live(compile_: Compiler) -> sa.Select[Any]:
-    """Select the held slots with their holders and expiry times."""
+def _select_held(compile_: Compiler, *leading: sa.Column[Any]) -> sa.Select[Any]:
+    """Select the held slots with their holders and expiry times, after the `leading` columns."""
     both = sa.outerjoin(locks, jobs, sa.and_(*_live_reservation(compile_)))
-    has_end = sa.and_(locks.c.seq.is_(None), locks.c.until > compile_.now)
-    return (
-        sa.select(locks.c.place, locks.c.holder, locks.c.job_id, sa.func.coalesce(jobs.c.at, locks.c.until))
-        .select_from(both)
-        .where(_OF_KEY, locks.c.place < parameter("places", sa.Integer), sa.or_(has_end, jobs.c.seq.is_not(None)))
-    )
-
-
-def _page(compile_: Compiler) -> sa.Select[Any]:
-    """Select the held slots, ordered by key and slot."""
-    both = sa.outerjoin(locks, jobs, sa.and_(*_live_reservation(compile_)))
-    has_end = sa.and_(locks.c.seq.is_(None), locks.c.until > compile_.now)
-    is_next = (locks.c.key >= _KEY, sa.or_(locks.c.key > _KEY, locks.c.place > _PLACE))
     until = sa.func.coalesce(jobs.c.at, locks.c.until)
-    return (
-        sa.select(locks.c.key, locks.c.place, locks.c.holder, locks.c.job_id, until)
-        .select_from(both)
-        .where(*is_next, sa.or_(has_end, jobs.c.seq.is_not(None)))
-        .order_by(locks.c.key, locks.c.place)
-    )
-
-
-def _extend(compile_: Compiler) -> sa.Update:
-    is_own = (_OF_KEY, locks.c.holder == _HOLDER, locks.c.seq.is_(None), locks.c.until > compile_.now)
-    return sa.update(locks).where(*is_own).values(until=_in_seconds(compile_))
-
-
-def _old(compile_: Compiler) -> sa.Select[Any]:
-    return sa.select(locks.c.key, locks.c.place).where(locks.c.until < compile_.now).order_by(locks.c.until)
+    slots = sa.select(*leading, locks.c.place, locks.c.holder, locks.c.job_id, until).select_from(both)
+    return slots.where(sa.or_(_has_own_expiry(compile_), jobs.c.seq.is_not(None)))

@@ -142,9 +142,9 @@ class Notes(DatabaseBase, KeepsSchedules):
         """Write the step's note if the stored text is unchanged. Return a callable that reports the row count."""
         row = {**_note_parameters(step.note, now), "note_before": step.before}
         if step.before is not None:
-            return transaction.run_later(self._schedule_statements.change, row)
-        transaction.run(self._schedule_statements.remove_ended, row)
-        is_added = self._inserter.keys.insert(transaction, self._schedule_statements.add, row)
+            return transaction.run_later(self._note_statements.change, row)
+        transaction.run(self._note_statements.remove_ended, row)
+        is_added = self._inserter.keys.insert(transaction, self._note_statements.add, row)
         return lambda: int(is_added)
 
     def _push_jobs(self, transaction: OwnTransaction, steps: dict[int, ScheduleStep]) -> dict[int, Pushed]:
@@ -157,12 +157,8 @@ class Notes(DatabaseBase, KeepsSchedules):
             if result.holder is not None:
                 note = steps[index].note
                 row = {"note_kind": note.kind, "note_key": note.key, "note_text": steps[index].if_held}
-                transaction.run(self._schedule_statements.correct, row)
+                transaction.run(self._note_statements.correct, row)
         return results
-
-    @cached_property
-    def _schedule_statements(self) -> _ScheduleStatements:
-        return _ScheduleStatements(self.compile)
 
     @cached_property
     def _note_statements(self) -> _NoteStatements:
@@ -183,14 +179,9 @@ def _note_parameters(note: Note, now: float) -> dict[str, object]:
 
 class _NoteStatements:
     def __init__(self, compile_: Compiler) -> None:
-        at = parameter("note_at", sa.Double)
-        row = {
-            "kind": _KIND,
-            "key": _KEY,
-            "at": at,
-            "until": parameter("note_until", sa.Double),
-            "text": parameter("note_text", sa.Text),
-        }
+        at, text = parameter("note_at", sa.Double), parameter("note_text", sa.Text)
+        content = {"text": text, "at": at, "until": parameter("note_until", sa.Double)}
+        row = {"kind": _KIND, "key": _KEY, **content}
         of_kind, of_key, is_live = table.c.kind == _KIND, table.c.key == _KEY, table.c.until > compile_.now
         newest_first = (table.c.at.desc(), table.c.key.desc())
         stored = sa.select(table.c.key, table.c.text, table.c.at, table.c.until, compile_.now - table.c.at)
@@ -201,20 +192,8 @@ class _NoteStatements:
         surplus = names.where(of_kind).order_by(*newest_first).limit(parameter("limit", sa.Integer))
         self.write = compile_(compile_.dialect.insert_or_replace(table, row))
         self.page = compile_(limited(page.order_by(*newest_first)))
-        self.newest = cache(
-            lambda size: compile_(
-                sa.union_all(
-                    *(
-                        _newest(stored.where(table.c.kind == kind, is_live).order_by(*newest_first), max_rows)
-                        for kind, max_rows in zip(
-                            placeholders("note_kind", size, sa.String),
-                            placeholders("most", size, sa.Integer),
-                            strict=True,
-                        )
-                    )
-                )
-            )
-        )
+        live = stored.where(is_live).order_by(*newest_first)
+        self.newest = cache(lambda size: compile_(sa.union_all(*(_newest(live, index) for index in range(size)))))
         self.find = compile_(stored.where(of_kind, of_key, is_live))
         self.delete = cache(
             lambda size: compile_(
@@ -225,29 +204,19 @@ class _NoteStatements:
         self.surplus = compile_(surplus.offset(parameter("keep", sa.Integer)))
         # A note rewritten since it was selected has a different timestamp, and is not deleted.
         self.delete_old = compile_(sa.delete(table).where(of_kind, of_key, table.c.at == at))
+        is_expected = table.c.text == parameter("note_before", sa.Text)
+        self.change = compile_(sa.update(table).where(of_kind, of_key, is_expected, is_live).values(content))
+        self.correct = compile_(sa.update(table).where(of_kind, of_key).values(text=text))
+        self.remove_ended = compile_(sa.delete(table).where(of_kind, of_key, table.c.until <= compile_.now))
+        self.add = compile_(compile_.dialect.insert_unless_taken(table, row))
 
 
-def _newest(sorted_notes: sa.Select[Any], max_rows: sa.BindParameter[int]) -> sa.Select[Any]:
-    """Select the first `max_rows` notes, with an added `kind` column, for use in a UNION."""
+def _newest(sorted_notes: sa.Select[Any], index: int) -> sa.Select[Any]:
+    """Select the first notes of the kind with this index, with an added `kind` column, for use in a UNION."""
+    of_kind = sorted_notes.where(table.c.kind == parameter(f"note_kind{index}", sa.String)).add_columns(table.c.kind)
     # A subquery, because SQLite does not allow ORDER BY or LIMIT on a member of a UNION.
-    first = sorted_notes.add_columns(table.c.kind).limit(max_rows).offset(constant(0)).subquery()
+    first = of_kind.limit(parameter(f"most{index}", sa.Integer)).offset(constant(0)).subquery()
     return sa.select(first.c.kind, *[column for column in first.c if column.name != "kind"])
-
-
-class _ScheduleStatements:
-    def __init__(self, compile_: Compiler) -> None:
-        kind, key = parameter("note_kind", sa.String), parameter("note_key", sa.String)
-        of_name = (table.c.kind == kind, table.c.key == key)
-        text = parameter("note_text", sa.Text)
-        timestamps = {"at": parameter("note_at", sa.Double), "until": parameter("note_until", sa.Double)}
-        is_expected = (table.c.text == parameter("note_before", sa.Text), table.c.until > compile_.now)
-        row = {"kind": kind, "key": key, "text": text, **timestamps}
-        self.change = compile_(sa.update(table).where(*of_name, *is_expected).values(text=text, **timestamps))
-        self.correct = compile_(sa.update(table).where(*of_name).values(text=text))
-        self.remove_ended = compile_(sa.delete(table).where(*of_name, table.c.until <= compile_.now))
-        self.add = compile_(
-            compile_.dialect.insert_unless_taken(table, list(row), sa.select(*row.values()).where(sa.true()))
-        )
 
 
 def _rounds(steps: Sequence[ScheduleStep]) -> list[list[int]]:

@@ -35,6 +35,7 @@ from .statements import (
     parameter,
     placeholders,
     run_for_each,
+    update_columns,
 )
 
 _NUMBER = partitions.c.number == parameter("partition", sa.Double)
@@ -60,17 +61,10 @@ class Partitions:
             .where(jobs.c.seq == parameter("row_seq", sa.BigInteger), jobs.c.state == constant(WAITING))
             .values(state=constant(DELAYED), at=sa.case((not_before > compile_.now, not_before), else_=compile_.now))
         )
-        self._set_first = compile_(
-            sa.update(partitions)
-            .where(_NUMBER)
-            .values(first=parameter("first_now", sa.String), stops=parameter("stops_now", sa.Boolean))
-        )
+        self._set_first = compile_(update_columns(partitions, "first", "stops").where(_NUMBER))
         self._remove = compile_(sa.delete(partitions).where(_NUMBER))
-        self._replace_first = compile_(
-            sa.update(partitions)
-            .where(_NUMBER, partitions.c.first == parameter("job_id", sa.String))
-            .values(first=parameter("first_now", sa.String))
-        )
+        is_first = partitions.c.first == parameter("job_id", sa.String)
+        self._replace_first = compile_(update_columns(partitions, "first").where(_NUMBER, is_first))
         self._wait = compile_(
             sa.update(jobs)
             .where(jobs.c.id == parameter("job_id", sa.String))

@@ -15,7 +15,7 @@ from ..transitions import RECLAIMED_AT_ONCE, in_turn, taken_in
 from .rows import JOB_COLUMNS, JobRow, job_row
 from .schema import DELAYED, READY, RESERVED, jobs, paused
 from .servers.dialect import Parameters, Statement
-from .statements import Compiler, OwnTransaction, Row, constant, limited, lowest, parameter
+from .statements import Compiler, OwnTransaction, Row, column_parameters, constant, limited, lowest, parameter
 
 # Lease expiry times encode the pop order. Each lease expires this much later than the previous one.
 LEASE_STEP = 1e-6
@@ -25,6 +25,7 @@ MANY_QUEUES = 16
 """With this many queues or more, listing the non-empty queues is cheaper than checking each queue."""
 
 QUEUE = parameter("queue", sa.String)
+OF_ROW = jobs.c.seq == parameter("row_seq", sa.BigInteger)
 _NOW = parameter("now", sa.Double)
 _FOREVER = sa.literal_column("1e18", sa.Double)
 
@@ -76,8 +77,10 @@ class JobReserver:
         self._ready = compile_(compile_.dialect.skip_locked(select(READY)))
         self._due = compile_(compile_.dialect.skip_locked(select(DELAYED).where(jobs.c.at <= _NOW)))
         self._expired = compile_(compile_.dialect.skip_locked(select(RESERVED).where(jobs.c.at <= _NOW)))
-        self._reserve = compile_(_reserve())
-        self._reclaim = compile_(_reclaim())
+        self._reserve = compile_(reserve_jobs(parameter("lease", sa.Double)).where(OF_ROW))
+        counters = column_parameters(jobs, "attempts", "interruptions", suffix="_then")
+        reclaim = requeue_jobs(DELAYED, parameter("due", sa.Double)).where(OF_ROW)
+        self._reclaim = compile_(reclaim.values(history=parameter("past", sa.Text), **counters))
         self.due_first: dict[str, bool] = {}
 
     def summarize(self, read_each: ReadEach, queues: Sequence[str]) -> QueueSummary:
@@ -241,31 +244,17 @@ def paused_until() -> sa.ColumnElement[float]:
     return sa.func.coalesce(until, sa.literal_column("0.0", sa.Double))
 
 
-def _reserve() -> sa.Update:
-    return (
-        sa.update(jobs)
-        .where(jobs.c.seq == parameter("row_seq", sa.BigInteger))
-        .values(
-            state=constant(RESERVED),
-            at=parameter("lease", sa.Double),
-            token=parameter("holder", sa.String),
-            alone=parameter("is_alone", sa.Boolean),
-            attempts=jobs.c.attempts + constant(1),
-        )
+def reserve_jobs(lease: sa.ColumnElement[float]) -> sa.Update:
+    """Build an UPDATE that reserves jobs until `lease`, and counts the attempt."""
+    return sa.update(jobs).values(
+        state=constant(RESERVED),
+        at=lease,
+        token=parameter("holder", sa.String),
+        alone=parameter("is_alone", sa.Boolean),
+        attempts=jobs.c.attempts + constant(1),
     )
 
 
-def _reclaim() -> sa.Update:
-    return (
-        sa.update(jobs)
-        .where(jobs.c.seq == parameter("row_seq", sa.BigInteger))
-        .values(
-            state=constant(DELAYED),
-            at=parameter("due", sa.Double),
-            token=sa.null(),
-            progress=sa.null(),
-            history=parameter("past", sa.Text),
-            attempts=parameter("attempts_then", sa.Integer),
-            interruptions=parameter("interruptions_then", sa.Integer),
-        )
-    )
+def requeue_jobs(state: int, at: sa.ColumnElement[float]) -> sa.Update:
+    """Build an UPDATE that ends the reservation of jobs, and returns them to their queue with this state."""
+    return sa.update(jobs).values(state=constant(state), at=at, token=sa.null(), progress=sa.null())

@@ -26,6 +26,7 @@ from .statements import (
     Row,
     Transaction,
     chunked,
+    column_parameters,
     constant,
     lowest,
     padded,
@@ -45,8 +46,9 @@ class JobInserter:
         self._ended_jobs = ended_jobs
         # With concurrent writers, rows would stay locked until the app's transaction ends, and block other pushes.
         self._has_one_writer = compile_.dialect.has_one_writer
-        self._insert = compile_(_insert(compile_))
-        self._insert_with_ties = compile_(_insert_with_ties(compile_))
+        dialect, is_new = compile_.dialect, [~is_used for is_used in id_is_used(compile_)]
+        self._insert = compile_(dialect.insert_new(jobs, row_values(compile_), *is_new, unique="id"))
+        self._insert_with_ties = compile_(dialect.insert_unless_taken(jobs, tied_row_values(compile_), *is_new))
         self._find_known_id = compile_(_find_known_id(compile_))
         self._stored_by = compile_(
             sa.select(jobs.c.seq).where(
@@ -272,16 +274,12 @@ def _is_due_now(push: Push) -> bool:
 def row_values(compile_: Compiler) -> dict[str, sa.ColumnElement[Any]]:
     """Map the columns of a new job row to the parameters that `push_row` provides."""
     return {
-        "id": parameter("id", sa.String),
-        "name": parameter("name", sa.String),
-        "queue": parameter("queue", sa.String),
-        "state": parameter("state", sa.SmallInteger),
+        **column_parameters(jobs, "id", "name", "queue", "state"),
         "at": compile_.timestamp("due"),
         "token": parameter("push", sa.String),
         "pushed_at": compile_.now,
         "retry_until": compile_.timestamp("retry"),
-        "retried_from": parameter("retried_from", sa.String),
-        "body": parameter("body", sa.Text),
+        **column_parameters(jobs, "retried_from", "body"),
     }
 
 
@@ -289,26 +287,16 @@ def tied_row_values(compile_: Compiler) -> dict[str, sa.ColumnElement[Any]]:
     """Map the columns of a new job row with ties to the parameters that `push_rows` provides."""
     return {
         **row_values(compile_),
-        "ties": parameter("ties", sa.Text),
-        "unique_key": parameter("unique_key", sa.String),
+        **column_parameters(jobs, "ties", "unique_key"),
         "key_until": compile_.timestamp("key"),
     }
 
 
-def _insert(compile_: Compiler) -> sa.Insert:
-    values = row_values(compile_)
-    return compile_.dialect.insert_new(jobs, list(values), _new(compile_, values), unique=jobs.c.id)
-
-
-def _insert_with_ties(compile_: Compiler) -> sa.Insert:
-    values = tied_row_values(compile_)
-    return compile_.dialect.insert_unless_taken(jobs, list(values), _new(compile_, values))
-
-
-def _new(compile_: Compiler, values: Mapping[str, sa.ColumnElement[Any]]) -> sa.Select[Any]:
-    is_remembered = sa.exists().where(ended.c.id == values["id"], ended.c.until > compile_.now)
-    has_failed = sa.exists().where(failed.c.id == values["id"])
-    return sa.select(*values.values()).where(~is_remembered, ~has_failed)
+def id_is_used(compile_: Compiler) -> list[sa.Exists]:
+    """Return the conditions that the `id` parameter belongs to a recently finished job, and to a failed job."""
+    id_ = parameter("id", sa.String)
+    is_remembered = sa.exists().where(ended.c.id == id_, ended.c.until > compile_.now)
+    return [is_remembered, sa.exists().where(failed.c.id == id_)]
 
 
 def _find_known_id(compile_: Compiler) -> sa.CompoundSelect[Any]:

@@ -16,19 +16,24 @@ from .schema import bookings, limits, slices
 from .statements import (
     Compiler,
     OwnTransaction,
+    Row,
     Transaction,
     chunked,
+    column_parameters,
     constant,
     limited,
     padded,
     parameter,
     placeholders,
+    select_expired,
+    update_columns,
 )
 
 _QUOTA = parameter("quota_key", sa.String)
 _NUMBER = parameter("slice_number", sa.BigInteger)
 _OWNER = parameter("owner", sa.String)
 _NAME = parameter("limiter", sa.String)
+_OF_QUOTA = limits.c.key == _QUOTA
 _SLICE = (slices.c.key == _QUOTA, slices.c.number == _NUMBER)
 _BOOKING = (bookings.c.owner == _OWNER, bookings.c.name == _NAME, bookings.c.key == _QUOTA)
 _END = parameter("end", sa.BigInteger)
@@ -53,26 +58,31 @@ class RateLimits:
 
     def __init__(self, compile_: Compiler) -> None:
         dialect = compile_.dialect
-        limit = sa.select(limits.c.amount, limits.c.frontier, limits.c.last).where(limits.c.key == _QUOTA)
+        limit = sa.select(limits.c.amount, limits.c.frontier, limits.c.last).where(_OF_QUOTA)
         self.select_now = compile_(sa.select(compile_.now))
         self._limit = compile_(dialect.for_update(limit))
-        self._add_limit = compile_(_add_limit(compile_))
-        self._update_limit = compile_(_update_limit())
+        zero = constant(0)
+        new = {"key": _QUOTA, **column_parameters(limits, "amount"), "frontier": zero, "last": zero}
+        self._add_limit = compile_(dialect.insert_new(limits, {**new, "until": compile_.now}))
+        self._update_limit = compile_(update_columns(limits, "amount", "frontier", "last", "until").where(_OF_QUOTA))
         self._reopen = compile_(_reopen())
         self._taken = compile_(_taken())
         self._take = compile_(sa.update(slices).where(*_SLICE).values(taken=slices.c.taken + constant(1)))
-        self._add_slice = compile_(_add_slice())
+        self._add_slice = compile_(sa.insert(slices).values(key=_QUOTA, number=_NUMBER, taken=constant(1)))
         is_taken = slices.c.taken > constant(0)
         self._put_back = compile_(sa.update(slices).where(*_SLICE, is_taken).values(taken=slices.c.taken - constant(1)))
         self._find_bookings = cache(lambda amount: compile_(_find_bookings(amount)))
-        self._add_booking = compile_(_add_booking())
+        booking = {"name": _NAME, "key": _QUOTA, "number": _NUMBER, **column_parameters(bookings, "reopens", "until")}
+        self._add_booking = compile_(sa.insert(bookings).values(owner=_OWNER, **booking))
         self._remove_booking = compile_(sa.delete(bookings).where(*_BOOKING))
-        self._turns = compile_(limited(_turns(compile_)))
-        self._old_bookings = compile_(dialect.skip_locked(limited(_old_bookings(compile_))))
-        self._old_limits = compile_(dialect.skip_locked(limited(_old_limits(compile_))))
-        self._old_slices = compile_(limited(_old_slices()))
+        turns = sa.select(bookings.c.key, bookings.c.owner, bookings.c.until).where(bookings.c.until > compile_.now)
+        self._turns = compile_(limited(turns.order_by(bookings.c.until)))
+        self._old_bookings = compile_(select_expired(compile_, bookings))
+        self._old_limits = compile_(select_expired(compile_, limits))
+        old_slices = sa.select(slices.c.number).where(slices.c.key == _QUOTA, slices.c.number < _END)
+        self._old_slices = compile_(limited(old_slices.order_by(slices.c.number)))
         self._remove_slices = compile_(sa.delete(slices).where(slices.c.key == _QUOTA, slices.c.number < _END))
-        self._remove_limit = compile_(sa.delete(limits).where(limits.c.key == _QUOTA))
+        self._remove_limit = compile_(sa.delete(limits).where(_OF_QUOTA))
 
     def book(
         self, transaction: OwnTransaction, quotas: Sequence[Quota], *, owner: str, name: str, ahead: bool
@@ -80,7 +90,7 @@ class RateLimits:
         """Charge the quotas now if they all have capacity. Otherwise reserve the earliest start time that all allow."""
         held = self._lock_limits(transaction, quotas)
         # Read the time after locking all rows, so that reservation times always increase.
-        now = self._now(transaction)
+        now = self.read_time(transaction)
         own = [found for found in self._booked_by(transaction, owner) if found.name == name]
         by_key = {found.key: found.number for found in own}
         if own and by_key.keys() == held.keys():
@@ -122,18 +132,22 @@ class RateLimits:
             if not self._remove_old(transaction, key, before=None):
                 transaction.run(self._remove_limit, {"quota_key": key})
 
+    def read_time(self, transaction: OwnTransaction) -> float:
+        """Return the current time. With a local clock, this is later than the time that the transaction began."""
+        return float(transaction.rows(self.select_now, {"now": clock.now()})[0][0])
+
     def _book_new(
         self,
         transaction: OwnTransaction,
         quotas: Sequence[Quota],
-        held: Mapping[str, _LimitRow],
+        held: Mapping[str, Row],
         now: float,
         *,
         owner: str,
         name: str,
         ahead: bool,
     ) -> Granted | Turn:
-        lines = [held[quota.key].line(quota, now, self._reader(transaction, quota)) for quota in quotas]
+        lines = [self._line(transaction, quota, held[quota.key], now) for quota in quotas]
         found = earliest(now, lines)
         places: list[Place] = []
         if found.blocker is None or ahead:
@@ -145,24 +159,24 @@ class RateLimits:
             self._add_bookings_of(transaction, place, owner=owner, name=name)
         return Turn(found.at, found.at - now, found.blocker)
 
-    def _lock_limits(self, transaction: OwnTransaction, quotas: Sequence[Quota]) -> dict[str, _LimitRow]:
-        return {
-            quota.key: self._lock_limit(transaction, quota) for quota in sorted(quotas, key=lambda quota: quota.key)
-        }
+    def _lock_limits(self, transaction: OwnTransaction, quotas: Sequence[Quota]) -> dict[str, Row]:
+        """Lock the rows of the quotas, adding any that are missing, and return them by key."""
+        held: dict[str, Row] = {}
+        for quota in sorted(quotas, key=lambda quota: quota.key):
+            row = {"quota_key": quota.key, "amount": quota.amount}
+            while not (found := transaction.rows(self._limit, row)):
+                # Another transaction may remove the new row before this one has locked it.
+                transaction.run(self._add_limit, row)
+            held[quota.key] = found[0]
+        return held
 
-    def _lock_limit(self, transaction: OwnTransaction, quota: Quota) -> _LimitRow:
-        row = {"quota_key": quota.key, "amount": quota.amount}
-        while not (found := transaction.rows(self._limit, row)):
-            # Another transaction may remove the new row before this one has locked it.
-            transaction.run(self._add_limit, row)
-        return _LimitRow(*found[0])
-
-    def _reader(self, transaction: OwnTransaction, quota: Quota) -> Any:
+    def _line(self, transaction: OwnTransaction, quota: Quota, locked: Row, now: float) -> Line:
         def read(first: int, last: int) -> Mapping[int, int]:
-            row = {"quota_key": quota.key, "first": first, "end": last + 1}
-            return dict(transaction.rows(self._taken, row))
+            return dict(transaction.rows(self._taken, {"quota_key": quota.key, "first": first, "end": last + 1}))
 
-        return read
+        amount, frontier, last = locked
+        # The first slice with capacity depends on the quota's amount, which the app may change at any time.
+        return Line(quota, now, read, frontier=frontier if amount == quota.amount else None, last=last)
 
     def _store_limits(
         self, transaction: OwnTransaction, lines: Sequence[Line], places: Sequence[Place], now: float
@@ -217,54 +231,11 @@ class RateLimits:
             if transaction.run(self._remove_booking, {**row, "owner": one.owner, "limiter": one.name}):
                 transaction.run(self._put_back, row)
 
-    def _now(self, transaction: OwnTransaction) -> float:
-        return float(transaction.rows(self.select_now, {"now": clock.now()})[0][0])
-
-
-@dataclass(frozen=True, slots=True)
-class _LimitRow:
-    """The locked row of a quota."""
-
-    amount: int
-    frontier: int
-    last: int
-
-    def line(self, quota: Quota, now: float, read: Any) -> Line:
-        # The first slice with capacity depends on the quota's amount, which the app may change at any time.
-        frontier = self.frontier if self.amount == quota.amount else None
-        return Line(quota, now, read, frontier=frontier, last=self.last)
-
-
-def _add_limit(compile_: Compiler) -> sa.Insert:
-    zero = sa.literal_column("0", sa.BigInteger)
-    values = {
-        "key": _QUOTA,
-        "amount": parameter("amount", sa.Integer),
-        "frontier": zero,
-        "last": zero,
-        "until": compile_.now,
-    }
-    row = sa.select(*values.values()).where(sa.true())
-    return compile_.dialect.insert_new(limits, list(values), row, unique=limits.c.key)
-
-
-def _update_limit() -> sa.Update:
-    return (
-        sa.update(limits)
-        .where(limits.c.key == _QUOTA)
-        .values(
-            amount=parameter("amount_now", sa.Integer),
-            frontier=parameter("frontier_now", sa.BigInteger),
-            last=parameter("last_now", sa.BigInteger),
-            until=parameter("until_now", sa.Double),
-        )
-    )
-
 
 def _reopen() -> sa.Update:
     first = parameter("reopens", sa.BigInteger)
     earlier = sa.case((limits.c.frontier > first, first), else_=limits.c.frontier)
-    return sa.update(limits).where(limits.c.key == _QUOTA).values(frontier=earlier)
+    return sa.update(limits).where(_OF_QUOTA).values(frontier=earlier)
 
 
 def _taken() -> sa.Select[Any]:
@@ -274,39 +245,6 @@ def _taken() -> sa.Select[Any]:
     )
 
 
-def _add_slice() -> sa.Insert:
-    return sa.insert(slices).values(key=_QUOTA, number=_NUMBER, taken=sa.literal_column("1"))
-
-
 def _find_bookings(amount: int) -> sa.Select[Any]:
     booking = sa.select(bookings.c.owner, bookings.c.name, bookings.c.key, bookings.c.number, bookings.c.reopens)
     return booking.where(bookings.c.owner.in_(placeholders("owner", amount, sa.String)))
-
-
-def _add_booking() -> sa.Insert:
-    return sa.insert(bookings).values(
-        owner=_OWNER,
-        name=_NAME,
-        key=_QUOTA,
-        number=_NUMBER,
-        reopens=parameter("reopens", sa.BigInteger),
-        until=parameter("until", sa.Double),
-    )
-
-
-def _turns(compile_: Compiler) -> sa.Select[Any]:
-    is_ahead = bookings.c.until > compile_.now
-    return sa.select(bookings.c.key, bookings.c.owner, bookings.c.until).where(is_ahead).order_by(bookings.c.until)
-
-
-def _old_bookings(compile_: Compiler) -> sa.Select[Any]:
-    has_expired = bookings.c.until < compile_.now
-    return sa.select(bookings.c.owner, bookings.c.name, bookings.c.key).where(has_expired).order_by(bookings.c.until)
-
-
-def _old_limits(compile_: Compiler) -> sa.Select[Any]:
-    return sa.select(limits.c.key).where(limits.c.until < compile_.now).order_by(limits.c.until)
-
-
-def _old_slices() -> sa.Select[Any]:
-    return sa.select(slices.c.number).where(slices.c.key == _QUOTA, slices.c.number < _END).order_by(slices.c.number)

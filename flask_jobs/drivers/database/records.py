@@ -171,8 +171,7 @@ class _RecordStatements:
         select = sa.select(table.c.job_id, table.c.first_id, table.c.owner, table.c.stamp, table.c.text)
         update = sa.update(table).where(of_job)
         page = select.where(table.c.owner == owner, table.c.first_id > parameter("after", sa.String))
-        values = sa.select(*new.values()).where(sa.true())
-        self.insert = compile_(compile_.dialect.insert_new(table, list(new), values, unique=table.c.job_id))
+        self.insert = compile_(compile_.dialect.insert_new(table, new))
         self.restamp = compile_(update.values(stamp=stamp))
         self.is_live = compile_(sa.select(jobs.c.seq).where(*IS_LIVE))
         self.write = compile_(

@@ -15,14 +15,24 @@ import sqlalchemy as sa
 from ...driver.envelope import Ack, Fail, Hook, Progress, Release, Reservation, Settled, Settlement
 from .chains import JobEnd
 from .notifier import QueueNotifier
-from .pop import LEASE_STEP
+from .pop import LEASE_STEP, OF_ROW, requeue_jobs
 from .push import digest_of, select_head
 from .rate_limits import RateLimits
 from .receipts import IS_LIVE, EndedJobs, RowLocks, all_live, receipt_parameters, row_number
 from .rows import JOB_COLUMNS, counter_parameters, dump_progress, error_parameters, history_after, job_row
 from .schema import COUNTERS, DELAYED, READY, RESERVED, failed, jobs
 from .servers.charsets import Charsets
-from .statements import Compiler, OwnTransaction, chunked, constant, padded, parameter, timestamp_parameters
+from .statements import (
+    Compiler,
+    OwnTransaction,
+    chunked,
+    column_parameters,
+    constant,
+    padded,
+    parameter,
+    timestamp_parameters,
+    update_columns,
+)
 from .workflows import Workflows
 
 
@@ -47,9 +57,7 @@ class SettlementWriter:
         self._remove = compile_(sa.delete(jobs).where(*IS_LIVE))
         self._put_back = compile_(_put_back(compile_))
         self._record = compile_(_record(compile_))
-        self._update_progress = compile_(
-            sa.update(jobs).where(*IS_LIVE).values(progress=parameter("progress_now", sa.Text))
-        )
+        self._update_progress = compile_(update_columns(jobs, "progress").where(*IS_LIVE))
         self._give_back_key = compile_(
             sa.update(jobs).where(*IS_LIVE).values(unique_key=sa.null(), key_until=sa.null())
         )
@@ -205,18 +213,8 @@ def _ack_settlement(compile_: Compiler) -> sa.ColumnElement[str]:
 
 
 def _put_back(compile_: Compiler) -> sa.Update:
-    return (
-        sa.update(jobs)
-        .where(*IS_LIVE)
-        .values(
-            state=constant(DELAYED),
-            at=compile_.timestamp("due"),
-            token=sa.null(),
-            progress=sa.null(),
-            history=parameter("past", sa.Text),
-            **{name: parameter(f"{name}_then", sa.Integer) for name in COUNTERS},
-        )
-    )
+    release = requeue_jobs(DELAYED, compile_.timestamp("due")).where(*IS_LIVE)
+    return release.values(history=parameter("past", sa.Text), **column_parameters(jobs, *COUNTERS, suffix="_then"))
 
 
 def _record(compile_: Compiler) -> sa.Insert:
@@ -240,10 +238,12 @@ class Leases:
         self._notifier = notifier
         self._retry_after = retry_after
         self._row_locks = RowLocks(compile_)
-        self._renew = compile_(_renew(compile_))
+        lease = compile_.now + parameter("seconds", sa.Double)
+        self._renew = compile_(sa.update(jobs).where(*IS_LIVE, jobs.c.at > compile_.now).values(at=lease))
         self._held_by = compile_(_held_by(jobs.c.seq, jobs.c.id, jobs.c.queue))
         self._find_held = compile_(_held_by(*JOB_COLUMNS))
-        self._recover = compile_(_recover())
+        recover = requeue_jobs(READY, parameter("head", sa.Double)).where(OF_ROW)
+        self._recover = compile_(recover.values(attempts=jobs.c.attempts - constant(1)))
         self._head = compile_(select_head())
 
     def renew(self, transaction: OwnTransaction, reservations: Sequence[Reservation]) -> list[Reservation]:
@@ -278,28 +278,9 @@ class Leases:
         return [row.held_reservation(token, now) for row in rows]
 
 
-def _renew(compile_: Compiler) -> sa.Update:
-    lease = compile_.now + parameter("seconds", sa.Double)
-    return sa.update(jobs).where(*IS_LIVE, jobs.c.at > compile_.now).values(at=lease)
-
-
 def _held_by(*columns: sa.Column[Any]) -> sa.Select[Any]:
     return (
         sa.select(*columns)
         .where(jobs.c.state == constant(RESERVED), jobs.c.token == parameter("holder", sa.String))
         .order_by(jobs.c.at, jobs.c.seq)
-    )
-
-
-def _recover() -> sa.Update:
-    return (
-        sa.update(jobs)
-        .where(jobs.c.seq == parameter("row_seq", sa.BigInteger))
-        .values(
-            state=constant(READY),
-            at=parameter("head", sa.Double),
-            token=sa.null(),
-            progress=sa.null(),
-            attempts=jobs.c.attempts - constant(1),
-        )
     )

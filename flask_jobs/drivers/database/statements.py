@@ -37,6 +37,16 @@ def parameter(name: str, type_: sa.types.TypeEngine[Any] | type[sa.types.TypeEng
     return sa.bindparam(name, type_=type_)
 
 
+def column_parameters(table: sa.Table, *names: str, suffix: str = "") -> dict[str, sa.BindParameter[Any]]:
+    """Map each of these columns to a parameter with the column's type, named after the column plus `suffix`."""
+    return {name: parameter(f"{name}{suffix}", table.c[name].type) for name in names}
+
+
+def update_columns(table: sa.Table, *names: str) -> sa.Update:
+    """Build an UPDATE that sets each of these columns to the parameter `<column>_now`."""
+    return sa.update(table).values(column_parameters(table, *names, suffix="_now"))
+
+
 def constant(value: int) -> sa.ColumnElement[int]:
     """Return an inline integer literal, so that the query planner sees its value."""
     return sa.literal_column(str(value), sa.Integer)
@@ -99,6 +109,12 @@ class Compiler:
         is_relative = parameter(f"{name}_relative", sa.Integer) == constant(1)
         since = sa.case((is_relative, self.now), else_=sa.literal_column("0.0", sa.Double))
         return parameter(f"{name}_amount", sa.Double) + since
+
+
+def select_expired(compile_: Compiler, table: sa.Table) -> sa.Select[Any]:
+    """Select and lock the primary keys of up to `limit` rows whose `until` has passed, oldest first."""
+    expired = sa.select(*table.primary_key).where(table.c.until < compile_.now).order_by(table.c.until)
+    return compile_.dialect.skip_locked(limited(expired))
 
 
 class _CompiledStatement(Statement):

@@ -23,12 +23,16 @@ NO_OP = nullcontext()
 
 Select = sa.Select[Any]
 
-Unique = sa.Column[Any] | tuple[sa.Column[Any], ...]
+Values = Mapping[str, sa.ColumnElement[Any]]
+"""Maps the column names of a new row to SQL expressions."""
+
+Condition = sa.ColumnElement[bool]
 
 
-def unique_columns(unique: Unique) -> tuple[sa.Column[Any], ...]:
-    """Return the columns of a unique constraint as a tuple."""
-    return unique if isinstance(unique, tuple) else (unique,)
+def select_row(values: Values, *where: Condition) -> Select:
+    """Select the values of a new row, for INSERT … SELECT."""
+    # Without a WHERE clause, SQLite cannot parse an ON CONFLICT that follows.
+    return sa.select(*values.values()).where(sa.true(), *where)
 
 
 class Watch(Protocol):
@@ -74,7 +78,6 @@ class Dialect(ABC):
     server_time: ClassVar[sa.ColumnElement[float]]
     """The server's time in epoch seconds, as an expression that is constant within a statement."""
 
-    @abstractmethod
     def check_engine(self, engine: sa.Engine) -> None:
         """Raise `ConfigurationError` if the engine's configuration shows that the database cannot store jobs."""
 
@@ -107,13 +110,13 @@ class Dialect(ABC):
         Unless `durable` is set, the commit may skip the disk flush, and be lost in a power failure.
         """
 
-    @abstractmethod
     def commit(self, connection: PoolProxiedConnection) -> None:
         """Commit the transaction."""
+        connection.commit()
 
-    @abstractmethod
     def rollback(self, connection: PoolProxiedConnection) -> None:
         """Roll back the transaction."""
+        connection.rollback()
 
     @abstractmethod
     def run_autocommit(
@@ -247,15 +250,15 @@ class Dialect(ABC):
         return whole
 
     @abstractmethod
-    def insert_new(self, table: sa.Table, names: Sequence[str], rows: Select, *, unique: Unique) -> sa.Insert:
-        """Insert the rows, skipping any that would duplicate a value in the `unique` columns."""
+    def insert_new(self, table: sa.Table, row: Values, *where: Condition, unique: str = "") -> sa.Insert:
+        """Insert the row if the conditions hold, unless it duplicates the `unique` column or else the primary key."""
 
     @abstractmethod
-    def insert_or_replace(self, table: sa.Table, row: Mapping[str, sa.ColumnElement[Any]]) -> sa.Insert:
+    def insert_or_replace(self, table: sa.Table, row: Values) -> sa.Insert:
         """Build an upsert, which updates the given columns if the row's primary key already exists."""
 
     @abstractmethod
-    def insert_unless_taken(self, table: sa.Table, names: Sequence[str], rows: Select) -> sa.Insert:
+    def insert_unless_taken(self, table: sa.Table, row: Values, *where: Condition) -> sa.Insert:
         """Insert a row. On a uniqueness conflict, do nothing or raise an error that `is_duplicate` recognises.
 
         The insert waits for other transactions that have inserted or deleted a conflicting row.
@@ -286,17 +289,17 @@ class OnConflictDialect(Dialect):
     insert: ClassVar[type[postgresql.Insert | sqlite.Insert]]
     """SQLAlchemy's dialect-specific `Insert` class."""
 
-    def insert_new(self, table: sa.Table, names: Sequence[str], rows: Select, *, unique: Unique) -> sa.Insert:
-        insert = self.insert(table).from_select(list(names), rows)
-        return insert.on_conflict_do_nothing(index_elements=list(unique_columns(unique)))
+    def insert_new(self, table: sa.Table, row: Values, *where: Condition, unique: str = "") -> sa.Insert:
+        insert = self.insert(table).from_select(list(row), select_row(row, *where))
+        return insert.on_conflict_do_nothing(index_elements=[unique] if unique else list(table.primary_key))
 
-    def insert_or_replace(self, table: sa.Table, row: Mapping[str, sa.ColumnElement[Any]]) -> sa.Insert:
+    def insert_or_replace(self, table: sa.Table, row: Values) -> sa.Insert:
         insert = self.insert(table).values(**row)
         others = {name: value for name, value in insert.excluded.items() if name in row and not value.primary_key}
         return insert.on_conflict_do_update(index_elements=list(table.primary_key), set_=others)
 
-    def insert_unless_taken(self, table: sa.Table, names: Sequence[str], rows: Select) -> sa.Insert:
-        return self.insert(table).from_select(list(names), rows).on_conflict_do_nothing()
+    def insert_unless_taken(self, table: sa.Table, row: Values, *where: Condition) -> sa.Insert:
+        return self.insert(table).from_select(list(row), select_row(row, *where)).on_conflict_do_nothing()
 
 
 Parameters = Mapping[str, object]

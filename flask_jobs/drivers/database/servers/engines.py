@@ -84,7 +84,7 @@ def _open_sqlite(url: sa.URL, app: AppConnections | None, *, durable: bool, answ
         pool_reset_on_return=None,
         **connect_options(url, app, lambda from_app: {**from_app, "timeout": answer_within or BUSY_TIMEOUT}),
     )
-    sa.event.listen(engine, "connect", _SqliteSettings(durable=durable).apply)
+    sa.event.listen(engine, "connect", partial(_configure_sqlite, "FULL" if durable else "NORMAL"))
     # A connection to a deleted or replaced file must not be used: other processes would not see its jobs.
     if answer_within is None:
         check_on_checkout(engine, lambda connection, _entry: OpenFile.of(connection).is_current)
@@ -98,20 +98,15 @@ def _readable(stored: bytes) -> str:
     return stored.decode("utf-8", "backslashreplace")
 
 
-class _SqliteSettings:
-    """Per-connection SQLite settings."""
-
-    def __init__(self, *, durable: bool) -> None:
-        self._synchronous = "FULL" if durable else "NORMAL"
-
-    def apply(self, connection: DBAPIConnection, _entry: ConnectionPoolEntry) -> None:
-        # The driver begins transactions itself, because the sqlite3 module would use the wrong transaction type.
-        use_explicit_transactions(connection)
-        connection.isolation_level = None
-        connection.text_factory = _readable
-        cursor = connection.cursor()
-        cursor.execute(f"PRAGMA synchronous = {self._synchronous}")
-        cursor.close()
+def _configure_sqlite(synchronous: str, connection: DBAPIConnection, _entry: ConnectionPoolEntry) -> None:
+    """Apply the per-connection SQLite settings."""
+    # The driver begins transactions itself, because the sqlite3 module would use the wrong transaction type.
+    use_explicit_transactions(connection)
+    connection.isolation_level = None
+    connection.text_factory = _readable
+    cursor = connection.cursor()
+    cursor.execute(f"PRAGMA synchronous = {synchronous}")
+    cursor.close()
 
 
 CONNECT_TIMEOUT = 3

@@ -24,7 +24,7 @@ from .... import clock
 from ...._internal import log
 from ...._internal.portability import can_poll, wait_readable
 from ....errors import ConfigurationError, ConnectionLost, JobsError, SchemaMissing, Stored, StoreRefused
-from .dialect import NO_OP, OnConflictDialect, Select, SingleStatement, StatementResult, Watch
+from .dialect import NO_OP, OnConflictDialect, SingleStatement, StatementResult, Watch
 
 logger = logging.getLogger(__name__)
 
@@ -76,13 +76,8 @@ class Sqlite(OnConflictDialect):
 
     def begin(self, connection: PoolProxiedConnection, *, durable: bool = True) -> None:
         # Take the write lock now. Upgrading a read transaction fails if another process has written in the meantime.
+        # This lock takes the place of FOR UPDATE, which SQLAlchemy omits on SQLite.
         connection.cursor().execute("BEGIN IMMEDIATE")
-
-    def commit(self, connection: PoolProxiedConnection) -> None:
-        connection.commit()
-
-    def rollback(self, connection: PoolProxiedConnection) -> None:
-        connection.rollback()
 
     def run_autocommit(
         self, connection: PoolProxiedConnection, single: SingleStatement, module: Any
@@ -118,13 +113,6 @@ class Sqlite(OnConflictDialect):
         # connection uses `autocommit`, because nothing would end it.
         if _has_explicit_transactions(raw) and not raw.in_transaction:
             connection.exec_driver_sql("BEGIN IMMEDIATE")
-
-    def skip_locked(self, select: Select) -> Select:
-        # BEGIN IMMEDIATE has locked the file.
-        return select
-
-    def for_update(self, select: Select) -> Select:
-        return select
 
     def configure_database(self, connection: sa.Connection, *, wal: bool) -> None:
         if not wal:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from typing import Any
@@ -15,14 +15,15 @@ from .....config.urls import mask_password
 from .....errors import ConfigurationError, ConnectionLost, JobsError, Stored, StoreRefused
 from ..dialect import (
     BoundStatement,
+    Condition,
     Dialect,
     Select,
     SingleStatement,
     Statement,
     StatementResult,
-    Unique,
+    Values,
     Watch,
-    unique_columns,
+    select_row,
 )
 from ..errors import ErrorCodes, TransactionConflict, driver_error, lost_connection, pool_timeout, refused_statement
 from .watch import PollingWatch
@@ -62,9 +63,6 @@ class Mysql(Dialect):
         None,
     )
 
-    def check_engine(self, engine: sa.Engine) -> None:
-        """Do nothing. The checks need a connection, so they are in `check_server`."""
-
     def check_server(self, connection: sa.Connection) -> None:
         """Reject a server without SKIP LOCKED, where workers would either get the same job or block each other."""
         self.max_packet = connection.exec_driver_sql("SELECT @@max_allowed_packet").scalar()
@@ -83,12 +81,6 @@ class Mysql(Dialect):
         # The first statement implicitly begins a transaction.
         if CONFIGURED not in connection.info:
             connection.cursor().execute(READ_COMMITTED)
-
-    def commit(self, connection: PoolProxiedConnection) -> None:
-        connection.commit()
-
-    def rollback(self, connection: PoolProxiedConnection) -> None:
-        connection.rollback()
 
     def run_autocommit(
         self, connection: PoolProxiedConnection, single: SingleStatement, module: Any
@@ -177,19 +169,19 @@ class Mysql(Dialect):
     def concat(self, first: sa.ColumnElement[Any], *others: sa.ColumnElement[Any]) -> sa.ColumnElement[str]:
         return sa.func.concat(first, *others)
 
-    def insert_new(self, table: sa.Table, names: Sequence[str], rows: Select, *, unique: Unique) -> sa.Insert:
+    def insert_new(self, table: sa.Table, row: Values, *where: Condition, unique: str = "") -> sa.Insert:
         # Before SQLAlchemy 2.0.33, `on_duplicate_key_update` adds a row alias, which MySQL rejects after a SELECT.
-        column = _quote(unique_columns(unique)[0].name)
+        column = _quote(unique or table.primary_key.columns[0].name)
         keep_existing = f"ON DUPLICATE KEY UPDATE {column} = {table.name}.{column}"
-        return sa.insert(table).from_select(list(names), rows.suffix_with(keep_existing))
+        return sa.insert(table).from_select(list(row), select_row(row, *where).suffix_with(keep_existing))
 
-    def insert_or_replace(self, table: sa.Table, row: Mapping[str, sa.ColumnElement[Any]]) -> sa.Insert:
+    def insert_or_replace(self, table: sa.Table, row: Values) -> sa.Insert:
         insert = mysql.insert(table).values(**row)
         others = {name: value for name, value in insert.inserted.items() if name in row and not value.primary_key}
         return insert.on_duplicate_key_update(others)
 
-    def insert_unless_taken(self, table: sa.Table, names: Sequence[str], rows: Select) -> sa.Insert:
-        return sa.insert(table).from_select(list(names), rows)
+    def insert_unless_taken(self, table: sa.Table, row: Values, *where: Condition) -> sa.Insert:
+        return sa.insert(table).from_select(list(row), select_row(row, *where))
 
     def is_duplicate(self, error: BaseException) -> bool:
         return number(error) == DUPLICATE

@@ -10,12 +10,10 @@ from typing import Any, ClassVar
 import sqlalchemy as sa
 
 from .....driver.envelope import Room
-from ...pop import LEASE_STEP, QUEUE, JobReserver, QueueState, paused_until
+from ...pop import LEASE_STEP, QUEUE, JobReserver, QueueState, paused_until, reserve_jobs
 from ...rows import JobRow
 from ...schema import COUNTERS, DELAYED, RESERVED, jobs
 from ...statements import Compiler, OwnTransaction, Row, constant, padded, parameter, placeholders
-
-_HOLDER = parameter("holder", sa.String)
 
 _NUMBERS = ("seq", "state", "alone", *COUNTERS, "at", "pushed_at")
 _NONE = "-"
@@ -97,11 +95,5 @@ def _load_state(queue: str, words: str) -> QueueState:
 def _reserve(size: int) -> sa.Update:
     numbers = placeholders("seq", size, sa.BigInteger)
     index = sa.func.field(jobs.c.seq, *numbers, type_=sa.Double) - constant(1)
-    values = {
-        "state": constant(RESERVED),
-        "at": parameter("lease", sa.Double) + index * sa.literal_column(repr(LEASE_STEP), sa.Double),
-        "token": _HOLDER,
-        "alone": parameter("is_alone", sa.Boolean),
-        "attempts": jobs.c.attempts + constant(1),
-    }
-    return sa.update(jobs).where(jobs.c.seq.in_(numbers)).values(**values)
+    lease = parameter("lease", sa.Double) + index * sa.literal_column(repr(LEASE_STEP), sa.Double)
+    return reserve_jobs(lease).where(jobs.c.seq.in_(numbers))

@@ -15,6 +15,7 @@ from ...push import (
     JobInserter,
     have_ties,
     have_unused_ids,
+    id_is_used,
     key_digests,
     push_row,
     push_rows,
@@ -22,8 +23,8 @@ from ...push import (
     tied_row_values,
 )
 from ...receipts import EndedJobs
-from ...schema import bookings, ended, failed, jobs, schema
-from ...statements import Compiler, OwnTransaction, Transaction, multi_row_insert, parameter
+from ...schema import bookings, jobs, schema
+from ...statements import OwnTransaction, Transaction, multi_row_insert, parameter
 from ..dialect import Parameters, Statement
 from .dialect import SEE_ALL, Mysql
 
@@ -47,10 +48,9 @@ class MysqlJobInserter(JobInserter):
             for tied, values in ((False, row_values), (True, tied_row_values))
         }
         self._lock_version_row = compile_(dialect.for_update(sa.select(schema.c.version)))
-        self._remove_pushed = compile_(
-            sa.delete(jobs).where(jobs.c.id == parameter("id", sa.String), jobs.c.token == parameter("push", sa.String))
-        )
-        self._remove_if_used = compile_(_remove_if_used(compile_))
+        is_pushed = (jobs.c.id == parameter("id", sa.String), jobs.c.token == parameter("push", sa.String))
+        self._remove_pushed = compile_(sa.delete(jobs).where(*is_pushed))
+        self._remove_if_used = compile_(sa.delete(jobs).where(*is_pushed, sa.or_(*id_is_used(compile_))))
 
     def store_in_one_statement(self, pushes: Sequence[Push]) -> list[Pushed] | None:
         """Store one job without ties. If its id was already used, delete the new row before the commit."""
@@ -168,14 +168,6 @@ def _parts(rows: Sequence[Parameters]) -> Iterator[list[Parameters]]:
             part, size = [], 0
     if part:
         yield part
-
-
-def _remove_if_used(compile_: Compiler) -> sa.Delete:
-    id_ = parameter("id", sa.String)
-    is_remembered = sa.exists().where(ended.c.id == id_, ended.c.until > compile_.now)
-    has_failed = sa.exists().where(failed.c.id == id_)
-    is_ours = (jobs.c.id == id_, jobs.c.token == parameter("push", sa.String))
-    return sa.delete(jobs).where(*is_ours, sa.or_(is_remembered, has_failed))
 
 
 # On by default since MariaDB 11.6. The server then aborts a transaction that locks a row that has changed since the

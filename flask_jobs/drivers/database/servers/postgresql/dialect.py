@@ -109,9 +109,6 @@ class Postgresql(OnConflictDialect):
         self._response_timeout = ResponseTimeout(STATEMENT_SECONDS + 2)
         self._prepared = PreparedStatements()
 
-    def check_engine(self, engine: sa.Engine) -> None:
-        """Do nothing, because every PostgreSQL version that SQLAlchemy supports can store jobs."""
-
     def as_double(self, timestamp: sa.BindParameter[float]) -> sa.ColumnElement[float]:
         # A bare number would have type numeric.
         return sa.cast(timestamp, sa.Double)

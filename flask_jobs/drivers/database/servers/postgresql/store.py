@@ -7,12 +7,11 @@ so they cannot interfere with each other. Neither path flushes its commit to dis
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
-from .....driver.locks import Granted, Held, Holder, Place, Taken, Turn
+from .....driver.locks import Granted, Held, Place, Taken, Turn
 from .....driver.rate_limits import Quota
 from ...base import DatabaseBase
-from ...locks import Locks
 from ...store import DatabaseStore
 from ..errors import retry_on_conflict
 from .dialect import text_statement
@@ -84,38 +83,30 @@ charged AS (
 SELECT g.key, g.number, u.* FROM set_config('synchronous_commit', 'off', true) AS u LEFT JOIN granted g ON true"""
 
 
-class PostgresqlLocks(Locks):
-    """Acquires an unused slot, or releases a slot, in a single statement."""
-
-    def __init__(self, database: DatabaseBase, *, retry_after: float) -> None:
-        super().__init__(database, retry_after=retry_after)
-        self._take_unused = text_statement(_TAKE_UNUSED, local_clock=database.compile.local_clock)
-        self._release = text_statement(_RELEASE, local_clock=database.compile.local_clock)
-
-    def acquire(self, key: str, holder: Holder, places: int, seconds: float) -> Held | Taken:
-        row = {"lock_key": key, "places": places, **self._holder_parameters(holder, seconds)}
-        return Held() if self._insert(row) else super().acquire(key, holder, places, seconds)
-
-    @retry_on_conflict
-    def release(self, key: str, holder_id: str) -> bool:
-        return bool(
-            self._database.run_autocommit(self._release, {"lock_key": key, "lock_holder": holder_id}, durable=True)
-        )
-
-    @retry_on_conflict
-    def _insert(self, row: dict[str, object]) -> bool:
-        return bool(self._database.run_autocommit(self._take_unused, row, durable=True))
-
-
 class PostgresqlStore(DatabaseStore):
-    """Admits a job in one round trip if all quotas have capacity and no job has reserved a later start time."""
+    """Acquires an unused slot, or releases a slot, in a single statement.
 
-    locks_class = PostgresqlLocks
+    Admits a job in one round trip if all quotas have capacity and no job has reserved a later start time.
+    """
 
     def __init__(self, database: DatabaseBase) -> None:
         super().__init__(database)
+        self._take_unused = text_statement(_TAKE_UNUSED, local_clock=database.compile.local_clock)
+        self._release = text_statement(_RELEASE, local_clock=database.compile.local_clock)
         self._lock_limits = text_statement(_LOCK_LIMITS, local_clock=database.compile.local_clock)
         self._charge = text_statement(_CHARGE, local_clock=database.compile.local_clock)
+
+    def _acquire(self, row: Mapping[str, object]) -> Held | Taken:
+        return Held() if self._insert(row) else super()._acquire(row)
+
+    @retry_on_conflict
+    def _release_slot(self, key: str, holder_id: str) -> bool:
+        row = {"lock_key": key, "lock_holder": holder_id}
+        return bool(self._database.run_autocommit(self._release, row, durable=True))
+
+    @retry_on_conflict
+    def _insert(self, row: Mapping[str, object]) -> bool:
+        return bool(self._database.run_autocommit(self._take_unused, row, durable=True))
 
     def _book(self, quotas: Sequence[Quota], owner: str, name: str, ahead: bool) -> Granted | Turn:
         return self._grant(quotas, owner, name) or super()._book(quotas, owner, name, ahead)
