@@ -10,6 +10,7 @@ from ...driver import Driver, Inspectable, RunsLines, StoresFailedJobs
 from ...driver.envelope import LINE_NUMBERS, NOW, Ack, After, Line, Release, Reservation, Ties
 from ...driver.pushes import Push
 from ...driver.stored import Sizes, State
+from .arranging import skip_unless
 from .support import KINDS, Advance, Contract, envelope, fail, id_list, pop, pop_one, push, release, room_for, settle
 
 
@@ -40,10 +41,9 @@ class LinesContract(Contract):
     """The tests for the capability `RunsLines`. They are skipped for a driver without it."""
 
     @pytest.fixture
-    def lines(self, driver: Driver) -> RunsLines:
+    def lines(self, driver: RunsLines) -> RunsLines:
         """The driver under test."""
-        if not isinstance(driver, RunsLines):
-            pytest.skip("The driver has no lines.")
+        skip_unless(driver, RunsLines)
         return driver
 
     def test_only_the_heads_of_each_line_are_popped(self, lines: RunsLines, second: Driver) -> None:
@@ -97,9 +97,8 @@ class LinesContract(Contract):
 
         assert len(pop_all(lines)) == enqueued
 
-    def test_cancelled_jobs_leave_the_line(self, lines: RunsLines) -> None:
-        if not isinstance(lines, Inspectable):
-            pytest.skip("The driver cannot cancel jobs.")
+    def test_cancelled_jobs_leave_the_line(self, lines: Inspectable) -> None:
+        skip_unless(lines, Inspectable)
         ids = push_in(lines, line(2), 5)
         states = [job.state for job in map(lines.find, ids) if job is not None]
 
@@ -109,9 +108,8 @@ class LinesContract(Contract):
         assert cancelled == [True, True]
         assert id_list(pop_all(lines)) == [ids[0], ids[3]]
 
-    def test_a_retried_job_goes_into_the_queue_and_joins_the_line_when_blocked(self, lines: RunsLines) -> None:
-        if not isinstance(lines, StoresFailedJobs):
-            pytest.skip("The driver does not store failed jobs.")
+    def test_a_retried_job_goes_into_the_queue_and_joins_the_line_when_blocked(self, lines: StoresFailedJobs) -> None:
+        skip_unless(lines, StoresFailedJobs)
         ids, new_id = push_in(lines, line(1), 2), envelope().id
         lines.settle([fail(pop_one(lines))])
         lines.retry(ids[0], new_id)

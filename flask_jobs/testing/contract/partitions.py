@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 
 import pytest
 
@@ -23,6 +24,7 @@ from ...driver.envelope import Ack, After, Key, Partition, Reservation, Ties
 from ...driver.operator_capabilities import FindsStoppedPartitions, MeasuresQueues, RetriesInPlace, SpreadsRetries
 from ...driver.pushes import BatchPush, ChainPush, Push, Role
 from ...driver.stored import PlaceInLine, Sizes, State
+from .arranging import existing, skip_unless
 from .lines import LinesContract
 from .support import (
     Advance,
@@ -41,15 +43,14 @@ from .support import (
 _FIRST_NUMBER = 1 << 52
 
 
+class _Capable(FindsStoppedPartitions, SpreadsRetries, Inspectable):
+    """The type of the driver in tests that need several capabilities."""
+
+
 def partitioned(customer: int = 7, *, stops: bool = False, queue: str = "default", ties: Ties | None = None) -> Push:
     """Build a push for a job in the given customer's partition."""
     partition = Partition(queue, _FIRST_NUMBER + customer, f"customer:{customer}", stops)
-    with_partition = (
-        Ties(partition=partition)
-        if ties is None
-        else Ties(ties.key, ties.chain, ties.link, ties.batch, False, partition)
-    )
-    return Push(envelope(queue=queue, ties=with_partition))
+    return Push(envelope(queue=queue, ties=replace(ties or Ties(), partition=partition)))
 
 
 def ids_of(pushes: list[Push]) -> list[str]:
@@ -85,9 +86,8 @@ class RunsPartitionsContract(LinesContract):
         assert while_it_runs == ()
         assert run_all(second) == ids_of(jobs[1:])
 
-    def test_a_blocked_partition_is_reported_until_its_failed_job_is_retried(self, driver: Driver) -> None:
-        if not (isinstance(driver, FindsStoppedPartitions) and isinstance(driver, StoresFailedJobs)):
-            pytest.skip("The driver does not find stopped partitions.")
+    def test_a_blocked_partition_is_reported_until_its_failed_job_is_retried(self, driver: _Capable) -> None:
+        skip_unless(driver, FindsStoppedPartitions, StoresFailedJobs)
         blocked = [partitioned(1, stops=True) for _ in range(4)]
         driver.push([*blocked, partitioned(2, stops=True), *(partitioned(3) for _ in range(3))])
         driver.settle([fail(reservation) for reservation in pop(driver, room=room_for()).reservations])
@@ -124,11 +124,9 @@ class RunsPartitionsContract(LinesContract):
         driver.push([partitioned(7) for _ in range(3)])
         pop_one(driver)
         (unpartitioned,) = push(driver)
-        others = [partitioned(8), partitioned(9), partitioned(7, queue="mail")]
         # The same key on a different queue is a separate partition.
-        others[2] = Push(
-            envelope(queue="mail", ties=Ties(partition=Partition("mail", _FIRST_NUMBER + 99, "customer:7")))
-        )
+        on_mail = Push(envelope(queue="mail", ties=Ties(partition=Partition("mail", _FIRST_NUMBER + 99, "customer:7"))))
+        others = [partitioned(8), partitioned(9), on_mail]
         driver.push(others)
 
         popped = pop_ids(driver, "default", "mail", amount=5)
@@ -176,9 +174,8 @@ class RunsPartitionsContract(LinesContract):
 
         assert pop(driver).reservations == ()
 
-    def test_staggered_retries_keep_their_due_times_and_partition_order(self, driver: Driver) -> None:
-        if not (isinstance(driver, SpreadsRetries) and isinstance(driver, Inspectable)):
-            pytest.skip("The driver does not spread retries.")
+    def test_staggered_retries_keep_their_due_times_and_partition_order(self, driver: _Capable) -> None:
+        skip_unless(driver, SpreadsRetries, Inspectable)
         for job in (partitioned(1), partitioned(2), partitioned(1), partitioned(3, stops=True)):
             driver.push([job])
             driver.settle([fail(pop_one(driver))])
@@ -191,9 +188,8 @@ class RunsPartitionsContract(LinesContract):
         dues = [found.due - began for found in map(driver.find, retried[1:]) if found and found.due]
         assert dues == pytest.approx([1_000.0, 2_000.0, 3_000.0], abs=100.0)
 
-    def test_a_job_retried_with_a_new_body_keeps_its_position(self, driver: Driver) -> None:
-        if not isinstance(driver, RetriesInPlace):
-            pytest.skip("The driver cannot replace the body of a failed job.")
+    def test_a_job_retried_with_a_new_body_keeps_its_position(self, driver: RetriesInPlace) -> None:
+        skip_unless(driver, RetriesInPlace)
         jobs = [partitioned(stops=True) for _ in range(2)]
         driver.push(jobs)
         driver.settle([fail(pop_one(driver))])
@@ -218,9 +214,10 @@ class RunsPartitionsContract(LinesContract):
             assert run_all(driver) == ids_of(jobs[1:])
 
     @pytest.mark.parametrize("many", [False, True])
-    def test_a_blocked_partition_waits_until_its_failed_job_is_retried(self, driver: Driver, many: bool) -> None:
-        if not isinstance(driver, StoresFailedJobs):
-            pytest.skip("The driver keeps no failed jobs.")
+    def test_a_blocked_partition_waits_until_its_failed_job_is_retried(
+        self, driver: StoresFailedJobs, many: bool
+    ) -> None:
+        skip_unless(driver, StoresFailedJobs)
         jobs = [partitioned(stops=True) for _ in range(2)]
         driver.push(jobs)
         driver.settle([fail(pop_one(driver))])
@@ -228,9 +225,7 @@ class RunsPartitionsContract(LinesContract):
         driver.push([late])
         while_it_has_failed = pop(driver).reservations
         if isinstance(driver, Inspectable):
-            found = driver.find(late.envelope.id)
-            assert found is not None
-            assert found.line == PlaceInLine(jobs[0].envelope.id, 3, has_failed=True)
+            assert existing(driver.find(late.envelope.id)).line == PlaceInLine(jobs[0].envelope.id, 3, has_failed=True)
 
         if many:
             ((_, again),) = driver.retry_many(new_id, upto=driver.newest_failed())
@@ -241,9 +236,10 @@ class RunsPartitionsContract(LinesContract):
         assert run_all(driver) == [again, jobs[1].envelope.id, late.envelope.id]
 
     @pytest.mark.parametrize("flushed", [False, True])
-    def test_a_blocked_partition_resumes_when_its_failed_job_is_deleted(self, driver: Driver, flushed: bool) -> None:
-        if not isinstance(driver, StoresFailedJobs):
-            pytest.skip("The driver keeps no failed jobs.")
+    def test_a_blocked_partition_resumes_when_its_failed_job_is_deleted(
+        self, driver: StoresFailedJobs, flushed: bool
+    ) -> None:
+        skip_unless(driver, StoresFailedJobs)
         jobs = [partitioned(stops=True) for _ in range(2)]
         driver.push(jobs)
         driver.settle([fail(pop_one(driver))])
@@ -252,9 +248,10 @@ class RunsPartitionsContract(LinesContract):
 
         assert run_all(driver) == ids_of(jobs[1:])
 
-    def test_deleting_by_age_skips_a_failed_job_that_blocks_a_partition(self, driver: Driver, advance: Advance) -> None:
-        if not isinstance(driver, StoresFailedJobs):
-            pytest.skip("The driver keeps no failed jobs.")
+    def test_deleting_by_age_skips_a_failed_job_that_blocks_a_partition(
+        self, driver: StoresFailedJobs, advance: Advance
+    ) -> None:
+        skip_unless(driver, StoresFailedJobs)
         blocking, waiting = partitioned(stops=True), partitioned(stops=True)
         for job in (blocking, partitioned(8), Push(envelope())):
             driver.push([job])
@@ -270,10 +267,9 @@ class RunsPartitionsContract(LinesContract):
         assert run_all(driver) == [again, waiting.envelope.id]
 
     def test_the_retention_period_for_failed_jobs_does_not_unblock_a_partition(
-        self, driver: Driver, advance: Advance, monkeypatch: pytest.MonkeyPatch
+        self, driver: StoresFailedJobs, advance: Advance, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        if not isinstance(driver, StoresFailedJobs):
-            pytest.skip("The driver keeps no failed jobs.")
+        skip_unless(driver, StoresFailedJobs)
         driver.push([partitioned(stops=True) for _ in range(2)])
         driver.settle([fail(pop_one(driver))])
         advance(self.delay)
@@ -294,9 +290,8 @@ class RunsPartitionsContract(LinesContract):
 
         assert pop_one(driver).retry_until is not None
 
-    def test_cancelling_the_first_job_lets_the_next_one_run(self, driver: Driver) -> None:
-        if not isinstance(driver, Inspectable):
-            pytest.skip("The driver offers nothing to operators.")
+    def test_cancelling_the_first_job_lets_the_next_one_run(self, driver: Inspectable) -> None:
+        skip_unless(driver, Inspectable)
         jobs = [partitioned() for _ in range(4)]
         driver.push(jobs)
 
@@ -305,9 +300,8 @@ class RunsPartitionsContract(LinesContract):
 
         assert run_all(driver) == [jobs[1].envelope.id, jobs[3].envelope.id]
 
-    def test_clearing_a_partition_removes_waiting_jobs_but_not_the_running_job(self, driver: Driver) -> None:
-        if not isinstance(driver, Clearable):
-            pytest.skip("The driver cannot clear queues.")
+    def test_clearing_a_partition_removes_waiting_jobs_but_not_the_running_job(self, driver: Clearable) -> None:
+        skip_unless(driver, Clearable)
         driver.push([partitioned(customer) for customer in (7, 7, 7, 8, 8)])
         running = pop_one(driver)
 
@@ -322,16 +316,14 @@ class RunsPartitionsContract(LinesContract):
         assert driver.settle([Ack(running)]).stale == ()
         assert run_all(driver) == [later.envelope.id]
 
-    def test_inspection_shows_which_job_blocks_a_waiting_job(self, driver: Driver) -> None:
-        if not isinstance(driver, Inspectable):
-            pytest.skip("The driver offers nothing to operators.")
+    def test_inspection_shows_which_job_blocks_a_waiting_job(self, driver: Inspectable) -> None:
+        skip_unless(driver, Inspectable)
         jobs = [partitioned() for _ in range(3)]
         driver.push([*jobs, partitioned(8)])
 
-        last = driver.find(jobs[2].envelope.id)
+        last = existing(driver.find(jobs[2].envelope.id))
         waiting = driver.jobs("default", state=State.WAITING)
 
-        assert last is not None
         assert (last.state, last.line) == (State.WAITING, PlaceInLine(jobs[0].envelope.id, 3))
         assert {job.envelope.id for job in waiting} == set(ids_of(jobs[1:]))
         assert {job.state for job in waiting} == {State.WAITING}
@@ -340,9 +332,8 @@ class RunsPartitionsContract(LinesContract):
         if isinstance(driver, MeasuresQueues):
             assert driver.levels("default", upto=10).sizes == Sizes(ready=2, waiting=2)
 
-    def test_jobs_with_a_duplicate_id_or_key_do_not_join_the_partition(self, driver: Driver) -> None:
-        if not isinstance(driver, HoldsKeys):
-            pytest.skip("The driver holds no unique keys.")
+    def test_jobs_with_a_duplicate_id_or_key_do_not_join_the_partition(self, driver: HoldsKeys) -> None:
+        skip_unless(driver, HoldsKeys)
         key = Key("7" * 64, "invoice:7")
         jobs = [partitioned(ties=Ties(key=key)), partitioned(ties=Ties(key=key)), partitioned()]
 
@@ -353,9 +344,8 @@ class RunsPartitionsContract(LinesContract):
         assert run_all(driver) == [jobs[0].envelope.id, jobs[2].envelope.id]
         assert driver.holder(key.digest) is None
 
-    def test_a_chain_link_joins_its_partition_only_when_it_is_queued(self, driver: Driver) -> None:
-        if not isinstance(driver, RunsChains):
-            pytest.skip("The driver runs no chains.")
+    def test_a_chain_link_joins_its_partition_only_when_it_is_queued(self, driver: RunsChains) -> None:
+        skip_unless(driver, RunsChains)
         chain = new_id()
         links = [partitioned(ties=Ties(chain=chain, link=position)) for position in (1, 2)]
         single = partitioned()
@@ -364,9 +354,8 @@ class RunsPartitionsContract(LinesContract):
 
         assert run_all(driver) == [links[0].envelope.id, single.envelope.id, links[1].envelope.id]
 
-    def test_the_members_of_a_batch_run_in_their_partitions_and_are_counted(self, driver: Driver) -> None:
-        if not isinstance(driver, RunsBatches):
-            pytest.skip("The driver runs no batches.")
+    def test_the_members_of_a_batch_run_in_their_partitions_and_are_counted(self, driver: RunsBatches) -> None:
+        skip_unless(driver, RunsBatches)
         batch = new_id()
         members = [partitioned(ties=Ties(batch=batch)) for _ in range(3)]
         after = Push(envelope(ties=Ties(batch=batch, is_callback=True)))
@@ -407,7 +396,6 @@ class RunsPartitionsContract(LinesContract):
 
         expected: dict[int, list[str]] = defaultdict(list)
         for one in jobs.values():
-            assert one.envelope.partition is not None
-            expected[one.envelope.partition.number].append(one.envelope.id)
+            expected[existing(one.envelope.partition).number].append(one.envelope.id)
         assert ran == expected
         assert set(concurrency) == {1}
