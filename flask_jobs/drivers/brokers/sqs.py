@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import math
 import threading
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from typing import Any, cast
 from urllib.parse import urlsplit
@@ -23,7 +23,7 @@ from .. import Surroundings
 from . import QueueNames, queue_names
 from . import create as create_through
 from .sqs_client import BATCH_SIZE, ERRORS, SqsClient
-from .transport import BrokerMessage, BrokerUnavailable, Transport, decode_losslessly
+from .transport import BrokerMessage, BrokerUnavailable, decode_losslessly
 
 logger = logging.getLogger(__name__)
 
@@ -68,7 +68,7 @@ def _read_endpoint(settings: ConnectionSettings) -> str | None:
     )
 
 
-class Sqs(Transport):
+class Sqs(SqsClient):
     """The SQS transport. It uses boto3's default credentials, and does not create queues.
 
     A long poll cannot be cancelled. It continues in its own thread after `listen` has returned, and its messages are
@@ -82,9 +82,8 @@ class Sqs(Transport):
     def __init__(
         self, names: QueueNames, *, region: str | None = None, endpoint: str | None = None, poll: int = MAX_POLL_SECONDS
     ) -> None:
-        super().__init__()
+        super().__init__(names, region=region, endpoint=endpoint, read_timeout=poll + 10)
         self._poll = poll
-        self._client = SqsClient(names, region=region, endpoint=endpoint, read_timeout=poll + 10)
         self._changed = threading.Condition()
         # Maps each queue being polled to a deadline. If the poll has not returned by then, the queue is considered
         # empty.
@@ -92,22 +91,6 @@ class Sqs(Transport):
         self._arrived: list[BrokerMessage] = []
         self._is_closed = False
         self._held: list[BrokerMessage] = []
-
-    def send(self, messages: Sequence[BrokerMessage]) -> None:
-        """Send the messages in batches."""
-        self._client.send(messages)
-
-    def depth(self, queue: str) -> int:
-        """Return the approximate number of waiting messages."""
-        return self._client.depth(queue)
-
-    def problems(self) -> list[str]:
-        """Report whether SQS is unusable, or a queue is missing."""
-        return self._client.problems()
-
-    def warnings(self, queues: Collection[str]) -> list[str]:
-        """Warn about missing queues, which may belong to a different connection."""
-        return self._client.check_queues(queues)
 
     def receive(self, queues: Sequence[str], limit: int) -> list[BrokerMessage]:
         """Receive messages in batches of ten. Stops early enough to store them within the visibility timeout."""
@@ -120,7 +103,7 @@ class Sqs(Transport):
                     more = self._request(queue, min(BATCH_SIZE, limit - len(found)), seconds=0)
                     found += more
                     # A FIFO group delivers no more messages until the received ones are deleted.
-                    if not more or self._client.is_fifo(queue):
+                    if not more or self.is_fifo(queue):
                         break
             except ERRORS as error:
                 self.outages.of(queue).back_off(error)
@@ -175,7 +158,7 @@ class Sqs(Transport):
         """Delete the messages. A message that cannot be deleted is redelivered and then recognized as a duplicate."""
         for url, entries in _receipts(messages):
             try:
-                self._client.call_batch(self._client.api.delete_message_batch, url, entries)
+                self.call_batch(self.api.delete_message_batch, url, entries)
             except BrokerUnavailable as error:
                 template = "Could not delete stored messages from %s, so SQS will redeliver them: %s"
                 log.write(logger, logging.WARNING, template, url, error)
@@ -197,13 +180,13 @@ class Sqs(Transport):
 
     def close_idle(self) -> None:
         """Close idle HTTP connections. Running requests continue."""
-        self._client.api.close()
+        self.api.close()
 
     def _request(self, queue: str, limit: int, *, seconds: int) -> list[BrokerMessage]:
-        found = self._client.find(queue)
+        found = self.find(queue)
         if found is None:
             return []
-        response = self._client.api.receive_message(
+        response = self.api.receive_message(
             QueueUrl=found.url,
             MaxNumberOfMessages=limit,
             WaitTimeSeconds=seconds,
@@ -218,7 +201,7 @@ class Sqs(Transport):
         with self._changed:
             self._is_closed = False
             for queue in self.outages.due(queues):
-                if not (self._arrived or queue in self._polls or self._client.is_missing(queue)):
+                if not (self._arrived or queue in self._polls or self.is_missing(queue)):
                     start_with_signals_blocked(
                         threading.Thread(
                             target=self._run_poll, args=(queue, seconds), name="flask-jobs-sqs", daemon=True
@@ -248,7 +231,7 @@ class Sqs(Transport):
             for url, receipts in _receipts(messages):
                 entries = [{**receipt, "VisibilityTimeout": seconds} for receipt in receipts]
                 with suppress(ClientError):
-                    self._client.api.change_message_visibility_batch(QueueUrl=url, Entries=entries)
+                    self.api.change_message_visibility_batch(QueueUrl=url, Entries=entries)
 
 
 def _by_priority(queues: Sequence[str], messages: Sequence[BrokerMessage]) -> list[BrokerMessage]:

@@ -27,7 +27,7 @@ from ... import clock
 from ..._internal import log
 from ...errors import ConfigurationError, InvalidArgument
 from . import QueueNames
-from .transport import BrokerMessage, BrokerUnavailable, NotAccepted, NotSent, SendUnconfirmed
+from .transport import BrokerMessage, BrokerUnavailable, NotAccepted, NotSent, SendUnconfirmed, Transport
 
 logger = logging.getLogger(__name__)
 
@@ -59,10 +59,11 @@ class _Queue:
     max_size: int
 
 
-class SqsClient:
-    """A thread-safe wrapper around the boto3 client, which is available as `api`."""
+class SqsClient(Transport):
+    """The thread-safe half of the SQS transport, which sends messages and inspects queues. `api` is boto3's client."""
 
     def __init__(self, names: QueueNames, *, region: str | None, endpoint: str | None, read_timeout: float) -> None:
+        super().__init__()
         self._names = names
         # Disable boto3's retries, because we must know whether a request may have been executed.
         config = Config(retries={"total_max_attempts": 1}, connect_timeout=5, read_timeout=read_timeout)
@@ -124,10 +125,10 @@ class SqsClient:
         except BrokerUnavailable as error:
             if "AccessDenied" not in str(error):
                 return [f"SQS cannot be used: {error}. Check the region and credentials. New jobs bypass the broker."]
-        return self.check_queues({*self._names.names, *self._missing})
+        return self.warnings({*self._names.names, *self._missing})
 
-    def check_queues(self, queues: Collection[str]) -> list[str]:
-        """Describe each queue that is missing or inaccessible."""
+    def warnings(self, queues: Collection[str]) -> list[str]:
+        """Describe each queue that is missing or inaccessible. A missing queue may belong to a different connection."""
         problems = []
         for queue in sorted(queues):
             name = self._names.of(queue)
