@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import json
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from enum import Enum
 from itertools import chain
 from typing import Protocol, TypeVar
 
 from ..driver import history
-from ..driver.envelope import Ack, Counters, Entry, Envelope, ErrorRecord, Event, Fail
-from ..driver.pushes import Role
+from ..driver.envelope import Ack, Counters, Entry, Envelope, ErrorRecord, Event, Fail, Progress
+from ..driver.pushes import Push, Pushed, Role
 from ..driver.stored import StoredBatch
+from ..driver.validation import queue_name
 from ..errors import KeyHeld
 
 RECLAIMED_AT_ONCE = 100
@@ -26,6 +28,12 @@ class Placed(Protocol):
 
 
 R = TypeVar("R", bound=Placed)
+
+
+def check_names(pushes: Iterable[Push]) -> None:
+    """Raise `InvalidArgument` for an invalid queue name. Drivers call this before they store anything."""
+    for queue in {push.envelope.queue for push in pushes}:
+        queue_name(queue)
 
 
 def in_turn(ready: Iterator[R], due: Iterator[R], *, due_first: bool) -> Iterator[R]:
@@ -87,6 +95,22 @@ def storable(error: ErrorRecord) -> ErrorRecord:
     )
 
 
+def dump_progress(progress: Progress) -> str:
+    """Serialize a job's progress for storage."""
+    return json.dumps([progress.done, progress.total, progress.message])
+
+
+def load_progress(text: str | bytes | None) -> Progress | None:
+    """Deserialize a job's progress. Return None if there is none."""
+    if not text:
+        return None
+    try:
+        done, total, message, *_ = json.loads(text)
+    except (ValueError, TypeError):  # corrupt progress must not make the whole job unreadable
+        return None
+    return Progress(done, total, message)
+
+
 def moved_deadline(retry_until: float | None, *, pushed_at: float, now: float) -> float | None:
     """Return the deadline of a retried job. The job gets its original time window again, starting now."""
     return None if retry_until is None else now + (retry_until - pushed_at)
@@ -129,6 +153,15 @@ def counted(batch: StoredBatch, end: End, *, again: bool, now: float) -> StoredB
             return replace(moved, failed=moved.failed + 1, cancelled_at=now if cancels else batch.cancelled_at)
         case End.SKIPPED | End.REMOVED:
             return replace(moved, skipped=moved.skipped + 1)
+
+
+def with_members(batch: StoredBatch, results: Sequence[Pushed], *, assumed: int = 0) -> StoredBatch:
+    """Return a copy of the batch that counts newly pushed members, of which `assumed` already count as pending."""
+    stored = sum(result.stored for result in results) - assumed
+    held = sum(result.holder is not None for result in results)
+    return replace(
+        batch, total=batch.total + stored + held, pending=batch.pending + stored, skipped=batch.skipped + held
+    )
 
 
 def callbacks_due(batch: StoredBatch) -> tuple[Role, ...]:

@@ -1668,7 +1668,7 @@ WHERE flask_jobs_ended.seq <= (
     AND flask_jobs_ended.at < CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION) - :keep;
 
 -- note_progress: stores the progress of a running job.
--- [SettlementWriter._update_progress]
+-- [_LeaseStatements.update_progress]
 --   :progress_now  JSON: the progress
 --   :row_seq       number of the row
 --   :holder        token of the pop that reserved the job
@@ -1679,7 +1679,7 @@ WHERE flask_jobs.seq = :row_seq::BIGINT
     AND flask_jobs.state = 2;
 
 -- give_back_key: takes the unique key from a running job.
--- [SettlementWriter._give_back_key]
+-- [_LeaseStatements.give_back_key]
 --   :row_seq  number of the row
 --   :holder   token of the pop that reserved the job
 UPDATE flask_jobs
@@ -1689,7 +1689,7 @@ WHERE flask_jobs.seq = :row_seq::BIGINT
     AND flask_jobs.state = 2;
 
 -- renew: extends a lease that is not over.
--- [Leases._renew]
+-- [_LeaseStatements.renew]
 --   :seconds  seconds from now
 --   :row_seq  number of the row
 --   :holder   token of the pop that reserved the job
@@ -1701,7 +1701,7 @@ WHERE flask_jobs.seq = :row_seq::BIGINT
     AND flask_jobs.at > CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION);
 
 -- recover: finds the jobs that a pop still holds.
--- [Leases._held_by]
+-- [_LeaseStatements.held_by]
 --   :holder  token of the pop that reserved the job
 SELECT flask_jobs.seq, flask_jobs.id, flask_jobs.queue
 FROM flask_jobs
@@ -1710,7 +1710,7 @@ WHERE flask_jobs.state = 2
 ORDER BY flask_jobs.at, flask_jobs.seq;
 
 -- recover: puts a job back at the head of its queue, without the attempt.
--- [Leases._recover]
+-- [_LeaseStatements.recover]
 --   :head     position before all ready jobs of the queue
 --   :row_seq  number of the row
 UPDATE flask_jobs
@@ -1718,7 +1718,7 @@ SET state=0, at=:head, token=NULL, progress=NULL, attempts=(flask_jobs.attempts 
 WHERE flask_jobs.seq = :row_seq::BIGINT;
 
 -- held: reads the jobs that a pop still holds.
--- [Leases._find_held]
+-- [_LeaseStatements.find_held]
 --   :holder  token of the pop that reserved the job
 SELECT flask_jobs.seq, flask_jobs.state, flask_jobs.at, flask_jobs.alone, flask_jobs.progress, flask_jobs.id,
     flask_jobs.name, flask_jobs.queue, flask_jobs.attempts, flask_jobs.errors, flask_jobs.releases,

@@ -599,7 +599,7 @@ WHERE flask_jobs_ended.seq <= (
     AND flask_jobs_ended.at < (julianday('now') - 2440587.5) * 86400.0 - :keep;
 
 -- note_progress: stores the progress of a running job.
--- [SettlementWriter._update_progress]
+-- [_LeaseStatements.update_progress]
 --   :progress_now  JSON: the progress
 --   :row_seq       number of the row
 --   :holder        token of the pop that reserved the job
@@ -610,7 +610,7 @@ WHERE flask_jobs.seq = :row_seq
     AND flask_jobs.state = 2;
 
 -- give_back_key: takes the unique key from a running job.
--- [SettlementWriter._give_back_key]
+-- [_LeaseStatements.give_back_key]
 --   :row_seq  number of the row
 --   :holder   token of the pop that reserved the job
 UPDATE flask_jobs
@@ -620,7 +620,7 @@ WHERE flask_jobs.seq = :row_seq
     AND flask_jobs.state = 2;
 
 -- renew: extends a lease that is not over.
--- [Leases._renew]
+-- [_LeaseStatements.renew]
 --   :seconds  seconds from now
 --   :row_seq  number of the row
 --   :holder   token of the pop that reserved the job
@@ -632,7 +632,7 @@ WHERE flask_jobs.seq = :row_seq
     AND flask_jobs.at > (julianday('now') - 2440587.5) * 86400.0;
 
 -- recover: finds the jobs that a pop still holds.
--- [Leases._held_by]
+-- [_LeaseStatements.held_by]
 --   :holder  token of the pop that reserved the job
 SELECT flask_jobs.seq, flask_jobs.id, flask_jobs.queue
 FROM flask_jobs
@@ -641,7 +641,7 @@ WHERE flask_jobs.state = 2
 ORDER BY flask_jobs.at, flask_jobs.seq;
 
 -- recover: puts a job back at the head of its queue, without the attempt.
--- [Leases._recover]
+-- [_LeaseStatements.recover]
 --   :head     position before all ready jobs of the queue
 --   :row_seq  number of the row
 UPDATE flask_jobs
@@ -649,7 +649,7 @@ SET state=0, at=:head, token=NULL, progress=NULL, attempts=(flask_jobs.attempts 
 WHERE flask_jobs.seq = :row_seq;
 
 -- held: reads the jobs that a pop still holds.
--- [Leases._find_held]
+-- [_LeaseStatements.find_held]
 --   :holder  token of the pop that reserved the job
 SELECT flask_jobs.seq, flask_jobs.state, flask_jobs.at, flask_jobs.alone, flask_jobs.progress, flask_jobs.id,
     flask_jobs.name, flask_jobs.queue, flask_jobs.attempts, flask_jobs.errors, flask_jobs.releases,

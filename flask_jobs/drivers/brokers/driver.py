@@ -26,6 +26,7 @@ from ...driver.validation import queue_name
 from ...errors import ConnectionLost, SchemaMissing, Stored, StoreError, StoreRefused
 from ...registry.consumers import Message
 from .. import Consumer
+from ..transitions import check_names
 from .message import id_of, pack, unpack, unreadable
 from .outage import track_outages
 from .prefetch import MAX_CHUNK_SIZE, Prefetcher
@@ -100,8 +101,7 @@ class BrokerDriver(StoreDriver):
 
     def push(self, pushes: Sequence[Push]) -> list[Pushed]:
         """Send the jobs to the broker if it is available and every job is eligible. Otherwise, store them directly."""
-        for push in pushes:
-            queue_name(push.envelope.queue)
+        check_names(pushes)
         if not pushes or self._sending.is_backing_off or not all(map(self._is_eligible, pushes)):
             return super().push(pushes)
         messages = [pack(push) for push in pushes]

@@ -11,9 +11,9 @@ import sqlalchemy as sa
 from ...driver.envelope import Followed
 from ...driver.pushes import BatchPush, Push, Pushed, Role
 from ...driver.stored import StoredBatch
-from ..transitions import End, callbacks_due, counted
+from ..transitions import End, callbacks_due, counted, with_members
 from .chains import JobEnd, PlannedJobs
-from .push import JobInserter, UniqueKeys
+from .push import JobInserter
 from .schema import batches
 from .servers.charsets import Charsets
 from .statements import Compiler, Transaction, constant, limited, parameter, update_columns
@@ -34,20 +34,19 @@ class Batches:
     def __init__(self, compile_: Compiler, inserter: JobInserter, planned: PlannedJobs) -> None:
         self._inserter = inserter
         self._planned = planned
-        self._keys: UniqueKeys = inserter.keys
         self._charsets = Charsets(compile_)
         self._statements = _BatchStatements(compile_)
 
-    def push(self, transaction: Transaction, batch: BatchPush) -> list[Pushed] | None:
-        """Store the batch and push its members. If its id already exists, change nothing and return None."""
+    def push(self, transaction: Transaction, batch: BatchPush) -> list[Pushed]:
+        """Store the batch and push its members. If its id already exists, change nothing."""
         row = {
             "batch": batch.id,
             "name": self._charsets.encodable(transaction, batch.name),
             "allows": batch.allow_failures,
             "size": len(batch.members),
         }
-        if not self._keys.insert(transaction, self._statements.insert, row):
-            return None
+        if not self._inserter.keys.insert(transaction, self._statements.insert, row):
+            return [Pushed(push.envelope.id, stored=False) for push in batch.members]
         self._planned.keep(transaction, batch.id, [(role, 0, push) for role, push in batch.callbacks.items()])
         results = self._inserter.store(transaction, batch.members)
         # Recount only if necessary, because reading the batch's row makes serializable transactions abort each other.
@@ -114,16 +113,8 @@ class Batches:
         if found is None or found[0].finished_at is not None:
             return False
         batch, now = found
-        stored = sum(result.stored for result in results) - assumed
-        held = [result.id for result in results if result.holder is not None]
-        self._inserter.mark_ids_used(transaction, held)
-        after = replace(
-            batch,
-            total=batch.total + stored + len(held),
-            pending=batch.pending + stored,
-            skipped=batch.skipped + len(held),
-        )
-        self._update(transaction, batch, after, now)
+        self._inserter.mark_ids_used(transaction, [result.id for result in results if result.holder is not None])
+        self._update(transaction, batch, with_members(batch, results, assumed=assumed), now)
         return True
 
     def _lock(self, transaction: Transaction, batch_id: str) -> tuple[StoredBatch, float] | None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property
@@ -13,37 +13,19 @@ import sqlalchemy as sa
 
 from ... import clock as clocks
 from ..._internal.threads import start_with_signals_blocked
-from ...driver import (
-    PORTION,
-    CancelsWithin,
-    KeepsLocks,
-    KeepsTables,
-    Renewable,
-    TracksProgress,
-)
-from ...driver.envelope import (
-    Exchange,
-    Line,
-    Partition,
-    Popped,
-    Progress,
-    Release,
-    Reservation,
-    Room,
-    Settled,
-    Settlement,
-    is_line_number,
-)
+from ...driver import PORTION, CancelsWithin, KeepsLocks, KeepsTables
+from ...driver.envelope import Exchange, Line, Partition, Popped, Release, Room, Settled, Settlement, is_line_number
 from ...driver.pushes import Package, Push, Pushed, pushes_in
 from ...driver.stored import StoredJob
-from ...driver.validation import checked_queues
+from ...driver.validation import checked_queues, seconds
 from ...errors import JobsError, StoreRefused
+from ..transitions import check_names
 from .admin import AdminQueries
 from .failed import FailedJobs
 from .notes import Notes
 from .partitions import Partitions
 from .pop import JobReserver, QueueSummary
-from .push import JobInserter, check_names, have_ties
+from .push import JobInserter, have_ties
 from .receipts import EndedJobs
 from .schema import create_sql, partitions, paused
 from .servers.dialect import Dialect, Watch
@@ -76,16 +58,7 @@ PAUSE_FACTOR = 50
 """The pause after a scan is at least this multiple of the scan's duration."""
 
 
-class TableDriver(
-    WorkflowOperations,
-    AdminQueries,
-    FailedJobs,
-    Notes,
-    Renewable,
-    TracksProgress,
-    KeepsLocks,
-    KeepsTables,
-):
+class TableDriver(Leases, WorkflowOperations, AdminQueries, FailedJobs, Notes, KeepsLocks, KeepsTables):
     """Stores jobs in tables, using its own engine (see `open_engine` and `engine_beside`).
 
     Unlike `DatabaseDriver`, it cannot push or cancel jobs in the app's transactions.
@@ -109,15 +82,9 @@ class TableDriver(
         app_engine: sa.Engine | None = None,
         owns_engine: bool = True,
     ) -> None:
-        super().__init__(
-            engine,
-            retry_after=retry_after,
-            remember_ids=remember_ids,
-            clock=clock,
-            wal=wal,
-            notify=notify,
-            owns_engine=owns_engine,
-        )
+        super().__init__(engine, clock=clock, wal=wal, notify=notify, owns_engine=owns_engine)
+        self.retry_after = seconds(retry_after, what="retry_after")
+        self.remember_ids = seconds(remember_ids, what="remember_ids")
         self.keep_failed = keep_failed
         self.ended_jobs = EndedJobs(self.compile, remember_ids=self.remember_ids, retry_after=self.retry_after)
         parts = _PARTS[type(self.dialect)]
@@ -127,7 +94,6 @@ class TableDriver(
         self.workflows = Workflows(self.compile, self._inserter, self.partitions)
         self._reserver = parts.reserver(self.compile, retry_after=self.retry_after)
         self.settlement_writer = parts.settlement_writer(self.compile, self.ended_jobs, self.notifier, self.workflows)
-        self._leases = Leases(self.compile, self.notifier, retry_after=self.retry_after)
         self._snapshots = None if parts.snapshots is None else parts.snapshots(self)
         self._single_round_trip = None
         if parts.single_round_trip is not None:
@@ -190,37 +156,6 @@ class TableDriver(
         self._was_empty = not popped.reservations
         return Exchange(settled, popped)
 
-    @retry_on_conflict
-    def give_back_key(self, reservation: Reservation) -> bool:
-        """Release the unique key of a running job. Return False if the reservation is stale."""
-        with self.writing() as transaction:
-            return self.settlement_writer.give_back_key(transaction, reservation)
-
-    @retry_on_conflict
-    def recover(self, token: str, keep: Collection[str] = ()) -> int:
-        """Move the jobs still reserved under `token` to the head of their queues, without counting the attempt."""
-        with self.writing() as transaction:
-            return self._leases.recover(transaction, token, keep)
-
-    def held(self, token: str) -> list[Reservation]:
-        """Return the jobs still reserved under `token`, in the order they were popped or last renewed."""
-        with self.reading() as transaction:
-            return self._leases.held(transaction, token, self.current_time(transaction))
-
-    @retry_on_conflict
-    def renew(self, reservations: Sequence[Reservation]) -> list[Reservation]:
-        """Extend unexpired leases to `retry_after` from now, and return the reservations that were lost."""
-        if not reservations:
-            return []
-        with self.writing() as transaction:
-            return self._leases.renew(transaction, reservations)
-
-    @retry_on_conflict
-    def note_progress(self, reservation: Reservation, progress: Progress) -> bool:
-        """Store the latest progress of the job. Return False if the reservation is stale."""
-        with self.writing() as transaction:
-            return self.settlement_writer.note_progress(transaction, reservation, progress)
-
     def wait(self, queues: Sequence[str], *, timeout: float, stopping: Callable[[], bool]) -> None:
         """Block until the queues have work or `timeout` seconds pass. Return early if `stopping()` becomes true."""
         names = checked_queues(queues)
@@ -249,7 +184,7 @@ class TableDriver(
             watch, self._watch = self._watch, None
         if watch is not None:
             watch.close()
-        super().close()
+        self.close_idle()
 
     def _exchange(
         self, settlements: Sequence[Settlement], queues: Sequence[str], token: str, room: Room

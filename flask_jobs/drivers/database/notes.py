@@ -17,8 +17,9 @@ from ...driver.envelope import instant
 from ...driver.notes import Note, ScheduleStep
 from ...driver.pushes import Pushed
 from ...driver.stored import StoredNote
+from ..transitions import check_names
 from .base import DatabaseBase
-from .push import JobInserter, check_names
+from .push import JobInserter
 from .schema import notes as table
 from .servers.errors import retry_on_conflict
 from .statements import Compiler, OwnTransaction, chunked, constant, limited, padded, parameter, placeholders

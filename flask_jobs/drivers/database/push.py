@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from functools import cache
 from typing import Any
@@ -13,7 +13,6 @@ import sqlalchemy as sa
 from ...driver import PORTION
 from ...driver.envelope import After, Envelope, Key, Ties
 from ...driver.pushes import Push, Pushed
-from ...driver.validation import queue_name
 from .base import DatabaseBase
 from .receipts import EndedJobs
 from .rows import dump_ties
@@ -145,7 +144,9 @@ class JobInserter:
         stored = transaction.run_many(insert, rows) if len(rows) > 1 else transaction.run(insert, rows[0])
         if stored == len(rows):
             return [Pushed(push.envelope.id) for push in pushes]
-        return self._results(transaction, pushes, push_token)
+        ids = dict.fromkeys(push.envelope.id for push in pushes)
+        skipped = {id_ for id_ in ids if not transaction.rows(self._stored_by, {"id": id_, "push": push_token})}
+        return results_of(pushes, skipped)
 
     def store_single(self, transaction: Transaction, row: Parameters) -> Pushed:
         """Store one job with ties. If another job holds its unique key, the result identifies that job."""
@@ -189,22 +190,16 @@ class JobInserter:
         )
         return {queue: read(self._head, {"queue": queue})[0][0] for queue in queues}
 
-    def _results(self, transaction: Transaction, pushes: Sequence[Push], push_token: str) -> list[Pushed]:
-        results: dict[str, bool] = {}
-        pushed: list[Pushed] = []
-        for push in pushes:
-            id_ = push.envelope.id
-            repeated = id_ in results
-            if not repeated:
-                results[id_] = bool(transaction.rows(self._stored_by, {"id": id_, "push": push_token}))
-            pushed.append(Pushed(id_, stored=results[id_] and not repeated))
-        return pushed
 
-
-def check_names(pushes: Sequence[Push]) -> None:
-    """Raise `InvalidArgument` for an invalid queue name, before any statement is sent."""
-    for queue in {push.envelope.queue for push in pushes}:
-        queue_name(queue)
+def results_of(pushes: Sequence[Push], skipped: Collection[str]) -> list[Pushed]:
+    """Return the result of each push, given the ids that the insert skipped. A repeated id is stored only once."""
+    results: list[Pushed] = []
+    seen = set(skipped)
+    for push in pushes:
+        id_ = push.envelope.id
+        results.append(Pushed(id_, id_ not in seen))
+        seen.add(id_)
+    return results
 
 
 def select_head() -> sa.Select[Any]:

@@ -22,7 +22,6 @@ from ...driver.envelope import (
     Key,
     Line,
     Partition,
-    Progress,
     Reservation,
     Ties,
     When,
@@ -30,6 +29,7 @@ from ...driver.envelope import (
 )
 from ...driver.pushes import Push
 from ...driver.stored import FailedJob, State, StoredJob
+from ..transitions import load_progress
 from .schema import COUNTERS, DELAYED, RESERVED, WAITING, failed, jobs
 
 logger = logging.getLogger(__name__)
@@ -98,7 +98,7 @@ class JobRow(NamedTuple):
             leased_until=self.at if self.state == RESERVED else None,
             retry_until=self.retry_until,
             history=history.load(self.history),
-            progress=_load_progress(self.progress),
+            progress=load_progress(self.progress),
         )
 
     def _visible_state(self, now: float) -> State:
@@ -202,21 +202,6 @@ def history_after(reservation: Reservation, entry: Entry | None) -> str | None:
     """Return the serialized history with `entry` appended."""
     entries = () if entry is None else (entry,)
     return history.dump(history.extended(reservation.history, *entries))
-
-
-def dump_progress(progress: Progress) -> str:
-    """Serialize a job's progress for storage."""
-    return json.dumps([progress.done, progress.total, progress.message])
-
-
-def _load_progress(text: str | None) -> Progress | None:
-    if text is None:
-        return None
-    try:
-        done, total, message, *_ = json.loads(text)
-    except (ValueError, TypeError):  # corrupt progress must not make the whole row unreadable
-        return None
-    return Progress(done, total, message)
 
 
 def dump_ties(ties: Ties) -> str:

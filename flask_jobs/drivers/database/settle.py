@@ -12,16 +12,20 @@ from typing import Any
 
 import sqlalchemy as sa
 
+from ...driver import Renewable, TracksProgress
 from ...driver.envelope import Ack, Fail, Hook, Progress, Release, Reservation, Settled, Settlement
+from ..transitions import dump_progress
+from .base import DatabaseBase
 from .chains import JobEnd
 from .notifier import QueueNotifier
 from .pop import LEASE_STEP, OF_ROW, requeue_jobs
 from .push import digest_of, select_head
 from .rate_limits import RateLimits
 from .receipts import IS_LIVE, EndedJobs, RowLocks, all_live, receipt_parameters, row_number
-from .rows import JOB_COLUMNS, counter_parameters, dump_progress, error_parameters, history_after, job_row
+from .rows import JOB_COLUMNS, counter_parameters, error_parameters, history_after, job_row
 from .schema import COUNTERS, DELAYED, READY, RESERVED, failed, jobs
 from .servers.charsets import Charsets
+from .servers.errors import retry_on_conflict
 from .statements import (
     Compiler,
     OwnTransaction,
@@ -37,7 +41,7 @@ from .workflows import Workflows
 
 
 class SettlementWriter:
-    """Applies settlements and other changes that require a live reservation."""
+    """Applies the settlements of live reservations."""
 
     def __init__(
         self, compile_: Compiler, ended_jobs: EndedJobs, notifier: QueueNotifier, workflows: Workflows
@@ -57,10 +61,6 @@ class SettlementWriter:
         self._remove = compile_(sa.delete(jobs).where(*IS_LIVE))
         self._put_back = compile_(_put_back(compile_))
         self._record = compile_(_record(compile_))
-        self._update_progress = compile_(update_columns(jobs, "progress").where(*IS_LIVE))
-        self._give_back_key = compile_(
-            sa.update(jobs).where(*IS_LIVE).values(unique_key=sa.null(), key_until=sa.null())
-        )
 
     @cached_property
     def _bookings(self) -> RateLimits:
@@ -114,15 +114,6 @@ class SettlementWriter:
             return Settled((*stale_acks, *stale), tuple(followed))
 
         return settled
-
-    def note_progress(self, transaction: OwnTransaction, reservation: Reservation, progress: Progress) -> bool:
-        """Store the progress of the job. Return False if the reservation is stale."""
-        parameters = {**receipt_parameters(reservation), "progress_now": dump_progress(progress)}
-        return transaction.run(self._update_progress, parameters) == 1
-
-    def give_back_key(self, transaction: OwnTransaction, reservation: Reservation) -> bool:
-        """Release the unique key of the running job. Return False if the reservation is stale."""
-        return transaction.run(self._give_back_key, receipt_parameters(reservation)) == 1
 
     def _ack(self, transaction: OwnTransaction, rows: Mapping[str, Sequence[int]]) -> list[Callable[[], int]]:
         """Acknowledge the jobs in `rows` that are still reserved. Return callables that report the row counts."""
@@ -231,51 +222,80 @@ def _record(compile_: Compiler) -> sa.Insert:
     return sa.insert(failed).from_select(list(written), sa.select(*written.values()).where(*IS_LIVE))
 
 
-class Leases:
-    """Renews leases, and returns reserved jobs to their queues."""
+class Leases(DatabaseBase, Renewable, TracksProgress):
+    """Renews leases, updates running jobs, and returns reserved jobs to their queues."""
 
-    def __init__(self, compile_: Compiler, notifier: QueueNotifier, *, retry_after: float) -> None:
-        self._notifier = notifier
-        self._retry_after = retry_after
-        self._row_locks = RowLocks(compile_)
+    @retry_on_conflict
+    def renew(self, reservations: Sequence[Reservation]) -> list[Reservation]:
+        """Extend unexpired leases to `retry_after` from now, and return the reservations that were lost."""
+        if not reservations:
+            return []
+        statements = self._lease_statements
+        with self.writing() as transaction:
+            if len(reservations) > 1:
+                statements.row_locks.lock_in_order(transaction, [row_number(one) for one in reservations])
+            renewed = [
+                transaction.run_later(
+                    statements.renew, {**receipt_parameters(one), "seconds": self.retry_after + index * LEASE_STEP}
+                )
+                for index, one in enumerate(reservations)
+            ]
+            return [one for one, row_count in zip(reservations, renewed, strict=True) if not row_count()]
+
+    @retry_on_conflict
+    def recover(self, token: str, keep: Collection[str] = ()) -> int:
+        """Move the jobs still reserved under `token` to the head of their queues, without counting the attempt."""
+        statements = self._lease_statements
+        with self.writing() as transaction:
+            found = transaction.rows(statements.held_by, {"holder": token})
+            to_free = [(seq, queue) for seq, job_id, queue in found if job_id not in keep]
+            # The rows in `keep` are not locked, because another thread may be settling them.
+            held = statements.row_locks.lock_live(transaction, token, [seq for seq, _ in to_free])
+            lost = [(seq, queue) for seq, queue in to_free if seq in held]
+            # Iterate in reverse, because each job is inserted at the head of its queue.
+            for seq, queue in reversed(lost):
+                head = transaction.rows(statements.head, {"queue": queue})[0][0]
+                transaction.run(statements.recover, {"row_seq": seq, "head": head})
+            self.notifier.wake_after_commit(transaction, {queue for _, queue in lost})
+            return len(lost)
+
+    def held(self, token: str) -> list[Reservation]:
+        """Return the jobs still reserved under `token`, in the order they were popped or last renewed."""
+        with self.reading() as transaction:
+            now = self.current_time(transaction)
+            rows = transaction.rows(self._lease_statements.find_held, {"holder": token})
+            return [job_row(row).held_reservation(token, now) for row in rows]
+
+    @retry_on_conflict
+    def note_progress(self, reservation: Reservation, progress: Progress) -> bool:
+        """Store the latest progress of the job. Return False if the reservation is stale."""
+        row = {**receipt_parameters(reservation), "progress_now": dump_progress(progress)}
+        with self.writing() as transaction:
+            return transaction.run(self._lease_statements.update_progress, row) == 1
+
+    @retry_on_conflict
+    def give_back_key(self, reservation: Reservation) -> bool:
+        """Release the unique key of a running job. Return False if the reservation is stale."""
+        with self.writing() as transaction:
+            return transaction.run(self._lease_statements.give_back_key, receipt_parameters(reservation)) == 1
+
+    @cached_property
+    def _lease_statements(self) -> _LeaseStatements:
+        return _LeaseStatements(self.compile)
+
+
+class _LeaseStatements:
+    def __init__(self, compile_: Compiler) -> None:
         lease = compile_.now + parameter("seconds", sa.Double)
-        self._renew = compile_(sa.update(jobs).where(*IS_LIVE, jobs.c.at > compile_.now).values(at=lease))
-        self._held_by = compile_(_held_by(jobs.c.seq, jobs.c.id, jobs.c.queue))
-        self._find_held = compile_(_held_by(*JOB_COLUMNS))
         recover = requeue_jobs(READY, parameter("head", sa.Double)).where(OF_ROW)
-        self._recover = compile_(recover.values(attempts=jobs.c.attempts - constant(1)))
-        self._head = compile_(select_head())
-
-    def renew(self, transaction: OwnTransaction, reservations: Sequence[Reservation]) -> list[Reservation]:
-        """Extend unexpired leases, and return the reservations that were lost."""
-        if len(reservations) > 1:
-            self._row_locks.lock_in_order(transaction, [row_number(reservation) for reservation in reservations])
-        renewed = [
-            transaction.run_later(
-                self._renew, {**receipt_parameters(reservation), "seconds": self._retry_after + index * LEASE_STEP}
-            )
-            for index, reservation in enumerate(reservations)
-        ]
-        return [one for one, row_count in zip(reservations, renewed, strict=True) if not row_count()]
-
-    def recover(self, transaction: OwnTransaction, token: str, keep: Collection[str]) -> int:
-        """Move the jobs reserved under `token`, except `keep`, to the head of their queues, preserving their order."""
-        found = transaction.rows(self._held_by, {"holder": token})
-        to_free = [(seq, queue) for seq, job_id, queue in found if job_id not in keep]
-        # The rows in `keep` are not locked, because another thread may be settling them.
-        held = self._row_locks.lock_live(transaction, token, [seq for seq, _ in to_free])
-        lost = [(seq, queue) for seq, queue in to_free if seq in held]
-        # Iterate in reverse, because each job is inserted at the head of its queue.
-        for seq, queue in reversed(lost):
-            head = transaction.rows(self._head, {"queue": queue})[0][0]
-            transaction.run(self._recover, {"row_seq": seq, "head": head})
-        self._notifier.wake_after_commit(transaction, {queue for _, queue in lost})
-        return len(lost)
-
-    def held(self, transaction: OwnTransaction, token: str, now: float) -> list[Reservation]:
-        """Return the reservations held under `token`, in the order they were popped or last renewed."""
-        rows = map(job_row, transaction.rows(self._find_held, {"holder": token}))
-        return [row.held_reservation(token, now) for row in rows]
+        self.row_locks = RowLocks(compile_)
+        self.renew = compile_(sa.update(jobs).where(*IS_LIVE, jobs.c.at > compile_.now).values(at=lease))
+        self.held_by = compile_(_held_by(jobs.c.seq, jobs.c.id, jobs.c.queue))
+        self.find_held = compile_(_held_by(*JOB_COLUMNS))
+        self.recover = compile_(recover.values(attempts=jobs.c.attempts - constant(1)))
+        self.head = compile_(select_head())
+        self.update_progress = compile_(update_columns(jobs, "progress").where(*IS_LIVE))
+        self.give_back_key = compile_(sa.update(jobs).where(*IS_LIVE).values(unique_key=sa.null(), key_until=sa.null()))
 
 
 def _held_by(*columns: sa.Column[Any]) -> sa.Select[Any]:

@@ -10,12 +10,12 @@ from ...driver.envelope import Followed, Line, Partition
 from ...driver.pushes import BatchPush, ChainPush, Package, Push, Pushed, pushes_in
 from ...driver.stored import StoredBatch, StoredChain, StoredLine
 from ...driver.validation import queue_name, seconds
-from ..transitions import End
+from ..transitions import End, check_names
 from .base import DatabaseBase
 from .batches import Batches
 from .chains import Chains, JobEnd, PlannedJobs
 from .partitions import Partitions
-from .push import JobInserter, UniqueKeys, check_names
+from .push import JobInserter, UniqueKeys
 from .schema import partitions
 from .servers.errors import retry_on_conflict
 from .statements import Compiler, Transaction
@@ -54,8 +54,7 @@ class WorkflowOperations(DatabaseBase, HoldsKeys, RunsChains, RunsBatches, RunsP
         check_names(pushes_in(batch))
         self.require_partitions([batch])
         with self.writing() as transaction:
-            results = self.workflows.batches.push(transaction, batch)
-        return not_stored(batch.members) if results is None else results
+            return self.workflows.batches.push(transaction, batch)
 
     @retry_on_conflict
     def add_to_batch(self, batch_id: str, members: Sequence[Push], *, by: str | None = None) -> list[Pushed] | None:
@@ -133,9 +132,8 @@ class Workflows:
             match group:
                 case ChainPush():
                     results.append(self.chains.push(transaction, group))
-                case BatchPush(members=members):
-                    pushed = self.batches.push(transaction, group)
-                    results += not_stored(members) if pushed is None else pushed
+                case BatchPush():
+                    results += self.batches.push(transaction, group)
                 case _:
                     results += self._inserter.store(transaction, group)
         return results
@@ -153,32 +151,21 @@ class Workflows:
                 links.append((ended.ties.chain, ended))
             if ended.ties.batch is not None:
                 members[ended.ties.batch].append(ended)
-            if ended.ties.partition is not None:
-                self._leave_partition(transaction, ended.ties.partition, ended.end)
-            elif (line := ended.ties.line) is not None:
-                transaction.partitions[line.number] = line.queue
+            if ended.ties.partition is not None and ended.end is End.REMOVED:
+                self._partitions.job_removed(transaction, ended.ties.partition)
+            elif (group := ended.ties.partition or ended.ties.line) is not None:
+                transaction.partitions[group.number] = group.queue
         found = [self.chains.handle_end(transaction, *link) for link in sorted(links, key=lambda link: link[0])]
         followed = [one for one in found if one is not None]
         for batch_id in sorted(members):
             followed += self.batches.handle_ends(transaction, batch_id, members[batch_id])
         return followed
 
-    def _leave_partition(self, transaction: Transaction, partition: Partition, end: End) -> None:
-        if end is End.REMOVED:
-            self._partitions.job_removed(transaction, partition)
-        else:
-            transaction.partitions[partition.number] = partition.queue
-
 
 def partitions_of(packages: Sequence[Package]) -> list[Partition | Line]:
     """Return the partitions and lines of these jobs."""
     pushes = [push for package in packages for push in pushes_in(package) if push.envelope.ties is not None]
     return [group for push in pushes if (group := push.envelope.partition_or_line) is not None]
-
-
-def not_stored(pushes: Sequence[Push]) -> list[Pushed]:
-    """Return a `Pushed` result with `stored=False` for each push."""
-    return [Pushed(push.envelope.id, stored=False) for push in pushes]
 
 
 def _pushed_now(packages: Sequence[Package]) -> list[Push]:

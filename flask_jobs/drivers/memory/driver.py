@@ -27,7 +27,7 @@ from ...driver.operator_capabilities import MeasuresQueues, Promotable, Remember
 from ...driver.pushes import Push, Pushed
 from ...driver.stored import Levels, Sizes, State, StoredJob
 from ...driver.validation import queue_name, seconds
-from ..transitions import RECLAIMED_AT_ONCE, End, in_turn, storable, taken_in
+from ..transitions import RECLAIMED_AT_ONCE, End, check_names, in_turn, storable, taken_in
 from .failed import FailedJobs
 from .notes import Notes
 from .storage import FailedRecord, JobRecord
@@ -160,8 +160,7 @@ class MemoryDriver(MemoryAdminQueries, FailedJobs, Notes, Renewable, TracksProgr
 
     def push(self, pushes: Sequence[Push]) -> list[Pushed]:
         """Store the jobs, skipping duplicate ids."""
-        for push in pushes:
-            queue_name(push.envelope.queue)
+        check_names(pushes)
         with self.lock:
             fronts = {push.envelope.queue: self.front(push.envelope.queue) for push in pushes if push.front}
             return [self.store_push(push, fronts.get(push.envelope.queue)) for push in pushes]

@@ -11,7 +11,7 @@ from ...driver.envelope import instant
 from ...driver.notes import Note, ScheduleStep
 from ...driver.pushes import Pushed
 from ...driver.stored import StoredNote
-from ...driver.validation import queue_name
+from ..transitions import check_names
 from .storage import MemoryBase
 
 
@@ -57,9 +57,7 @@ class Notes(MemoryBase, KeepsSchedules):
 
     def advance(self, steps: Sequence[ScheduleStep]) -> list[Pushed | bool]:
         """Apply each schedule step, unless its note has changed since it was read."""
-        for step in steps:
-            if step.push is not None:
-                queue_name(step.push.envelope.queue)
+        check_names(step.push for step in steps if step.push is not None)
         with self.lock:
             return [self._advance(step) for step in steps]
 

@@ -7,10 +7,9 @@ from dataclasses import dataclass, replace
 
 from ...driver import PORTION, HoldsKeys, RunsBatches, RunsChains, validation
 from ...driver.envelope import Envelope, Followed, Ties
-from ...driver.pushes import BatchPush, ChainPush, Push, Pushed, Role
+from ...driver.pushes import BatchPush, ChainPush, Push, Pushed, Role, pushes_in
 from ...driver.stored import StoredBatch, StoredChain
-from ...driver.validation import queue_name
-from ..transitions import End, callbacks_due, counted, has_failed_before
+from ..transitions import End, callbacks_due, check_names, counted, has_failed_before, with_members
 from .storage import JobRecord, MemoryBase
 
 
@@ -59,8 +58,7 @@ class Workflows(MemoryBase, HoldsKeys, RunsChains, RunsBatches):
 
     def push_chain(self, chain: ChainPush) -> Pushed:
         """Store the chain and push its first link."""
-        for push in _all(chain.links, chain.catch):
-            queue_name(push.envelope.queue)
+        check_names(pushes_in(chain))
         with self.lock:
             first = chain.links[0]
             result = self.store_push(first)
@@ -76,8 +74,7 @@ class Workflows(MemoryBase, HoldsKeys, RunsChains, RunsBatches):
 
     def push_batch(self, batch: BatchPush) -> list[Pushed]:
         """Store the batch and push its members."""
-        for push in _all(batch.members, *batch.callbacks.values()):
-            queue_name(push.envelope.queue)
+        check_names(pushes_in(batch))
         with self.lock:
             if batch.id in self._batches:
                 return [Pushed(push.envelope.id, stored=False) for push in batch.members]
@@ -89,8 +86,7 @@ class Workflows(MemoryBase, HoldsKeys, RunsChains, RunsBatches):
 
     def add_to_batch(self, batch_id: str, members: Sequence[Push], *, by: str | None = None) -> list[Pushed] | None:
         """Add members to the batch, unless it has finished."""
-        for push in members:
-            queue_name(push.envelope.queue)
+        check_names(members)
         with self.lock:
             batch = self._batches.get(batch_id)
             if batch is None or batch.stored.finished_at is not None:
@@ -208,17 +204,10 @@ class Workflows(MemoryBase, HoldsKeys, RunsChains, RunsBatches):
 
     def _add_members(self, batch_id: str, members: Sequence[Push]) -> list[Pushed]:
         results = [self.store_push(push) for push in members]
-        stored = sum(result.stored for result in results)
-        held = sum(result.holder is not None for result in results)
         # Remember the ids of skipped members, so that each is counted once.
         self.ended |= {result.id: self.now() + self.remember_ids for result in results if result.holder is not None}
         batch = self._batches[batch_id]
-        batch.stored = replace(
-            batch.stored,
-            total=batch.stored.total + stored + held,
-            pending=batch.stored.pending + stored,
-            skipped=batch.stored.skipped + held,
-        )
+        batch.stored = with_members(batch.stored, results)
         return results
 
     def _push_callbacks(self, batch_id: str) -> list[Followed]:
@@ -239,8 +228,3 @@ class Workflows(MemoryBase, HoldsKeys, RunsChains, RunsBatches):
 def _is_prunable(batch: StoredBatch, latest: float) -> bool:
     has_finished = batch.finished_at is not None and batch.finished_at <= latest
     return has_finished and not batch.callbacks and not batch.failed
-
-
-def _all(pushes: Sequence[Push], *others: Push | None) -> Iterator[Push]:
-    yield from pushes
-    yield from (push for push in others if push is not None)

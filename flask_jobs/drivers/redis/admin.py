@@ -71,14 +71,9 @@ class RedisAdminQueries(
 
     def levels_of(self, queues: Collection[str], *, upto: int) -> Mapping[str, Levels]:
         """Like `levels`, but for several queues. Runs one script per chunk of queues."""
-        names, levels = [*map(queue_name, queues)], dict[str, Levels]()
-        for start in range(0, len(names), PORTION):
-            chunk = names[start : start + PORTION]
-            found = self._scripts.run("levels", len(chunk), *chunk)
-            levels |= {
-                name: Levels(Sizes(*sizes), float(oldest)) for name, (sizes, oldest) in zip(chunk, found, strict=True)
-            }
-        return levels
+        names = [*map(queue_name, queues)]
+        found = zip(names, self._scripts.run_in_chunks("levels", names), strict=True)
+        return {name: Levels(Sizes(*sizes), float(oldest)) for name, (sizes, oldest) in found}
 
     def ended_at(self, job_id: str) -> float | None:
         """Return when the job with this id finished, or None."""
@@ -125,12 +120,8 @@ class RedisAdminQueries(
 
     def job_states(self, job_ids: Collection[str]) -> Mapping[str, JobState]:
         """Return the state of each stored or failed job."""
-        ids, states = list(job_ids), dict[str, JobState]()
-        for start in range(0, len(ids), PORTION):
-            chunk = ids[start : start + PORTION]
-            rows = self._scripts.run("job_states", len(chunk), *chunk)
-            states |= {decoded(job_id): cast("JobState", decoded(state)) for job_id, state in rows}
-        return states
+        rows = self._scripts.run_in_chunks("job_states", list(job_ids))
+        return {decoded(job_id): cast("JobState", decoded(state)) for job_id, state in rows}
 
     def stopped_partitions(self) -> list[StoppedPartition]:
         """Return the partitions in which jobs wait behind a failed job. Scans in chunks to avoid blocking workers."""
@@ -166,11 +157,7 @@ class RedisAdminQueries(
 
     def cancel_many(self, job_ids: Sequence[str]) -> list[bool]:
         """Delete waiting jobs, with one script per chunk. Returns whether each one was waiting."""
-        cancelled: list[bool] = []
-        for start in range(0, len(job_ids), _CANCEL_CHUNK_SIZE):
-            chunk = job_ids[start : start + _CANCEL_CHUNK_SIZE]
-            cancelled += map(bool, self._scripts.run("cancel", len(chunk), *chunk))
-        return cancelled
+        return [bool(result) for result in self._scripts.run_in_chunks("cancel", job_ids, _CANCEL_CHUNK_SIZE)]
 
     def promote(self, job_id: str) -> bool:
         """Make a delayed job due now. Returns whether it was delayed."""

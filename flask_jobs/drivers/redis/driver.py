@@ -18,6 +18,7 @@ from ...driver.pushes import Push, Pushed
 from ...driver.stored import Sizes
 from ...driver.validation import queue_name
 from ...errors import ConfigurationError, StoreRefused
+from ..transitions import dump_progress
 from . import DEFAULT_PREFIX, DEFAULT_URL
 from .admin import RedisAdminQueries
 from .client import Server
@@ -32,7 +33,6 @@ from .values import (
     followed,
     held_reservation,
     pop_arguments,
-    progress_text,
     push_one_arguments,
     reclaimed,
     reservation,
@@ -164,7 +164,7 @@ class RedisDriver(
         """Store the job's progress, unless the reservation is stale."""
         job = reservation.envelope
         name = member(reservation.receipt, job.id)
-        return bool(self._scripts.run("note_progress", job.queue, name, job.id, progress_text(progress)))
+        return bool(self._scripts.run("note_progress", job.queue, name, job.id, dump_progress(progress)))
 
     def wait(self, queues: Sequence[str], *, timeout: float, stopping: Callable[[], bool]) -> None:
         """Block on the notify lists until a queue has work. Also polls at least every `POLL_INTERVAL` seconds."""

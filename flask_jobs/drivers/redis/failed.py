@@ -49,14 +49,11 @@ class RedisFailedJobs(GroupsFailedJobs, RetriesInPlace, SpreadsRetries):
 
     def count_failed(self, *, queue: str | None = None, name: str | None = None, cause: str | None = None) -> int:
         """Count failed jobs."""
-        _check_queue(queue)
-        if cause is not None and queue is name is None:
-            return int(
-                self._server.run("ZCARD", self._keys.key(f"failed:cause:{cause}"))
-            )  # the count that `causes` reports
-        if cause is not None or (queue is not None and name is not None):
+        filters = {"queue": None if queue is None else queue_name(queue), "name": name, "cause": cause}
+        indexes = [f"failed:{kind}:{value}" for kind, value in filters.items() if value is not None]
+        if len(indexes) > 1:  # each index covers a single filter
             return sum(1 for _ in self._matching(queue, name, cause, limit=None))
-        return int(self._server.run("ZCARD", self._index(queue, name)))
+        return int(self._server.run("ZCARD", self._keys.key(indexes[0] if indexes else "failed:all")))
 
     def group_failed(self, *, limit: int = PORTION) -> int:
         """Assign causes to a chunk of the failed jobs that have none yet. Returns the number of jobs updated."""
@@ -167,9 +164,9 @@ class RedisFailedJobs(GroupsFailedJobs, RetriesInPlace, SpreadsRetries):
         records: bool = False,
     ) -> Iterator[Any]:
         """Yield up to `limit` failed jobs, sorted by position, reading them in chunks."""
-        _check_queue(queue)
         found = 0
-        filters = [queue or "", name or "", cause or "", "" if until is None else repr(until)]
+        of_queue = "" if queue is None else queue_name(queue)
+        filters = [of_queue, name or "", cause or "", "" if until is None else repr(until)]
         while limit is None or found < limit:
             chunk_size = PORTION if limit is None else min(PORTION, limit - found)
             flags = ["" if ascending else "1", chunk_size, "1" if records else ""]
@@ -180,17 +177,7 @@ class RedisFailedJobs(GroupsFailedJobs, RetriesInPlace, SpreadsRetries):
                 return
             low, high = (f"({int(last)}", high) if ascending else (low, f"({int(last)}")
 
-    def _index(self, queue: str | None, name: str | None) -> str:
-        if name is not None:
-            return self._keys.key(f"failed:name:{name}")
-        return self._keys.key("failed:all" if queue is None else f"failed:queue:{queue}")
-
 
 def _failure_cause(key: bytes, count: int, first_at: bytes, last_id: bytes, record: bytes) -> FailureCause:
     last = failed_job(last_id, record)
     return FailureCause(decoded(key), last.name, count, float(first_at), last.failed_at, last.envelope.id, last.error)
-
-
-def _check_queue(queue: str | None) -> None:
-    if queue is not None:
-        queue_name(queue)

@@ -8,7 +8,7 @@ from ...driver import PORTION, KeepsSchedules
 from ...driver.notes import Note, ScheduleStep
 from ...driver.pushes import Pushed
 from ...driver.stored import StoredNote
-from ...driver.validation import queue_name
+from ..transitions import check_names
 from .scripts import SEPARATOR, Argument, Scripts
 from .values import decoded, push_one_arguments, time_text
 from .workflows import pushed_as
@@ -57,9 +57,7 @@ class RedisNotes(KeepsSchedules):
 
     def advance(self, steps: Sequence[ScheduleStep]) -> list[Pushed | bool]:
         """Apply each schedule step, unless its note has changed since it was read. Works in chunks."""
-        for step in steps:
-            if step.push is not None:
-                queue_name(step.push.envelope.queue)
+        check_names(step.push for step in steps if step.push is not None)
         results: list[Pushed | bool] = []
         for start in range(0, len(steps), _WRITE_CHUNK_SIZE):
             chunk = steps[start : start + _WRITE_CHUNK_SIZE]

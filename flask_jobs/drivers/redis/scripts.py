@@ -12,7 +12,7 @@ from __future__ import annotations
 import hashlib
 import re
 import textwrap
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cache
 from importlib import resources
@@ -20,6 +20,7 @@ from typing import Any
 
 from ... import clock
 from ...config import Clock
+from ...driver import PORTION
 from ...errors import ConfigurationError
 from .client import Server, UnknownScript
 
@@ -95,6 +96,12 @@ class Scripts:
             return self._server.run("EVALSHA", script.digest, *call)
         except UnknownScript:
             return self._server.run("EVAL", script.text, *call)
+
+    def run_in_chunks(self, name: str, items: Sequence[Argument], size: int = PORTION) -> Iterator[Any]:
+        """Run a script that takes a count and that many items, once per chunk. Yield the elements of its replies."""
+        for start in range(0, len(items), size):
+            chunk = items[start : start + size]
+            yield from self.run(name, len(chunk), *chunk)
 
     def now(self) -> float:
         """Return the current time according to the connection's clock."""

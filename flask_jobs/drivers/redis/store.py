@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 
-from ...driver import PORTION
 from ...driver.locks import (
     BookedTurn,
     Granted,
@@ -70,10 +69,8 @@ class RedisStore(InspectableStore):
         found: list[Hold] = []
         names = sorted(decoded(name) for name in self._scripts.run("lock_keys"))
         remaining = [name for name in names if name >= after[0]]
-        for start in range(0, len(remaining), _LOCK_CHUNK_SIZE):
-            chunk = remaining[start : start + _LOCK_CHUNK_SIZE]
-            for key, held in zip(chunk, self._scripts.run("holds", len(chunk), *chunk), strict=True):
-                found += [hold for hold in _holds(key, held) if (hold.key, hold.place) > after]
+        for key, held in zip(remaining, self._scripts.run_in_chunks("holds", remaining, _LOCK_CHUNK_SIZE), strict=True):
+            found += [hold for hold in _holds(key, held) if (hold.key, hold.place) > after]
             if len(found) >= limit:
                 break
         return found[:limit]
@@ -96,12 +93,7 @@ class RedisStore(InspectableStore):
 
     def counts(self, keys: Collection[str]) -> Mapping[str, int]:
         """Read several counters. An expired counter reads as 0."""
-        names, counts = [*keys], dict[str, int]()
-        for start in range(0, len(names), PORTION):
-            chunk = names[start : start + PORTION]
-            found = self._scripts.run("counts", len(chunk), *map(stored_key, chunk))
-            counts |= zip(chunk, found, strict=True)
-        return counts
+        return dict(zip(keys, self._scripts.run_in_chunks("counts", [*map(stored_key, keys)]), strict=True))
 
     def clear(self, key: str) -> bool:
         """Delete the counter. Returns whether it existed."""

@@ -28,7 +28,6 @@ from ...driver.envelope import (
     Key,
     Line,
     Partition,
-    Progress,
     Reclaimed,
     Release,
     Reservation,
@@ -43,7 +42,7 @@ from ...driver.pushes import Push
 from ...driver.stored import FailedJob, PlaceInLine, State, StoredBatch, StoredChain, StoredJob
 from ...driver.validation import checked_queues
 from ...errors import InvalidArgument
-from ..transitions import End, storable
+from ..transitions import End, load_progress, storable
 from .scripts import SEPARATOR, Argument
 
 _LINE_SEPARATOR = "\x1e"
@@ -205,7 +204,7 @@ def stored_job(
         leased_until=until if has_lease else None,
         retry_until=retry_until,
         history=entries,
-        progress=_progress(progress),
+        progress=load_progress(progress),
         line=PlaceInLine(decoded(first), position, bool(has_failed)) if isinstance(position, int) else None,
     )
 
@@ -233,11 +232,6 @@ def _error_text(error: ErrorRecord) -> str:
     return json.dumps([kept.type, kept.message, kept.traceback, kept.causes])
 
 
-def progress_text(progress: Progress) -> str:
-    """Serialize a job's progress."""
-    return json.dumps([progress.done, progress.total, progress.message])
-
-
 def _job_parts(job_id: bytes, value: bytes, *, delivered: int = 0) -> _JobParts:
     """Parse a stored job. Pass `delivered=1` for a reserved job, because its current attempt is not yet counted."""
     fields = decoded(value).split(SEPARATOR, 11)
@@ -253,13 +247,6 @@ def _job_parts(job_id: bytes, value: bytes, *, delivered: int = 0) -> _JobParts:
         float(deadline) if deadline else None,
         _history(entries) if entries else (),
     )
-
-
-def _progress(text: bytes) -> Progress | None:
-    if not text:
-        return None
-    done, total, message, *_ = json.loads(text)
-    return Progress(done, total, message)
 
 
 def _planned(push: bytes) -> Envelope:

@@ -7,10 +7,11 @@ from functools import partial
 
 from ...driver import PORTION, HoldsKeys, RunsBatches, RunsChains, RunsPartitions
 from ...driver.envelope import Reservation
-from ...driver.pushes import BatchPush, ChainPush, Push, Pushed, Role
+from ...driver.pushes import BatchPush, ChainPush, Push, Pushed, Role, pushes_in
 from ...driver.stored import StoredBatch, StoredChain
-from ...driver.validation import queue_name, seconds
+from ...driver.validation import seconds
 from ...errors import ConnectionLost, StoreRefused
+from ..transitions import check_names
 from .client import Server
 from .scripts import Argument, KeyNames, Scripts, member
 from .values import decoded, planned_text, push_arguments, split_pushes, stored_batch, stored_chain
@@ -35,8 +36,7 @@ class RedisWorkflows(HoldsKeys, RunsChains, RunsBatches, RunsPartitions):
 
     def push_chain(self, chain: ChainPush) -> Pushed:
         """Store the chain and push its first link, in one script."""
-        for push in (*chain.links, *([chain.catch] if chain.catch else [])):
-            queue_name(push.envelope.queue)
+        check_names(pushes_in(chain))
         links = [planned_text(link) for link in chain.links]
         result = self._scripts.run("push_chain", chain.id, planned_text(chain.catch), len(links), *links)
         return pushed_as(chain.links[0], result)
@@ -48,8 +48,7 @@ class RedisWorkflows(HoldsKeys, RunsChains, RunsBatches, RunsPartitions):
 
     def push_batch(self, batch: BatchPush) -> list[Pushed]:
         """Store the batch and push its members, in chunks. Repeating an interrupted push completes the batch."""
-        for push in batch.callbacks.values():
-            queue_name(push.envelope.queue)
+        check_names(batch.callbacks.values())
         callbacks = [planned_text(batch.callbacks.get(role)) for role in (Role.THEN, Role.CATCH, Role.FINALLY)]
         head = [batch.id, batch.name, "" if not batch.allow_failures else "1", *callbacks]
         return push_all(batch.members, partial(self._send_members, "push_batch", head, batch.id)) or []
@@ -122,8 +121,7 @@ def push_all(pushes: Sequence[Push], send: Send) -> list[Pushed] | None:
 
     Each chunk is stored atomically. If a chunk fails, the error reports how many jobs were already stored.
     """
-    for queue in {push.envelope.queue for push in pushes}:
-        queue_name(queue)
+    check_names(pushes)
     chunks = list(split_pushes(pushes)) or [()]
     pushed: list[Pushed] = []
     for number, chunk in enumerate(chunks, 1):

@@ -5,14 +5,13 @@ from __future__ import annotations
 import json
 import zlib
 from collections.abc import Sequence
-from typing import Any
 
 from .....driver import PORTION
 from .....driver.pushes import Push, Pushed
 from ...base import DatabaseBase
-from ...push import JobInserter, have_ties, have_unused_ids, key_digests, push_rows
+from ...push import JobInserter, have_ties, have_unused_ids, key_digests, push_rows, results_of
 from ...receipts import EndedJobs
-from ...statements import OwnTransaction, Row, Transaction
+from ...statements import OwnTransaction, Transaction
 from ..dialect import Parameters, Statement
 from . import sql
 from .dialect import text_statement
@@ -53,7 +52,7 @@ class PostgresqlJobInserter(JobInserter):
         else:
             params = _row_parameters(rows, within=False)
             found = self._database.run_autocommit(self._store[False], params, durable=True, wakes=queues)
-            results = _results(pushes, found)
+            results = results_of(pushes, {id_ for (id_,) in found})
         if not keys or results[0].stored:
             return results
         with self._database.writing() as transaction:
@@ -74,7 +73,7 @@ class PostgresqlJobInserter(JobInserter):
         if is_new:
             results = [Pushed(pushes[0].envelope.id, transaction.run(self._store_new[bool(keys)], rows[0]) > 0)]
         else:
-            results = _results(pushes, self._insert_returning_skipped(transaction, rows, are_new=are_new))
+            results = results_of(pushes, self._insert_returning_skipped(transaction, rows, are_new=are_new))
         self._database.notifier.wake_after_commit(transaction, {push.envelope.queue for push in pushes})
         return self._resolve_conflicts(transaction, results, rows) if keys else results
 
@@ -85,14 +84,15 @@ class PostgresqlJobInserter(JobInserter):
 
     def insert_with_ties(self, transaction: Transaction, row: Parameters) -> bool:
         """Insert one row with ties. Return False if its id is used or its unique key is held."""
-        return (row["id"],) not in self._insert_returning_skipped(transaction, [row])
+        return row["id"] not in self._insert_returning_skipped(transaction, [row])
 
     def _insert_returning_skipped(
         self, transaction: Transaction, rows: Sequence[Parameters], *, are_new: bool = False
-    ) -> Sequence[Row]:
+    ) -> set[str]:
         """Store the rows, and return the ids of the skipped rows."""
         store = (self._store_all_new if are_new else self._store)[any(row.get("unique_key") for row in rows)]
-        return transaction.rows(store, _row_parameters(rows, within=not isinstance(transaction, OwnTransaction)))
+        params = _row_parameters(rows, within=not isinstance(transaction, OwnTransaction))
+        return {id_ for (id_,) in transaction.rows(store, params)}
 
     def _resolve_conflicts(
         self, transaction: Transaction, results: Sequence[Pushed], rows: Sequence[Parameters]
@@ -132,13 +132,3 @@ def _stripes(pushes: Sequence[Push]) -> dict[str, object]:
     if len(digests) < 2:
         return {}
     return {"stripes": json.dumps(sorted({zlib.crc32(digest.encode()) % _STRIPES for digest in digests}))}
-
-
-def _results(pushes: Sequence[Push], found: Sequence[tuple[Any, ...]]) -> list[Pushed]:
-    skipped = {row[0] for row in found}
-    results: list[Pushed] = []
-    for push in pushes:
-        id_ = push.envelope.id
-        results.append(Pushed(id_, id_ not in skipped))
-        skipped.add(id_)
-    return results
