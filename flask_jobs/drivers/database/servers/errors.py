@@ -119,10 +119,8 @@ def lost_connection(message: str, where: str, stored: Stored) -> ConnectionLost:
     )
 
 
-def pool_timeout(error: BaseException, where: str) -> ConnectionLost | None:
-    """Return the library error for an exhausted connection pool, or None if `error` has a different cause."""
-    if not isinstance(error, sa.exc.TimeoutError):
-        return None
+def pool_timeout(where: str) -> ConnectionLost:
+    """Return the error for an exhausted connection pool."""
     return ConnectionLost(f"No connection to {where} became free in time; nothing was sent.", stored=Stored.NO)
 
 

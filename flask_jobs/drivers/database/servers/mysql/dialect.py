@@ -195,41 +195,29 @@ class Mysql(Dialect):
 
 DUPLICATE = 1062
 
-# Deadlock, lock wait timeout, row changed since MariaDB's snapshot, and auto-increment deadlock or timeout.
-_CONFLICTS = {1213, 1205, 1020, 1467}
-
-# No such table or column. A missing database is treated as a login failure.
-_NO_TABLES = {1146, 1054}
-
-# Wrong user, password, host or database; locked account or expired password; unsupported authentication method or
-# encryption. The last three are client-side codes.
-_BAD_LOGIN = {1044, 1045, 1049, 1130, 1251, 1698, 1820, 1862, 3118, 3159, 4151, 2026, 2059, 2061}
-
-_NO_PERMISSION = {1142}
-
 # Shutdown, killed, aborted, too many connections. Client-side codes start at 2000.
 _CONNECTION_LOST = {1040, 1053, 1077, 1079, 1080, 1152, 1184, 1203, 1226, 1927, 4031}
 
-# The server is read-only, or the transaction is read-only as a result.
-_READ_ONLY = {1290, 1792, 1836}
-
-_ADVICE = {
-    1205: "another transaction held a lock for too long. Look for one that stays open during slow work",
-    1153: "a job is larger than max_allowed_packet. Increase that setting or reduce the job's size",
-    1301: "a job is larger than max_allowed_packet. Increase that setting or reduce the job's size",
-    1021: "no space is left on its disk. Free up space",
-    1114: "no space is left for the table. Free up space",
-    3024: "a statement timed out. Check for long-held locks or an overloaded server",
-    1969: "a statement timed out. Check for long-held locks or an overloaded server",
-}
-
 _ERROR_CODES = ErrorCodes(
-    conflicts=_CONFLICTS,
-    no_tables=_NO_TABLES,
-    bad_login=_BAD_LOGIN,
-    no_permission=_NO_PERMISSION,
-    read_only=_READ_ONLY,
-    advice=_ADVICE,
+    # Deadlock, lock wait timeout, row changed since MariaDB's snapshot, and auto-increment deadlock or timeout.
+    conflicts={1213, 1205, 1020, 1467},
+    # No such table or column. A missing database is treated as a login failure.
+    no_tables={1146, 1054},
+    # Wrong user, password, host or database; locked account or expired password; unsupported authentication method or
+    # encryption. The last three are client-side codes.
+    bad_login={1044, 1045, 1049, 1130, 1251, 1698, 1820, 1862, 3118, 3159, 4151, 2026, 2059, 2061},
+    no_permission={1142},
+    # The server is read-only, or the transaction is read-only as a result.
+    read_only={1290, 1792, 1836},
+    advice={
+        1205: "another transaction held a lock for too long. Look for one that stays open during slow work",
+        1153: "a job is larger than max_allowed_packet. Increase that setting or reduce the job's size",
+        1301: "a job is larger than max_allowed_packet. Increase that setting or reduce the job's size",
+        1021: "no space is left on its disk. Free up space",
+        1114: "no space is left for the table. Free up space",
+        3024: "a statement timed out. Check for long-held locks or an overloaded server",
+        1969: "a statement timed out. Check for long-held locks or an overloaded server",
+    },
 )
 
 
@@ -243,9 +231,8 @@ def number(error: BaseException) -> int:
 def translate(error: BaseException, engine: sa.Engine, stored: Stored) -> JobsError | None:
     """Translate a database error into a library error. Return None if the statement itself is invalid."""
     where = mask_password(engine.url)
-    timeout = pool_timeout(error, where)
-    if timeout is not None:
-        return timeout
+    if isinstance(error, sa.exc.TimeoutError):
+        return pool_timeout(where)
     if isinstance(error, sa.exc.InvalidRequestError) and "not a MariaDB" in str(error):
         return ConfigurationError(f"{where} is a MySQL server, not MariaDB. Start the URL with mysql+pymysql://.")
     cause = driver_error(error)
@@ -254,17 +241,13 @@ def translate(error: BaseException, engine: sa.Engine, stored: Stored) -> JobsEr
         return None
     code = number(cause)
     # The DBAPI raises `InterfaceError` for a connection that it has closed itself.
-    is_gone = code in _CONNECTION_LOST or (2000 <= code < 3000 and code not in _BAD_LOGIN)
+    is_gone = code in _CONNECTION_LOST or (2000 <= code < 3000 and code not in _ERROR_CODES.bad_login)
     if is_gone or (code == 0 and isinstance(cause, module.InterfaceError)):
         return lost_connection(_message(cause), where, stored)
-    return _refused(code, cause, where, module)
-
-
-def _refused(code: int, cause: BaseException, where: str, module: object) -> JobsError | None:
     translated = _ERROR_CODES.error_for(code, _message(cause), where)
     if translated is not None:
         return translated
-    if isinstance(cause, module.OperationalError | module.InternalError | module.DataError):  # type: ignore[attr-defined]
+    if isinstance(cause, module.OperationalError | module.InternalError | module.DataError):
         return refused_statement(_message(cause), where)
     return None
 

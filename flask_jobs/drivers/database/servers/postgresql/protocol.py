@@ -30,16 +30,6 @@ from .sessions import Session, session_of, transaction_settings
 # Error classes and codes for a terminated or rejected session.
 _CONNECTION_LOST = ("08", "57P")
 
-_CONFLICTS = {"40001", "40P01"}
-
-_NO_TABLES = {"42P01", "42703", "3F000"}
-
-_BAD_LOGIN = {"28000", "28P01", "3D000"}
-
-_NO_PERMISSION = {"42501"}
-
-_READ_ONLY = {"25006"}
-
 # libpq gives no code for a rejected connection, only a message. The server's part follows two spaces, is localized, and
 # quotes the name of a rejected role or database. A server that is starting, stopping or has too many clients quotes no
 # name, unless the role or database has its own connection limit.
@@ -58,28 +48,25 @@ NAME_TAKEN = "42P05"
 PREPARED_INVALID = {"26000", "0A000"}
 """The SQLSTATEs for a prepared statement that is unknown, or whose table has changed since it was prepared."""
 
-_ADVICE = {
-    "57014": "a statement timed out. Check for long-held locks or an overloaded server",
-    "55P03": "another transaction held a lock for too long. Look for one that stays open during slow work",
-    "53100": "no space is left on its disk. Free up space",
-}
-
 _ERROR_CODES = ErrorCodes(
-    conflicts=_CONFLICTS,
-    no_tables=_NO_TABLES,
-    bad_login=_BAD_LOGIN,
-    no_permission=_NO_PERMISSION,
-    read_only=_READ_ONLY,
-    advice=_ADVICE,
+    conflicts={"40001", "40P01"},
+    no_tables={"42P01", "42703", "3F000"},
+    bad_login={"28000", "28P01", "3D000"},
+    no_permission={"42501"},
+    read_only={"25006"},
+    advice={
+        "57014": "a statement timed out. Check for long-held locks or an overloaded server",
+        "55P03": "another transaction held a lock for too long. Look for one that stays open during slow work",
+        "53100": "no space is left on its disk. Free up space",
+    },
 )
 
 
 def translate(error: BaseException, engine: sa.Engine, stored: Stored) -> JobsError | None:
     """Translate a database error into a library error. Return None if the statement itself is invalid."""
     where = mask_password(engine.url)
-    timeout = pool_timeout(error, where)
-    if timeout is not None:
-        return timeout
+    if isinstance(error, sa.exc.TimeoutError):
+        return pool_timeout(where)
     cause = driver_error(error)
     module = engine.dialect.loaded_dbapi
     if not isinstance(cause, module.Error):
