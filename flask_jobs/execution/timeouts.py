@@ -72,14 +72,12 @@ class JobTimer(ABC):
     stopped_by: Callable[[], str | None] = staticmethod(_not_stopped)
     on_interrupt: Callable[[], None] = staticmethod(lambda: None)
 
+    is_interrupted = False
+    """Whether `interrupt` has been called."""
+
     @abstractmethod
     def __call__(self, limit: float, body: Callable[[], None], *, grace: float = 0) -> None:
         """Call `body` and interrupt it after `limit` plus `grace` seconds. A `limit` of 0 means no limit."""
-
-    @property
-    @abstractmethod
-    def is_interrupted(self) -> bool:
-        """Whether `interrupt` has been called."""
 
     @abstractmethod
     def interrupt(self) -> None:
@@ -88,11 +86,11 @@ class JobTimer(ABC):
     def reinstall(self) -> None:
         """Reinstall the signal handler if a job has replaced it. Called between jobs."""
 
-    @abstractmethod
-    def __enter__(self) -> Self: ...
+    def __enter__(self) -> Self:
+        return self
 
-    @abstractmethod
-    def __exit__(self, *exception: object) -> None: ...
+    def __exit__(self, *exception: object) -> None:
+        """Restore whatever `__enter__` has changed."""
 
 
 class SignalTimer(JobTimer):
@@ -115,7 +113,6 @@ class SignalTimer(JobTimer):
         self._is_installed = False
         self._has_earlier_alarm = False
         self._is_open = False
-        self._is_interrupted = False
         self._has_warned = False
         self._limit = 0.0
         self._due_at = 0.0
@@ -141,10 +138,6 @@ class SignalTimer(JobTimer):
                 self._outer._inner = None
             restore_handler(signal.SIGALRM, self._earlier_handler)
 
-    @property
-    def is_interrupted(self) -> bool:
-        return self._is_interrupted
-
     def reinstall(self) -> None:
         """Reinstall the SIGALRM handler if a job has replaced it."""
         if self._is_installed and not is_installed(signal.SIGALRM, self._handler):
@@ -152,7 +145,7 @@ class SignalTimer(JobTimer):
 
     def interrupt(self) -> None:
         """Interrupt the running job, and interrupt future jobs as they start. Safe to call from a signal handler."""
-        self._is_interrupted = True
+        self.is_interrupted = True
         if self._is_open:
             self._set_alarm(_RETRY_DELAY)
 
@@ -166,7 +159,7 @@ class SignalTimer(JobTimer):
         self._due_at = began + limit + grace
         self._is_open = True
         try:
-            if self._is_interrupted:
+            if self.is_interrupted:
                 raise JobInterrupted(_STOPPED)
             if (by := self.stopped_by()) is not None:
                 raise stopped(by)
@@ -200,7 +193,7 @@ class SignalTimer(JobTimer):
         own = math.inf
         if self._is_open and self._raised is not None:
             own = REPEAT_AFTER
-        elif self._is_open and self._is_interrupted:
+        elif self._is_open and self.is_interrupted:
             own = _RETRY_DELAY
         elif self._is_open and self._limit:
             own = max(_RETRY_DELAY, self._due_at - clock.monotonic())
@@ -231,7 +224,7 @@ class SignalTimer(JobTimer):
             self._set_alarm(_RETRY_DELAY)
 
     def _error_due(self) -> JobTimeout | JobInterrupted | None:
-        if self._is_interrupted:
+        if self.is_interrupted:
             return JobInterrupted(_STOPPED)
         if (by := self.stopped_by()) is not None:
             return stopped(by)
@@ -305,22 +298,11 @@ class ThreadTimer(JobTimer):
         self._stop_requester: str | None = None
         self._limit = 0.0
         self._due_at = float("inf")
-        self._is_interrupted = False
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *exception: object) -> None:
-        pass
-
-    @property
-    def is_interrupted(self) -> bool:
-        return self._is_interrupted
 
     def interrupt(self) -> None:
         """Interrupt the running job at the next tick, and interrupt future jobs as they start."""
         # Do not take the lock, because a signal handler may call this while the interrupted thread holds it.
-        self._is_interrupted = True
+        self.is_interrupted = True
         self._due_at = 0.0
 
     def tick(self) -> None:
@@ -332,9 +314,7 @@ class ThreadTimer(JobTimer):
                 self._stop_requester, self._due_at = by, 0.0
             if clock.monotonic() < self._due_at:
                 return
-            self._raised = (
-                JobInterrupted if self._is_interrupted else JobStopped if self._stop_requester else JobTimeout
-            )
+            self._raised = JobInterrupted if self.is_interrupted else JobStopped if self._stop_requester else JobTimeout
             # Raise again later, because the job may catch the error or a finalizer may swallow it.
             self._due_at = clock.monotonic() + REPEAT_AFTER
             self.on_interrupt()
@@ -342,7 +322,7 @@ class ThreadTimer(JobTimer):
 
     def __call__(self, limit: float, body: Callable[[], None], *, grace: float = 0) -> None:
         self._raised, self._limit, self._stop_requester = None, limit, None
-        if self._is_interrupted:
+        if self.is_interrupted:
             raise JobInterrupted(_STOPPED)
         if (by := self.stopped_by()) is not None:
             raise stopped(by)
@@ -358,7 +338,7 @@ class ThreadTimer(JobTimer):
             if self._thread is not None:  # `_close` was interrupted; no further error is due for REPEAT_AFTER seconds
                 self._close()
             if not has_returned:
-                raise self._full_error() or error from None
+                raise (error if self._raised is None else self._error()) from None
         except BaseException as error:  # an error that the job raises must not hide the interruption
             if self._raised is None:
                 raise
@@ -366,7 +346,7 @@ class ThreadTimer(JobTimer):
 
     def _open(self, seconds: float) -> None:
         with self._lock:
-            self._due_at = 0.0 if self._is_interrupted else clock.monotonic() + seconds
+            self._due_at = 0.0 if self.is_interrupted else clock.monotonic() + seconds
             self._thread = threading.get_ident()
 
     def _close(self) -> None:
@@ -375,10 +355,6 @@ class ThreadTimer(JobTimer):
             with contextlib.suppress(JobTimeout, JobInterrupted), self._lock:
                 _raise_pending_error()
                 self._thread = None
-
-    def _full_error(self) -> BaseException | None:
-        """Return the error that this timer raised, with its message added, or None if the timer raised nothing."""
-        return None if self._raised is None else self._error()
 
     def _error(self) -> JobTimeout | JobInterrupted:
         if self._raised is JobInterrupted:
