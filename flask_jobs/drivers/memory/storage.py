@@ -178,17 +178,18 @@ class MemoryBase(KeepsLocks, RunsLines, RunsPartitions):
         """Return a sort position that places a job ahead of all ready jobs in the queue."""
         return (self.table.first(queue, State.READY) or 0.0) - 1.0
 
-    def key_holder(self, digest: str, now: float) -> str | None:
+    def holder(self, digest: str) -> str | None:
         """Return the id of the job that holds the unique key, or None."""
-        hold = self._keys.get(digest)
-        return hold.job_id if hold is not None and hold.until > now else None
+        with self.lock:
+            hold = self._keys.get(digest)
+            return hold.job_id if hold is not None and hold.until > self.now() else None
 
     def take_key(self, envelope: Envelope, now: float) -> str | None:
         """Acquire the job's unique key, if any. Returns the holder's id if a different job holds it, otherwise None."""
         key = None if envelope.ties is None else envelope.ties.key
         if key is None:
             return None
-        holder = self.key_holder(key.digest, now)
+        holder = self.holder(key.digest)
         if holder is None:
             until = float("inf") if key.seconds is None else now + key.seconds
             self._keys[key.digest] = _KeyHold(envelope.id, until)

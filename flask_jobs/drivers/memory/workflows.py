@@ -51,11 +51,6 @@ class Workflows(MemoryBase, HoldsKeys, RunsChains, RunsBatches):
         self._chains: dict[str, _Chain] = {}
         self._batches: dict[str, _Batch] = {}
 
-    def holder(self, digest: str) -> str | None:
-        """Return the id of the job that holds the unique key, or None."""
-        with self.lock:
-            return self.key_holder(digest, self.now())
-
     def push_chain(self, chain: ChainPush) -> Pushed:
         """Store the chain and push its first link."""
         check_names(pushes_in(chain))
