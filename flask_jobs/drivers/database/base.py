@@ -15,6 +15,7 @@ from ... import clock as clocks
 from ..._internal import log
 from ...config.urls import mask_password
 from ...driver import Driver
+from ...driver.validation import seconds
 from ...errors import ConfigurationError, ConnectionLost, JobsError, SchemaMissing, Stored, StoreRefused
 from . import schema
 from .direct_url import DirectUrl
@@ -60,14 +61,16 @@ class DatabaseBase(Driver):
     write-ahead log. `close` disposes of the engine only if the driver owns it.
     """
 
-    retry_after: float
     partitions: Partitions
     direct_url: DirectUrl | None = None
     has_lines = False
 
-    def __init__(self, engine: sa.Engine, *, clock: str, wal: bool, notify: bool, owns_engine: bool) -> None:
+    def __init__(
+        self, engine: sa.Engine, *, retry_after: float, clock: str, wal: bool, notify: bool, owns_engine: bool
+    ) -> None:
         if clock not in ("store", "local"):
             raise ConfigurationError(f"clock must be 'store' or 'local', not {clock!r}.")
+        self.retry_after = seconds(retry_after, what="retry_after")
         # SQLAlchemy would apply the map to only some of the driver's statements, because it skips textual SQL.
         is_mapped = "schema_translate_map" in engine.get_execution_options()
         self.engine = engine.execution_options(schema_translate_map=None) if is_mapped else engine

@@ -82,8 +82,7 @@ class TableDriver(Leases, WorkflowOperations, AdminQueries, FailedJobs, Notes, K
         app_engine: sa.Engine | None = None,
         owns_engine: bool = True,
     ) -> None:
-        super().__init__(engine, clock=clock, wal=wal, notify=notify, owns_engine=owns_engine)
-        self.retry_after = seconds(retry_after, what="retry_after")
+        super().__init__(engine, retry_after=retry_after, clock=clock, wal=wal, notify=notify, owns_engine=owns_engine)
         self.remember_ids = seconds(remember_ids, what="remember_ids")
         self.keep_failed = keep_failed
         self.ended_jobs = EndedJobs(self.compile, remember_ids=self.remember_ids, retry_after=self.retry_after)
