@@ -3,20 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import replace
-from typing import Any, NamedTuple
+from dataclasses import fields, replace
+from typing import Any
 
 import sqlalchemy as sa
 
 from ...driver.envelope import Followed
 from ...driver.pushes import BatchPush, Push, Pushed, Role
 from ...driver.stored import StoredBatch
-from ..transitions import End, callbacks_due, counted
+from ..transitions import End, callbacks_due, counted, with_members
 from .chains import JobEnd, PlannedJobs
-from .push import JobInserter, UniqueKeys
+from .push import JobInserter
 from .schema import batches
 from .servers.charsets import Charsets
-from .statements import Compiler, Transaction, constant, limited, parameter
+from .statements import Compiler, Transaction, constant, limited, parameter, update_columns
 
 _BATCH = batches.c.id == parameter("batch", sa.String)
 
@@ -34,20 +34,19 @@ class Batches:
     def __init__(self, compile_: Compiler, inserter: JobInserter, planned: PlannedJobs) -> None:
         self._inserter = inserter
         self._planned = planned
-        self._keys: UniqueKeys = inserter.keys
         self._charsets = Charsets(compile_)
         self._statements = _BatchStatements(compile_)
 
-    def push(self, transaction: Transaction, batch: BatchPush) -> list[Pushed] | None:
-        """Store the batch and push its members. If its id already exists, change nothing and return None."""
+    def push(self, transaction: Transaction, batch: BatchPush) -> list[Pushed]:
+        """Store the batch and push its members. If its id already exists, change nothing."""
         row = {
             "batch": batch.id,
             "name": self._charsets.encodable(transaction, batch.name),
             "allows": batch.allow_failures,
             "size": len(batch.members),
         }
-        if not self._keys.insert(transaction, self._statements.insert, row):
-            return None
+        if not self._inserter.keys.insert(transaction, self._statements.insert, row):
+            return [Pushed(push.envelope.id, stored=False) for push in batch.members]
         self._planned.keep(transaction, batch.id, [(role, 0, push) for role, push in batch.callbacks.items()])
         results = self._inserter.store(transaction, batch.members)
         # Recount only if necessary, because reading the batch's row makes serializable transactions abort each other.
@@ -114,16 +113,8 @@ class Batches:
         if found is None or found[0].finished_at is not None:
             return False
         batch, now = found
-        stored = sum(result.stored for result in results) - assumed
-        held = [result.id for result in results if result.holder is not None]
-        self._inserter.mark_ids_used(transaction, held)
-        after = replace(
-            batch,
-            total=batch.total + stored + len(held),
-            pending=batch.pending + stored,
-            skipped=batch.skipped + len(held),
-        )
-        self._update(transaction, batch, after, now)
+        self._inserter.mark_ids_used(transaction, [result.id for result in results if result.holder is not None])
+        self._update(transaction, batch, with_members(batch, results, assumed=assumed), now)
         return True
 
     def _lock(self, transaction: Transaction, batch_id: str) -> tuple[StoredBatch, float] | None:
@@ -144,37 +135,24 @@ class Batches:
         return followed
 
 
-class _Row(NamedTuple):
-    """One row of `flask_jobs_batches`."""
-
-    id: str
-    name: str
-    total: int
-    pending: int
-    done: int
-    failed: int
-    skipped: int
-    allow_failures: bool
-    created_at: float
-    cancelled_at: float | None
-    finished_at: float | None
-    callbacks: int
+# The columns of `flask_jobs_batches` are named after the fields of `StoredBatch`.
+_FIELDS = [field.name for field in fields(StoredBatch) if field.name in batches.c]
 
 
 def _load_batch(row: Sequence[Any]) -> StoredBatch:
-    found = _Row._make(row)
-    return StoredBatch(**{**found._asdict(), "allow_failures": bool(found.allow_failures)})
+    found = dict(zip(_FIELDS, row, strict=True))
+    return StoredBatch(**{**found, "allow_failures": bool(found["allow_failures"])})
 
 
 class _BatchStatements:
     def __init__(self, compile_: Compiler) -> None:
-        columns = [batches.c[name] for name in _Row._fields]
+        columns = [batches.c[name] for name in _FIELDS]
         row = sa.select(*columns)
         page = limited(row.order_by(batches.c.id.desc()))
         self.insert = compile_(_insert(compile_))
         self.find = compile_(row.where(_BATCH))
         self.lock = compile_(compile_.dialect.for_update(sa.select(compile_.now, *columns).where(_BATCH)))
-        self.update = compile_(_update())
+        self.update = compile_(update_columns(batches, *_COUNTS, *_TIMESTAMPS).where(_BATCH))
         self.newest = compile_(page)
         self.before = compile_(page.where(batches.c.id < parameter("batch", sa.String)))
         is_open = (batches.c.cancelled_at.is_(None), batches.c.finished_at.is_(None))
@@ -192,14 +170,7 @@ def _insert(compile_: Compiler) -> sa.Insert:
         **{count: constant(0) for count in _COUNTS},
         **dict.fromkeys(("total", "pending"), parameter("size", sa.Integer)),
     }
-    new = sa.select(*values.values()).where(sa.true())
-    return compile_.dialect.insert_unless_taken(batches, list(values), new)
-
-
-def _update() -> sa.Update:
-    counts = {name: parameter(f"{name}_now", sa.Integer) for name in _COUNTS}
-    timestamps = {name: parameter(f"{name}_now", sa.Double) for name in _TIMESTAMPS}
-    return sa.update(batches).where(_BATCH).values(**counts, **timestamps)
+    return compile_.dialect.insert_unless_taken(batches, values)
 
 
 def _finished(compile_: Compiler) -> sa.Select[Any]:

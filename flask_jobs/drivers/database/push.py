@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from functools import cache
 from typing import Any
@@ -13,7 +13,6 @@ import sqlalchemy as sa
 from ...driver import PORTION
 from ...driver.envelope import After, Envelope, Key, Ties
 from ...driver.pushes import Push, Pushed
-from ...driver.validation import queue_name
 from .base import DatabaseBase
 from .receipts import EndedJobs
 from .rows import dump_ties
@@ -26,6 +25,7 @@ from .statements import (
     Row,
     Transaction,
     chunked,
+    column_parameters,
     constant,
     lowest,
     padded,
@@ -45,8 +45,9 @@ class JobInserter:
         self._ended_jobs = ended_jobs
         # With concurrent writers, rows would stay locked until the app's transaction ends, and block other pushes.
         self._has_one_writer = compile_.dialect.has_one_writer
-        self._insert = compile_(_insert(compile_))
-        self._insert_with_ties = compile_(_insert_with_ties(compile_))
+        dialect, is_new = compile_.dialect, [~is_used for is_used in id_is_used(compile_)]
+        self._insert = compile_(dialect.insert_new(jobs, row_values(compile_), *is_new, unique="id"))
+        self._insert_with_ties = compile_(dialect.insert_unless_taken(jobs, tied_row_values(compile_), *is_new))
         self._find_known_id = compile_(_find_known_id(compile_))
         self._stored_by = compile_(
             sa.select(jobs.c.seq).where(
@@ -143,7 +144,9 @@ class JobInserter:
         stored = transaction.run_many(insert, rows) if len(rows) > 1 else transaction.run(insert, rows[0])
         if stored == len(rows):
             return [Pushed(push.envelope.id) for push in pushes]
-        return self._results(transaction, pushes, push_token)
+        ids = dict.fromkeys(push.envelope.id for push in pushes)
+        skipped = {id_ for id_ in ids if not transaction.rows(self._stored_by, {"id": id_, "push": push_token})}
+        return results_of(pushes, skipped)
 
     def store_single(self, transaction: Transaction, row: Parameters) -> Pushed:
         """Store one job with ties. If another job holds its unique key, the result identifies that job."""
@@ -187,22 +190,16 @@ class JobInserter:
         )
         return {queue: read(self._head, {"queue": queue})[0][0] for queue in queues}
 
-    def _results(self, transaction: Transaction, pushes: Sequence[Push], push_token: str) -> list[Pushed]:
-        results: dict[str, bool] = {}
-        pushed: list[Pushed] = []
-        for push in pushes:
-            id_ = push.envelope.id
-            repeated = id_ in results
-            if not repeated:
-                results[id_] = bool(transaction.rows(self._stored_by, {"id": id_, "push": push_token}))
-            pushed.append(Pushed(id_, stored=results[id_] and not repeated))
-        return pushed
 
-
-def check_names(pushes: Sequence[Push]) -> None:
-    """Raise `InvalidArgument` for an invalid queue name, before any statement is sent."""
-    for queue in {push.envelope.queue for push in pushes}:
-        queue_name(queue)
+def results_of(pushes: Sequence[Push], skipped: Collection[str]) -> list[Pushed]:
+    """Return the result of each push, given the ids that the insert skipped. A repeated id is stored only once."""
+    results: list[Pushed] = []
+    seen = set(skipped)
+    for push in pushes:
+        id_ = push.envelope.id
+        results.append(Pushed(id_, id_ not in seen))
+        seen.add(id_)
+    return results
 
 
 def select_head() -> sa.Select[Any]:
@@ -272,16 +269,12 @@ def _is_due_now(push: Push) -> bool:
 def row_values(compile_: Compiler) -> dict[str, sa.ColumnElement[Any]]:
     """Map the columns of a new job row to the parameters that `push_row` provides."""
     return {
-        "id": parameter("id", sa.String),
-        "name": parameter("name", sa.String),
-        "queue": parameter("queue", sa.String),
-        "state": parameter("state", sa.SmallInteger),
+        **column_parameters(jobs, "id", "name", "queue", "state"),
         "at": compile_.timestamp("due"),
         "token": parameter("push", sa.String),
         "pushed_at": compile_.now,
         "retry_until": compile_.timestamp("retry"),
-        "retried_from": parameter("retried_from", sa.String),
-        "body": parameter("body", sa.Text),
+        **column_parameters(jobs, "retried_from", "body"),
     }
 
 
@@ -289,26 +282,16 @@ def tied_row_values(compile_: Compiler) -> dict[str, sa.ColumnElement[Any]]:
     """Map the columns of a new job row with ties to the parameters that `push_rows` provides."""
     return {
         **row_values(compile_),
-        "ties": parameter("ties", sa.Text),
-        "unique_key": parameter("unique_key", sa.String),
+        **column_parameters(jobs, "ties", "unique_key"),
         "key_until": compile_.timestamp("key"),
     }
 
 
-def _insert(compile_: Compiler) -> sa.Insert:
-    values = row_values(compile_)
-    return compile_.dialect.insert_new(jobs, list(values), _new(compile_, values), unique=jobs.c.id)
-
-
-def _insert_with_ties(compile_: Compiler) -> sa.Insert:
-    values = tied_row_values(compile_)
-    return compile_.dialect.insert_unless_taken(jobs, list(values), _new(compile_, values))
-
-
-def _new(compile_: Compiler, values: Mapping[str, sa.ColumnElement[Any]]) -> sa.Select[Any]:
-    is_remembered = sa.exists().where(ended.c.id == values["id"], ended.c.until > compile_.now)
-    has_failed = sa.exists().where(failed.c.id == values["id"])
-    return sa.select(*values.values()).where(~is_remembered, ~has_failed)
+def id_is_used(compile_: Compiler) -> list[sa.Exists]:
+    """Return the conditions that the `id` parameter belongs to a recently finished job, and to a failed job."""
+    id_ = parameter("id", sa.String)
+    is_remembered = sa.exists().where(ended.c.id == id_, ended.c.until > compile_.now)
+    return [is_remembered, sa.exists().where(failed.c.id == id_)]
 
 
 def _find_known_id(compile_: Compiler) -> sa.CompoundSelect[Any]:
