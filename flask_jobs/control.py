@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Generic, NoReturn, ParamSpec, Protocol, T
 from werkzeug.local import LocalProxy
 
 from ._internal.redaction import redact
-from .driver.envelope import Line, Progress, Reservation
+from .driver.envelope import Progress, Reservation, WaitingLine
 from .driver.locks import Store
 from .driver.validation import seconds
 from .errors import InvalidArgument, JobsError, NoCurrentJob
@@ -35,7 +35,7 @@ class ReleaseJob(BaseException):
     defaults to the JOBS_RELEASES_SPEND_ATTEMPTS setting.
     """
 
-    line: Line | None = None
+    line: WaitingLine | None = None
 
     def __init__(
         self, delay: Duration = 0, reason: str = "released by the job", *, spend_attempt: bool | None = None

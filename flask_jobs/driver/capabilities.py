@@ -136,7 +136,7 @@ class RunsPartitions(Driver):
 
 
 class RunsLines(Driver):
-    """Keeps the jobs of a line (see `envelope.Line`) out of their queue, except for at most `limit` heads.
+    """Keeps the jobs of a line (see `envelope.WaitingLine`) out of their queue, except for at most `limit` heads.
 
     A job joins a line when it is pushed or released with one. Whenever a line has fewer heads than its limit, its
     oldest waiting job is atomically enqueued. A head leaves when it is settled in any way, or cancelled. A retried job
@@ -146,8 +146,8 @@ class RunsLines(Driver):
     """
 
     @abstractmethod
-    def lines(self, queue: str, *, limit: int = 50) -> list[StoredLine]:
-        """Return up to `limit` of the queue's lines that have waiting jobs, starting with the oldest next job."""
+    def lines(self, *, limit: int = 50) -> list[StoredLine]:
+        """Return the lines that have waiting jobs, starting with the oldest next job. `limit` applies to each queue."""
 
 
 class TracksProgress(Driver):

@@ -88,7 +88,7 @@ MAX_LINE_LIMIT = 1_000
 
 
 @fast_dataclass
-class Line:
+class WaitingLine:
     """The jobs of one queue that need the same lock. At most `limit` of them, the heads, are in the queue at a time.
 
     `number` is one of `LINE_NUMBERS`, derived from the queue and the lock key. `key` is the lock key's display text.
@@ -120,7 +120,7 @@ class Ties:
     batch: str | None = None
     is_callback: bool = False
     partition: Partition | None = None
-    line: Line | None = None
+    line: WaitingLine | None = None
 
 
 @fast_dataclass
@@ -154,12 +154,12 @@ class Envelope:
         return None if self.ties is None else self.ties.partition
 
     @property
-    def line(self) -> Line | None:
+    def line(self) -> WaitingLine | None:
         """The line that the job joined most recently, or None."""
         return None if self.ties is None else self.ties.line
 
     @property
-    def partition_or_line(self) -> Partition | Line | None:
+    def partition_or_line(self) -> Partition | WaitingLine | None:
         """The group in which the job waits when it is pushed, or None if it goes directly into its queue."""
         return None if self.ties is None else self.ties.partition or self.ties.line
 
@@ -283,7 +283,7 @@ class Release:
     due: When
     counters: Counters
     entry: Entry
-    line: Line | None = None
+    line: WaitingLine | None = None
 
 
 @fast_dataclass

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from enum import Enum
 
-from .envelope import Counters, Entry, Envelope, ErrorRecord, Hook, Line, Progress, queued_since
+from .envelope import Counters, Entry, Envelope, ErrorRecord, Hook, Progress, WaitingLine, queued_since
 
 
 class State(Enum):
@@ -96,7 +96,7 @@ class StoredJob:
 class StoredLine:
     """A line with waiting jobs. `waiting` counts them, without the heads, and `next_job` is the oldest of them."""
 
-    line: Line
+    line: WaitingLine
     waiting: int
     next_job: StoredJob
 

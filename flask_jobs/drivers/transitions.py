@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Iterator, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from enum import Enum
-from itertools import chain
+from itertools import chain, count
 from typing import Protocol, TypeVar
 
 from ..driver import history
@@ -15,6 +16,8 @@ from ..driver.pushes import Push, Pushed, Role
 from ..driver.stored import StoredBatch
 from ..driver.validation import queue_name
 from ..errors import KeyHeld
+
+T = TypeVar("T")
 
 RECLAIMED_AT_ONCE = 100
 """The maximum number of expired leases that one pop reclaims."""
@@ -174,3 +177,9 @@ def callbacks_due(batch: StoredBatch) -> tuple[Role, ...]:
             roles.append(Role.THEN)
         roles.append(Role.FINALLY)
     return tuple(roles)
+
+
+def first_of_each(items: Iterable[T], limit: int, group: Callable[[T], object]) -> list[T]:
+    """Return the first `limit` items of each group, in their original order."""
+    counts: defaultdict[object, Iterator[int]] = defaultdict(count)
+    return [item for item in items if next(counts[group(item)]) < limit]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ..driver.envelope import Line, fast_dataclass
+from ..driver.envelope import WaitingLine, fast_dataclass
 from ..errors import MaxAttemptsExceeded, WorkerDied
 
 
@@ -30,7 +30,7 @@ class Released:
     reason: str
     started: bool
     spends: bool = False
-    line: Line | None = None
+    line: WaitingLine | None = None
 
 
 @fast_dataclass

@@ -7,7 +7,7 @@ from typing import NoReturn, Self
 
 from .. import clock
 from ..control import DiscardJob, ReleaseJob, Run, current_job
-from ..driver.envelope import Line
+from ..driver.envelope import WaitingLine
 from ..driver.validation import seconds as as_seconds
 from ..driver.validation import stable_text
 from ..errors import InvalidArgument
@@ -61,7 +61,7 @@ class ReleasingMiddleware:
     def _may_drop(self) -> bool:
         return self._drops and not current_run().has_checkpoint()
 
-    def _release_or_drop(self, delay: float, reason: str, line: Line | None = None) -> NoReturn:
+    def _release_or_drop(self, delay: float, reason: str, line: WaitingLine | None = None) -> NoReturn:
         if self._may_drop():
             raise DiscardJob(f"dropped: {reason}")
         delay = delay if self._release_after is None else self._release_after

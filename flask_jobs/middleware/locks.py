@@ -10,7 +10,7 @@ from typing import Any, Self
 from .._internal.redaction import redact
 from ..config import Config
 from ..control import LockBackend, Run
-from ..driver.envelope import LINE_NUMBERS, MAX_LINE_LIMIT, Envelope, Line
+from ..driver.envelope import LINE_NUMBERS, MAX_LINE_LIMIT, Envelope, WaitingLine
 from ..driver.locks import Holder, Store, Taken
 from ..driver.validation import count
 from ..driver.validation import seconds as as_seconds
@@ -154,7 +154,7 @@ class WithoutOverlapping(ConcurrencyLimit):
 
 def line_at_dispatch(
     layers: Sequence[Middleware], envelope: Envelope, connection: str, config: Config, redact: Callable[[str], str]
-) -> Line | None:
+) -> WaitingLine | None:
     """Return the line that a job with this middleware joins when it is dispatched, or None.
 
     A `WithoutOverlapping` key is usually free, so such a job avoids the cost of a line until it is blocked.
@@ -169,14 +169,14 @@ def line_at_dispatch(
 
 def _line_of(
     limit: ConcurrencyLimit, name: str, envelope: Envelope, redact: Callable[[str], str] = redact
-) -> Line | None:
+) -> WaitingLine | None:
     """Return the job's line, or None if the options require polling or dropping. `front` jobs have their own line."""
     if limit._release_after is not None or limit._drops or limit._limit > MAX_LINE_LIMIT:
         return None
     key, queue = limit.lock_key(name), envelope.queue
     front = "\0front" if options_of(envelope).get("front") else ""
     digest = hashlib.sha256(f"{queue}\0{key}{front}".encode("utf-8", "surrogatepass")).digest()
-    return Line(queue, LINE_NUMBERS[int.from_bytes(digest) % (1 << 41)], shown_key(redact(key)), limit._limit)
+    return WaitingLine(queue, LINE_NUMBERS[int.from_bytes(digest) % (1 << 41)], shown_key(redact(key)), limit._limit)
 
 
 def _wake_next(run: Run, store: Store, marker: str) -> None:

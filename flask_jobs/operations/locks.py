@@ -75,10 +75,7 @@ def read_turns(bound: BoundConnection, *, limit: int = 50) -> list[TurnStatus]:
 
 def read_lines(bound: BoundConnection, *, limit: int = 50) -> list[StoredLine]:
     """Return the lines in which jobs are waiting for a lock, oldest first."""
-    driver = bound.driver
-    if not isinstance(driver, RunsLines) or not isinstance(driver, Inspectable):
-        return []
-    lines = [line for queue in driver.queues() for line in driver.lines(queue, limit=limit)]
+    lines = bound.driver.lines(limit=limit) if isinstance(bound.driver, RunsLines) else []
     return sorted(lines, key=lambda line: line.since)[:limit]
 
 

@@ -119,15 +119,18 @@ def _read(
         )
         for queue in queues
     ]
-    return [_with_line(driver, status) if status.size.waiting else status for status in statuses]
+    if not isinstance(driver, RunsLines) or not any(status.size.waiting for status in statuses):
+        return statuses
+    lines = {stored.line.queue: stored for stored in driver.lines(limit=1)}
+    now = store_time(driver) if lines else 0.0
+    return [_with_line(status, lines.get(status.name), now) for status in statuses]
 
 
-def _with_line(driver: Driver, status: QueueStatus) -> QueueStatus:
+def _with_line(status: QueueStatus, line: StoredLine | None, now: float) -> QueueStatus:
     """Include the time that jobs have spent in line in the queue's latency."""
-    for line in driver.lines(status.name, limit=1) if isinstance(driver, RunsLines) else ():
-        if (waited := max(0.0, store_time(driver) - line.since)) >= status.waiting:
-            return replace(status, waiting=waited, line=line)
-    return status
+    if line is None or (waited := max(0.0, now - line.since)) < status.waiting:
+        return status
+    return replace(status, waiting=waited, line=line)
 
 
 def read_pauses(driver: Driver) -> Mapping[str, Pause]:

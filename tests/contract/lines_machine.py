@@ -187,7 +187,7 @@ class LinesMachine(BatchesMachine):
         self.stage.advance(0.01)  # so that only the jobs of one step tie
 
     def check_listing(self):
-        listed = self.driver.lines("default")
+        listed = self.driver.lines()
         sizes = {number: len(model.waiting) for number, model in self.lines.items() if model.waiting}
         assert {stored.line.number: stored.waiting for stored in listed} == sizes
         for stored in listed:

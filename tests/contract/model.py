@@ -142,7 +142,8 @@ class ModelLine:
         """Promote the oldest jobs. Ties may be promoted in any order, so the store's `still_waiting` breaks them."""
         in_order = sorted(self.waiting, key=lambda job_id: (self.waiting[job_id][0], job_id in still_waiting))
         if in_order:
-            room = (limit or self.waiting[in_order[0]][1]) - len(self.heads)
+            oldest = min(in_order, key=lambda job_id: (self.waiting[job_id][0], job_id))
+            room = (limit or self.waiting[oldest][1]) - len(self.heads)
             for job_id in in_order[: max(room, 0)]:
                 del self.waiting[job_id]
                 self.heads.add(job_id)

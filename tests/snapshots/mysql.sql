@@ -1148,9 +1148,8 @@ SELECT (
     LIMIT 0, 1
 ) AS anon_2;
 
--- lines: counts the waiting jobs of a queue's oldest lines.
+-- lines: counts the waiting jobs of each queue's oldest lines.
 -- [Lines._oldest]
---   :queue  name of the queue
 --   :limit  how many rows at most
 SELECT (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6), counted.waiting, flask_jobs.seq,
     flask_jobs.state, flask_jobs.at, flask_jobs.alone, flask_jobs.progress, flask_jobs.id, flask_jobs.name,
@@ -1158,14 +1157,13 @@ SELECT (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6), count
     flask_jobs.pushed_at, flask_jobs.retry_until, flask_jobs.retried_from, flask_jobs.history, flask_jobs.ties,
     flask_jobs.body
 FROM (
-    SELECT min(flask_jobs.seq) AS first, count(*) AS waiting
+    SELECT min(flask_jobs.seq) AS first, count(*) AS waiting,
+        row_number() OVER (PARTITION BY flask_jobs.queue ORDER BY min(flask_jobs.seq)) AS age_rank
     FROM flask_jobs
     WHERE flask_jobs.state = 3
-        AND flask_jobs.queue = :queue
-        AND flask_jobs.at < 4503599627370496 GROUP BY flask_jobs.at
-    ORDER BY first
-    LIMIT 0, :limit
+        AND flask_jobs.at < 4503599627370496 GROUP BY flask_jobs.queue, flask_jobs.at
 ) AS counted INNER JOIN flask_jobs ON flask_jobs.seq = counted.first
+WHERE counted.age_rank <= :limit
 ORDER BY flask_jobs.seq;
 
 -- push_batch: stores a batch.

@@ -124,7 +124,7 @@ STATEMENTS: Mapping[str, str] = {
     "Lines._remove_head": "The same: removes a head that has left and has no successor.",
     "Lines._join": "settle: lets a blocked job wait in a line.",
     "Lines._room": "pop, every 5 seconds, for each line with waiting jobs: reads whether it has room for another head.",
-    "Lines._oldest": "lines: counts the waiting jobs of a queue's oldest lines.",
+    "Lines._oldest": "lines: counts the waiting jobs of each queue's oldest lines.",
     # batches
     "_BatchStatements.insert": "push_batch: stores a batch.",
     "_BatchStatements.find": "batch: reads a batch.",

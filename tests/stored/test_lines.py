@@ -87,7 +87,7 @@ def run_all(app: Flask) -> list[str]:
 
 
 def test_stored_lines_keep_their_heads_limits_and_waiting_jobs(stored: Flask) -> None:
-    found = [(one.line.key, one.line.limit, one.waiting) for one in jobs.driver().lines("default")]
+    found = [(one.line.key, one.line.limit, one.waiting) for one in jobs.driver().lines()]
 
     assert found == [(EXCLUSIVE, 1, 2), (LIMITED, 2, 3)]
     assert jobs.driver().size("default") == Sizes(ready=3, waiting=5)
@@ -96,7 +96,7 @@ def test_stored_lines_keep_their_heads_limits_and_waiting_jobs(stored: Flask) ->
 def test_a_new_job_joins_the_stored_line(stored: Flask) -> None:
     jobs.dispatch(note_limited("new"))
 
-    assert [one.waiting for one in jobs.driver().lines("default")] == [2, 4]
+    assert [one.waiting for one in jobs.driver().lines()] == [2, 4]
 
 
 def test_stored_jobs_in_line_run_once_and_leave_no_line_behind(stored: Flask) -> None:

@@ -14,7 +14,17 @@ import sqlalchemy as sa
 from ... import clock as clocks
 from ..._internal.threads import start_with_signals_blocked
 from ...driver import PORTION, CancelsWithin, KeepsLocks, KeepsTables
-from ...driver.envelope import Exchange, Line, Partition, Popped, Release, Room, Settled, Settlement, is_line_number
+from ...driver.envelope import (
+    Exchange,
+    Partition,
+    Popped,
+    Release,
+    Room,
+    Settled,
+    Settlement,
+    WaitingLine,
+    is_line_number,
+)
 from ...driver.pushes import Package, Push, Pushed, pushes_in
 from ...driver.stored import StoredJob
 from ...driver.validation import checked_queues, seconds
@@ -286,7 +296,7 @@ class DatabaseDriver(TableDriver, CancelsWithin):
         if groups := partitions_of(packages):
             self.require_table_within(connection, partitions)
         with self.within(connection) as transaction:
-            if any(isinstance(group, Line) for group in groups):
+            if any(isinstance(group, WaitingLine) for group in groups):
                 self.check_lines(connection, transaction.schema)
             return self.workflows.push(transaction, packages)
 
@@ -323,7 +333,7 @@ class DatabaseDriver(TableDriver, CancelsWithin):
         if (group := job.envelope.partition_or_line) is not None:
             self._advance_committed([group])
 
-    def _advance_committed(self, changed: Sequence[Partition | Line]) -> None:
+    def _advance_committed(self, changed: Sequence[Partition | WaitingLine]) -> None:
         joined = {one.number: one.queue for one in changed}
         if not joined or self.has_one_writer:
             return

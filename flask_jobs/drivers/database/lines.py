@@ -13,7 +13,7 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from ...driver.envelope import LINE_NUMBERS, Ack, Fail, Line, Release, Ties, instant
+from ...driver.envelope import LINE_NUMBERS, Ack, Fail, Release, Ties, WaitingLine, instant
 from ...driver.stored import StoredLine
 from .notifier import QueueNotifier
 from .rows import JOB_COLUMNS, dump_waiting_ties, job_row, load_not_before, load_ties
@@ -83,13 +83,13 @@ class Lines:
         found = [(number, transaction.rows(self._room, _parameters(number, queue))[0]) for number in numbers]
         return [number for number, (heads, ties) in found if ties is not None and heads < _stored_limit(ties)]
 
-    def oldest(self, transaction: Transaction, queue: str, limit: int) -> list[StoredLine]:
-        """Return the queue's lines that have waiting jobs, oldest first."""
-        rows = transaction.rows(self._oldest, {"queue": queue, "limit": limit})
+    def oldest(self, transaction: Transaction, limit: int) -> list[StoredLine]:
+        """Return each queue's oldest lines that have waiting jobs."""
+        rows = transaction.rows(self._oldest, {"limit": limit})
         found = [(job_row(row).stored_job(now), waiting) for now, waiting, *row in rows]
         return [StoredLine(job.envelope.line, waiting, job) for job, waiting in found if job.envelope.line]
 
-    def _add(self, transaction: Transaction, release: Release, line: Line) -> None:
+    def _add(self, transaction: Transaction, release: Release, line: WaitingLine) -> None:
         envelope = release.reservation.envelope
         ties = dump_waiting_ties(replace(envelope.ties or Ties(), line=line), instant(release.due, release.entry.at))
         run_for_each(
@@ -167,9 +167,11 @@ def _select_room() -> sa.Select[Any]:
 
 
 def _select_oldest(compile_: Compiler) -> sa.Select[Any]:
-    """Select the size and the next job of each of a queue's oldest lines."""
-    first, is_line = sa.func.min(jobs.c.seq).label("first"), jobs.c.at < constant(LINE_NUMBERS.stop)
-    counts = sa.select(first, sa.func.count().label("waiting")).where(*_IS_WAITING, is_line).group_by(jobs.c.at)
-    lines = counts.order_by(first).limit(parameter("limit", sa.Integer)).offset(constant(0)).subquery("counted")
+    """Select the size and the next job of each queue's oldest lines."""
+    first = sa.func.min(jobs.c.seq)
+    age_rank = sa.func.row_number().over(partition_by=jobs.c.queue, order_by=first)
+    counts = sa.select(first.label("first"), sa.func.count().label("waiting"), age_rank.label("age_rank"))
+    in_line = (jobs.c.state == constant(WAITING), jobs.c.at < constant(LINE_NUMBERS.stop))
+    lines = counts.where(*in_line).group_by(jobs.c.queue, jobs.c.at).subquery("counted")
     found = sa.select(compile_.now, lines.c.waiting, *JOB_COLUMNS).join_from(lines, jobs, jobs.c.seq == lines.c.first)
-    return found.order_by(jobs.c.seq)
+    return found.where(lines.c.age_rank <= parameter("limit", sa.Integer)).order_by(jobs.c.seq)

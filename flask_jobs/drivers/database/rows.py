@@ -20,10 +20,10 @@ from ...driver.envelope import (
     ErrorRecord,
     Hook,
     Key,
-    Line,
     Partition,
     Reservation,
     Ties,
+    WaitingLine,
     When,
     is_line_number,
 )
@@ -310,7 +310,7 @@ def _read_ties(row: dict[str, Any]) -> Ties:
     partition, line = None if stored is None else _read_partition(*stored), None
     if partition is not None and is_line_number(partition.number):
         limit = _require_int(row.get("limit", 1))  # an earlier release drops the limit when it retries the job
-        line = Line(partition.queue, partition.number, partition.said, limit)
+        line = WaitingLine(partition.queue, partition.number, partition.said, limit)
     return Ties(
         key=None if key is None else _read_key(*key),
         chain=None if chain is None else _require_text(chain),

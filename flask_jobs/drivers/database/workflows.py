@@ -6,10 +6,10 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 
 from ...driver import PORTION, HoldsKeys, RunsBatches, RunsChains, RunsLines, RunsPartitions
-from ...driver.envelope import Followed, Line, Partition
+from ...driver.envelope import Followed, Partition, WaitingLine
 from ...driver.pushes import BatchPush, ChainPush, Package, Push, Pushed, pushes_in
 from ...driver.stored import StoredBatch, StoredChain, StoredLine
-from ...driver.validation import queue_name, seconds
+from ...driver.validation import seconds
 from ..transitions import End, check_names
 from .base import DatabaseBase
 from .batches import Batches
@@ -99,14 +99,13 @@ class WorkflowOperations(DatabaseBase, HoldsKeys, RunsChains, RunsBatches, RunsP
         """Ensure that the partitions table exists if any job has a partition or a line."""
         if groups := partitions_of(packages):
             self.require_table(partitions)
-            if any(isinstance(group, Line) for group in groups):
+            if any(isinstance(group, WaitingLine) for group in groups):
                 self.check_lines()
 
-    def lines(self, queue: str, *, limit: int = 50) -> list[StoredLine]:
-        """Return the queue's lines that have waiting jobs, oldest first."""
-        queue_name(queue)
+    def lines(self, *, limit: int = 50) -> list[StoredLine]:
+        """Return each queue's oldest lines that have waiting jobs."""
         with self.reading() as transaction:
-            return self.partitions.lines.oldest(transaction, queue, limit)
+            return self.partitions.lines.oldest(transaction, limit)
 
 
 class _BatchFinished(Exception):
@@ -162,7 +161,7 @@ class Workflows:
         return followed
 
 
-def partitions_of(packages: Sequence[Package]) -> list[Partition | Line]:
+def partitions_of(packages: Sequence[Package]) -> list[Partition | WaitingLine]:
     """Return the partitions and lines of these jobs."""
     pushes = [push for package in packages for push in pushes_in(package) if push.envelope.ties is not None]
     return [group for push in pushes if (group := push.envelope.partition_or_line) is not None]

@@ -17,16 +17,16 @@ from ...driver.envelope import (
     Envelope,
     ErrorRecord,
     Hook,
-    Line,
     Partition,
     Progress,
     Reservation,
     Ties,
+    WaitingLine,
     instant,
 )
 from ...driver.pushes import Push, Pushed
 from ...driver.stored import FailedJob, PlaceInLine, State, StoredJob, StoredLine, StoredNote
-from ...driver.validation import queue_name
+from ..transitions import first_of_each
 from .store import MemoryStore
 
 
@@ -147,13 +147,13 @@ class MemoryBase(KeepsLocks, RunsLines, RunsPartitions):
         first = self.first[partition.number]
         return PlaceInLine(first, before + 2, first in self.failures)
 
-    def join_line(self, job: JobRecord, line: Line, limit: int | None = None) -> None:
+    def join_line(self, job: JobRecord, line: WaitingLine, limit: int | None = None) -> None:
         """Add the job to the line. It is queued immediately if the line has room."""
         job.envelope = replace(job.envelope, ties=replace(job.envelope.ties or Ties(), line=line))
         self.requeue(job, State.WAITING, line.number)
         self.advance_line(line, limit, left=job.envelope.id)
 
-    def advance_line(self, line: Line, limit: int | None = None, *, left: str = "") -> None:
+    def advance_line(self, line: WaitingLine, limit: int | None = None, *, left: str = "") -> None:
         """Enqueue waiting jobs until the line has `limit` heads. The job `left` is no longer a head."""
         heads = {head for head in self._heads.pop(line.number, ()) if head in self.table.jobs and head != left}
         while job := self.table.first_at(line.queue, State.WAITING, line.number):
@@ -165,14 +165,16 @@ class MemoryBase(KeepsLocks, RunsLines, RunsPartitions):
         if heads:
             self._heads[line.number] = heads
 
-    def lines(self, queue: str, *, limit: int = 50) -> list[StoredLine]:
-        """Return the queue's lines that have waiting jobs, oldest first."""
+    def lines(self, *, limit: int = 50) -> list[StoredLine]:
+        """Return each queue's oldest lines that have waiting jobs."""
         with self.lock:
-            waiting: dict[int, list[JobRecord]] = {}
-            for job in sorted(self.table.in_state(queue_name(queue), State.WAITING), key=lambda job: job.seq):
-                waiting.setdefault(int(job.at), []).append(job)
+            waiting: dict[float, list[JobRecord]] = {}
+            for job in sorted(self.table.jobs.values(), key=lambda job: job.seq):
+                if job.state is State.WAITING:
+                    waiting.setdefault(job.at, []).append(job)
             found = [(jobs[0].to_stored(self.now()), len(jobs)) for jobs in waiting.values()]
-            return [StoredLine(job.envelope.line, size, job) for job, size in found if job.envelope.line][:limit]
+            lines = [StoredLine(job.envelope.line, size, job) for job, size in found if job.envelope.line]
+            return first_of_each(lines, limit, lambda stored: stored.line.queue)
 
     def front(self, queue: str) -> float:
         """Return a sort position that places a job ahead of all ready jobs in the queue."""

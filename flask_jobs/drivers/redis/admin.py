@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, cast
 
 from ...driver import PORTION, Clearable, Pausable, RunsLines
-from ...driver.envelope import LINE_NUMBERS, Envelope
+from ...driver.envelope import Envelope
 from ...driver.operator_capabilities import (
     FindsStoppedPartitions,
     JobState,
@@ -20,6 +20,7 @@ from ...driver.stored import Levels, Sizes, State, StoppedPartition, StoredJob, 
 from ...driver.validation import queue_name
 from ...driver.validation import seconds as length
 from ...errors import InvalidArgument
+from ..transitions import first_of_each
 from .client import Server
 from .scripts import SEPARATOR, WAITING_LISTS, WAITING_PREFIX, KeyNames, Scripts
 from .values import decoded, stored_job
@@ -140,14 +141,14 @@ class RedisAdminQueries(
             return 0
         return int(self._scripts.run("waiting_behind", envelope.id, partition.queue, partition.number))
 
-    def lines(self, queue: str, *, limit: int = 50) -> list[StoredLine]:
-        """Return the queue's lines that have waiting jobs, oldest first. Scans in chunks to avoid blocking workers."""
-        found = rows = self._scripts.run("find_lines", queue_name(queue), LINE_NUMBERS.start - 1, PORTION)
+    def lines(self, *, limit: int = 50) -> list[StoredLine]:
+        """Return each queue's oldest lines that have waiting jobs. Scans in chunks to avoid blocking workers."""
+        found = rows = self._scripts.run("find_lines", "", 0, PORTION)
         while len(rows) == PORTION:
-            rows = self._scripts.run("find_lines", queue, rows[-1][0], PORTION)
+            rows = self._scripts.run("find_lines", *rows[-1][2:], PORTION)
             found = [*found, *rows]
-        oldest = sorted((member, waiting) for _, member, waiting in found)[:limit]
-        sizes = {decoded(member)[WAITING_PREFIX:]: waiting for member, waiting in oldest}
+        oldest = first_of_each(sorted(found), limit, lambda row: row[2])
+        sizes = {decoded(member)[WAITING_PREFIX:]: waiting for member, waiting, *_ in oldest}
         jobs = self._find_jobs(list(sizes)) if sizes else []
         return [StoredLine(job.envelope.line, sizes[job.envelope.id], job) for job in jobs if job.envelope.line]
 

@@ -26,7 +26,6 @@ from ...driver.envelope import (
     Followed,
     Hook,
     Key,
-    Line,
     Partition,
     Reclaimed,
     Release,
@@ -34,6 +33,7 @@ from ...driver.envelope import (
     Room,
     Settlement,
     Ties,
+    WaitingLine,
     When,
     is_line_number,
 )
@@ -273,7 +273,7 @@ def _ties(text: str, queue: str) -> Ties | None:
         return None
 
 
-def _parse_label(text: str, queue: str) -> tuple[str, Partition | None, Line | None]:
+def _parse_label(text: str, queue: str) -> tuple[str, Partition | None, WaitingLine | None]:
     said = str(json.loads(text)) if text else ""
     if not said.startswith(SEPARATOR):
         return said, None, None
@@ -281,7 +281,7 @@ def _parse_label(text: str, queue: str) -> tuple[str, Partition | None, Line | N
     number, stops, name = prefix.split(":", 2)
     if is_line_number(int(number)):
         limit, name = name.split(":", 1)
-        return said, None, Line(queue, int(number), name, int(limit))
+        return said, None, WaitingLine(queue, int(number), name, int(limit))
     return said, Partition(queue, int(number), name, bool(stops)), None
 
 

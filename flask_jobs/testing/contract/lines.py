@@ -7,19 +7,19 @@ from dataclasses import replace
 import pytest
 
 from ...driver import Driver, Inspectable, RunsLines, StoresFailedJobs
-from ...driver.envelope import LINE_NUMBERS, NOW, Ack, After, Line, Release, Reservation, Ties
+from ...driver.envelope import LINE_NUMBERS, NOW, Ack, After, Release, Reservation, Ties, WaitingLine
 from ...driver.pushes import Push
 from ...driver.stored import Sizes, State
 from .arranging import skip_unless
 from .support import KINDS, Advance, Contract, envelope, fail, id_list, pop, pop_one, push, release, room_for, settle
 
 
-def line(limit: int, customer: int = 7) -> Line:
+def line(limit: int, customer: int = 7) -> WaitingLine:
     """Build the line of the given customer's lock."""
-    return Line("default", LINE_NUMBERS[customer], f"concurrency/export/{customer}:a", limit)
+    return WaitingLine("default", LINE_NUMBERS[customer], f"concurrency/export/{customer}:a", limit)
 
 
-def push_in(driver: Driver, joined: Line, amount: int) -> list[str]:
+def push_in(driver: Driver, joined: WaitingLine, amount: int) -> list[str]:
     """Push `amount` jobs into the line, and return their ids."""
     return [pushed.id for pushed in driver.push([Push(envelope(ties=Ties(line=joined))) for _ in range(amount)])]
 
@@ -32,7 +32,7 @@ def pop_all(driver: Driver) -> list[Reservation]:
     return sorted(found, key=lambda reservation: reservation.envelope.id)
 
 
-def blocked(reservation: Reservation, joined: Line, delay: float = 0) -> Release:
+def blocked(reservation: Reservation, joined: WaitingLine, delay: float = 0) -> Release:
     """Build the settlement of a job that found its lock taken."""
     return replace(release(reservation, After(delay)), line=joined)
 
@@ -126,8 +126,7 @@ class LinesContract(Contract):
         older, newer = push_in(lines, line(2, customer=9), 5), push_in(lines, line(1), 2)
         push_in(lines, line(1, customer=8), 1)
 
-        found = [(one.line, one.waiting, one.next_job.envelope.id) for one in lines.lines("default")]
+        found = [(one.line, one.waiting, one.next_job.envelope.id) for one in lines.lines()]
 
         assert found == [(line(2, customer=9), 3, older[2]), (line(1), 1, newer[1])]
-        assert [one.waiting for one in lines.lines("default", limit=1)] == [3]
-        assert lines.lines("other") == []
+        assert [one.waiting for one in lines.lines(limit=1)] == [3]
