@@ -32,6 +32,8 @@ _RELEASE_AFTER = _Default(5)
 NEXT = "next"
 """The key prefix and the receipt of a marker lock, with which a blocked head asks to be woken when a slot is free."""
 
+_MARKER_SECONDS = 3_600
+
 
 class ConcurrencyLimit(ReleasingMiddleware):
     """Allows at most `limit` jobs with this key to run concurrently.
@@ -103,7 +105,7 @@ class ConcurrencyLimit(ReleasingMiddleware):
         is_head = line is not None and envelope.line is not None and line.number == envelope.line.number
         if isinstance(result, Taken):
             if is_head:
-                backend.store.acquire(f"{NEXT}/{key}", Holder(envelope.id, NEXT), seconds=2 * _RELEASE_AFTER)
+                _ask_for_next_slot(envelope.id, backend.store, f"{NEXT}/{key}")
             self._release_or_drop(_RELEASE_AFTER, self._reason(result), line)
         if is_head:
             run.line_limit = self._limit
@@ -179,9 +181,17 @@ def _line_of(
     return WaitingLine(queue, LINE_NUMBERS[int.from_bytes(digest) % (1 << 41)], shown_key(redact(key)), limit._limit)
 
 
+def _ask_for_next_slot(job_id: str, store: Store, marker: str) -> None:
+    """Leave the job's id in a marker lock. A counter announces the marker, because reading a counter is cheaper."""
+    store.acquire(marker, Holder(job_id, NEXT), seconds=_MARKER_SECONDS)
+    store.tally(marker, seconds=_MARKER_SECONDS)
+
+
 def _wake_next(run: Run, store: Store, marker: str) -> None:
     """Wake the head that has asked for the next free slot. Otherwise, a busy line would starve other lines."""
-    # Trying to acquire the marker is the only cheap way to read its holder.
+    if not store.counts([marker])[marker] or not store.clear(marker):
+        return
+    # A failed attempt to acquire a lock reports its holder.
     asked = store.acquire(marker, Holder(run.reservation.envelope.id, f"read-{NEXT}"), seconds=0.001)
     if isinstance(asked, Taken) and store.release(marker, Holder(asked.job_id, NEXT)):
         run.promote(asked.job_id)
