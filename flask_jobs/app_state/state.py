@@ -213,12 +213,17 @@ class AppState:
         return self._executors[connection]
 
     def new_executor(
-        self, connection: str, test_store: Callable[[str], Store] | None = None, simulation: Simulation | None = None
+        self,
+        connection: str,
+        test_store: Callable[[str], Store] | None = None,
+        simulation: Simulation | None = None,
+        *,
+        decode: Callable[[Envelope], Job] | None = None,
     ) -> Executor:
-        """Create an executor. In a test, `test_store` returns the store for locks and limits."""
+        """Create an executor. `test_store` returns a test's store for locks and limits. `decode` rebuilds a job."""
         tracing = self._find_tracing()
         loader = JobLoader(
-            decode=lambda envelope: self.serializer.decode(envelope, restores=True),
+            decode=decode or (lambda envelope: self.serializer.decode(envelope, restores=True)),
             find_redactor=lambda envelope: self.serializer.redactor(envelope),
             retry_options=lambda envelope: self.serializer.retry_options(envelope),
         )

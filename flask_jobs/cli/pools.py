@@ -134,7 +134,11 @@ def plan_pools(target: CommandTarget, options: Options, pools: Sequence[Options]
     planned = planned or _expand({**options, "queues": options["queues"] or {target.settings.queue: 0}})
     # Workers divide their container's memory by the process count of the whole command.
     processes = {"processes": [sum(pool["processes"][1] for pool in planned)] * 2, **_FIXED_SIZE}
-    sent = [{key: pool.get(key) for key in (*_KEYS.values(), "name", "is_pool")} | processes for pool in planned]
+    keys = (*_KEYS.values(), "name", "is_pool")
+    sent = [
+        {key: pool.get(key) for key in keys} | processes | {"has_siblings": pool["balance"] or pool["processes"][1] > 1}
+        for pool in planned
+    ]
     return [
         replace(build_settings(target, pool), worker_options=json.dumps(own))
         for pool, own in zip(planned, sent, strict=True)
@@ -188,6 +192,7 @@ def build_settings(target: CommandTarget, options: Options) -> WorkSettings:
         reload=options["reload"],
         job_timeouts=job_timeouts(target.state.registry),
         is_pool=bool(options.get("is_pool")),
+        is_concurrent=options["threads"] > 1 or options.get("has_siblings", options["processes"][1] > 1),
     )
     if options["total"] is not None and not isinstance(target.driver, KeepsNotes):
         raise ConfigurationError(

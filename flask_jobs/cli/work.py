@@ -117,7 +117,7 @@ def _check_preload(context: click.Context, parameter: click.Parameter, enabled: 
     help="With a range: the maximum number of processes across all hosts.",
 )
 @click.option(
-    "--threads", type=click.IntRange(1, 64), default=1, show_default=True, help="Concurrent jobs per process."
+    "--threads", type=click.IntRange(1, 256), default=1, show_default=True, help="Concurrent jobs per process."
 )
 @click.option(
     "--preload",

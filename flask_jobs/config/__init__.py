@@ -78,6 +78,7 @@ COMMON: Mapping[str, object] = {
     "after_commit": True,
     "push_failed": "raise",
     "prefetch": "auto",
+    "prefetch_rows": "auto",
     "remember_ids": 3600.0,
     "keep_failed": None,
     "keep_finished": 3600.0,
@@ -97,6 +98,7 @@ class ConnectionSettings:
     - `retry_after`: the length of a lease.
     - `renew`: whether workers renew the leases of running jobs.
     - `prefetch`: how many short jobs a worker may reserve at a time; None for automatic.
+    - `prefetch_rows`: whether one query loads the rows of jobs that are reserved together; None for automatic.
     - `remember_ids`: how long job ids are kept for deduplication.
     - `keep_failed`, `keep_finished`: retention of failed and other finished jobs. None means forever, 0 disables it.
     - `keep_fields`: whether to also keep the fields of finished jobs.
@@ -119,6 +121,7 @@ class ConnectionSettings:
     keep_failed: float | None = None
     keep_finished: float = 3600.0
     keep_fields: bool = False
+    prefetch_rows: bool | None = None
 
 
 def _never() -> bool:
@@ -324,7 +327,7 @@ def _settings(name: str, where: str, merged: Mapping[str, Any], own: Collection[
         raise ConfigurationError(
             f'{where}[\'push_failed\'] must be "raise" or "log", not {masked_repr(merged["push_failed"])}.'
         )
-    keep_failed = merged["keep_failed"]
+    keep_failed, prefetch_rows = merged["keep_failed"], merged["prefetch_rows"]
     retry_after = _duration(merged["retry_after"], f"{where}['retry_after']")
     if retry_after <= 0:
         raise ConfigurationError(f"{where}['retry_after'] must be more than 0 seconds: it is how long a lease lasts.")
@@ -343,6 +346,7 @@ def _settings(name: str, where: str, merged: Mapping[str, Any], own: Collection[
         keep_failed=None if keep_failed is None else _duration(keep_failed, f"{where}['keep_failed']"),
         keep_finished=_duration(merged["keep_finished"], f"{where}['keep_finished']"),
         keep_fields=_flag(merged["keep_fields"], f"{where}['keep_fields']"),
+        prefetch_rows=None if prefetch_rows == "auto" else _flag(prefetch_rows, f"{where}['prefetch_rows']"),
     )
 
 

@@ -216,6 +216,7 @@ _COMMON_OPTIONS: _Converters = {
     "after_commit": _boolean,
     "push_failed": _word,
     "prefetch": _integer,
+    "prefetch_rows": _boolean,
     "remember_ids": _duration,
     "keep_failed": lambda value: None if _word(value) == "none" else _duration(value),
     "keep_finished": _duration,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from functools import lru_cache
 from typing import Any
 
@@ -14,6 +14,7 @@ from sqlalchemy.orm.attributes import set_committed_value
 
 from ..errors import ModelNotFound, NotRegistered, UnrebuildableJob, UnserializableJob
 from ..registry.registry import Model, Registry, kebab
+from .autocommit import autocommitting
 from .codec import Reference
 from .keys import from_stored, to_stored
 
@@ -30,10 +31,12 @@ _SNAPSHOT_LEVELS = ("REPEATABLE READ", "SERIALIZABLE")
 class ModelReferences:
     """Converts between SQLAlchemy model instances and references.
 
-    `session` returns the session that loads the rows. It is not called for jobs without references.
+    `session` returns the session that loads the rows. It is not called for jobs without references. With
+    `autocommit`, rows are read without a transaction where that is safe.
     """
 
-    def __init__(self, registry: Registry, session: Callable[[], Session]) -> None:
+    def __init__(self, registry: Registry, session: Callable[[], Session], *, autocommit: bool = False) -> None:
+        self._autocommit = autocommit
         self._registry = registry
         self._session = session
 
@@ -85,6 +88,10 @@ class ModelReferences:
             self._session().add(rows[reference])
         return rows
 
+    def load_existing(self, references: Collection[Reference]) -> Mapping[Reference, object]:
+        """Like `load`, but leave out deleted rows."""
+        return self._load(references)[0]
+
     def load_remaining(
         self, references: Collection[Reference]
     ) -> tuple[Mapping[Reference, object], Mapping[Reference, object]]:
@@ -116,7 +123,7 @@ class ModelReferences:
                 rows[reference] = known[reference]
                 del missing[reference]
         if not is_open and session.in_transaction():
-            _end_transaction(session)
+            end_transaction(session)
         if missing:
             raise _not_found(missing)
         return rows
@@ -152,10 +159,12 @@ class ModelReferences:
             for name in sorted({reference.model for reference in references}):
                 model = self._registry.model_named(name)
                 keys = {reference: self._key_of(reference) for reference in references if reference.model == name}
-                rows |= _load_model(session, model, keys, is_open=is_open)
+                mapper, skips_transaction = _mapper_of(model), self._autocommit and is_ours
+                with autocommitting(session, mapper, _select_many(mapper)) if skips_transaction else nullcontext():
+                    rows |= _load_model(session, model, keys, is_open=is_open)
                 missing |= {reference: model for reference in keys if reference not in rows}
         if is_ours:
-            _end_transaction(session)
+            end_transaction(session)
         return rows, missing
 
     def _model_of(self, cls: type, mapper: Mapper[Any]) -> Model:
@@ -187,7 +196,7 @@ def _reading_from_the_primary(session: Session) -> Iterator[None]:
         session._flushing = before
 
 
-def _end_transaction(session: Session) -> None:
+def end_transaction(session: Session) -> None:
     """End the read-only transaction that loaded the rows, without expiring their attributes.
 
     Otherwise it would stay open for the whole job, blocking migrations and risking the server's idle timeout.

@@ -50,7 +50,7 @@ class Description(TypedDict):
     problem: str | None
 
 
-class _Payload(TypedDict):
+class Payload(TypedDict):
     """The signed part of a body."""
 
     v: int
@@ -130,15 +130,23 @@ class Serializer:
             return encoder.is_over_limit or invalid.error is not None
         return True
 
-    def decode(self, envelope: Envelope, load: LoadRows | None = None, *, restores: bool = False) -> Job:
+    def decode(
+        self,
+        envelope: Envelope,
+        load: LoadRows | None = None,
+        *,
+        restores: bool = False,
+        payload: Payload | None = None,
+    ) -> Job:
         """Rebuild the job from an envelope, and load its rows. Pass `load` to replace the default row loader.
 
         If `restores` is true, the values of `Jobs.carry` are restored first, because they may select the database.
+        `payload` is the result of `read_payload`, if the caller already has it.
 
         Raises `MalformedEnvelope`, `UnknownJob`, `NewerVersion`, `UnrebuildableJob`, `ModelNotFound`, or an error from
         the database that holds the rows.
         """
-        payload = self._payload(envelope)
+        payload = payload or self.read_payload(envelope)
         name, version, fields = payload["job"], payload["jv"], payload["fields"]
         if restores and self._registry.carried.by_name:
             self._registry.carried.restore(payload.get("meta"))
@@ -163,7 +171,7 @@ class Serializer:
         """Reload the rows of a decoded job. Like `decode`, raises `ModelNotFound` for a deleted row."""
         if '"$model"' not in envelope.body:
             return
-        payload = self._payload(envelope)
+        payload = self.read_payload(envelope)
         try:
             self.references.reload(set(references_in(payload["fields"])))
         except ModelNotFound as error:
@@ -173,7 +181,7 @@ class Serializer:
     def metadata(self, envelope: Envelope) -> Metadata:
         """Return an envelope's metadata. The result is empty if the signature is invalid."""
         try:
-            metadata = self._payload(envelope).get("meta")
+            metadata = self.read_payload(envelope).get("meta")
         except MalformedEnvelope:
             return {}
         return metadata if type(metadata) is dict else {}
@@ -184,7 +192,7 @@ class Serializer:
         The job's `sensitive` fields are hidden (see `hidden_fields`). All fields are hidden if the class is unknown.
         """
         try:
-            payload = self._payload(envelope)
+            payload = self.read_payload(envelope)
         except MalformedEnvelope as error:
             return Description(job=envelope.name, version=None, tags=[], fields={}, problem=str(error))
         name, version, stored = payload["job"], payload["jv"], payload["fields"]
@@ -200,7 +208,7 @@ class Serializer:
     def open_fields(self, envelope: Envelope) -> Mapping[str, JSON]:
         """Return the stored fields that `describe` does not hide. The result is empty if the job cannot be read."""
         try:
-            payload = self._payload(envelope)
+            payload = self.read_payload(envelope)
             stored = payload["fields"]
             hidden = hidden_fields(self._registry.job_class(payload["job"]), payload["jv"], stored)
         except (MalformedEnvelope, UnknownJob):
@@ -210,7 +218,7 @@ class Serializer:
     def retry_options(self, envelope: Envelope) -> Mapping[str, object]:
         """Return `max_attempts` and `backoff` as set by the dispatch, instance or class, without decoding the job."""
         try:
-            payload = self._payload(envelope)
+            payload = self.read_payload(envelope)
             cls = self._registry.job_class(payload["job"])
         except (MalformedEnvelope, UnknownJob):
             return {}
@@ -223,7 +231,7 @@ class Serializer:
     def redactor(self, envelope: Envelope) -> Redactor | None:
         """Return the redactor for the job's sensitive values, or None if the job has none or cannot be read."""
         try:
-            payload = self._payload(envelope)
+            payload = self.read_payload(envelope)
             return redactor_for(self._registry.job_class(payload["job"]), payload["jv"], payload["fields"])
         except (MalformedEnvelope, UnknownJob):
             return None
@@ -243,7 +251,8 @@ class Serializer:
             "or a file, and give the job its key or path."
         )
 
-    def _payload(self, envelope: Envelope) -> _Payload:
+    def read_payload(self, envelope: Envelope) -> Payload:
+        """Verify and parse the envelope's body. Raises `MalformedEnvelope` or `NewerVersion`."""
         payload = _parsed(self._signer.verify(envelope.body))
         if payload["job"] != envelope.name:
             raise MalformedEnvelope(
@@ -277,7 +286,7 @@ class Serializer:
         return fields
 
 
-def _apply_delete_when_missing(error: ModelNotFound, cls: type[Job], payload: _Payload) -> None:
+def _apply_delete_when_missing(error: ModelNotFound, cls: type[Job], payload: Payload) -> None:
     """Let the job's `delete_when_missing` override the model's. The instance's value precedes that of the class."""
     has_own_options = payload["jv"] == cls.version and not issubclass(cls, TaskJob)
     stored = payload["fields"].get("delete_when_missing") if has_own_options else None
@@ -296,7 +305,7 @@ def _raise_unserializable(name: str, job: Job, invalid: InvalidValue) -> NoRetur
     ) from invalid.__cause__
 
 
-def _parsed(text: str) -> _Payload:
+def _parsed(text: str) -> Payload:
     try:
         raw, end = _loads(text)
     except (ValueError, RecursionError):
@@ -314,7 +323,7 @@ def _parsed(text: str) -> _Payload:
         )
     if type(name) is not str or type(version) is not int or version < 1 or type(fields) is not dict:
         raise MalformedEnvelope("The payload lacks its job's name, version or fields.")
-    payload: _Payload = raw  # type: ignore[assignment]  # the keys were checked above
+    payload: Payload = raw  # type: ignore[assignment]  # the keys were checked above
     return payload
 
 

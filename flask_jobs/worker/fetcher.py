@@ -17,6 +17,7 @@ from __future__ import annotations
 import heapq
 import math
 import threading
+import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from queue import SimpleQueue
@@ -31,6 +32,12 @@ MAX_PREFETCH = 50
 
 # While one thread watches the store, the other threads check whether to stop waiting at this interval, in seconds.
 _CHECK_EVERY = 0.5
+
+# A fetch waits for at most this many threads to join it, and for at most this many seconds.
+_MAX_GATHERED, _MAX_GATHER_SECONDS = (
+    int(__import__("os").environ.get("G", 8)),
+    float(__import__("os").environ.get("GS", 0.01)),
+)
 
 
 @dataclass(slots=True)
@@ -70,12 +77,17 @@ class Fetcher:
     `run_times` decides how many jobs one pop may reserve. See `WorkerSettings` for `shares`.
     """
 
-    def __init__(self, driver: Driver, queues: Sequence[str], shares: Sequence[int] = ()) -> None:
+    def __init__(self, driver: Driver, queues: Sequence[str], shares: Sequence[int] = (), *, threads: int = 1) -> None:
         self.run_times = RunTimes()
+        self.on_popped: Callable[[Sequence[Reservation]], None] = lambda reservations: None
         self._driver = driver
         self._queues = queues
         self._order = QueueOrder(queues, shares)
         self._lock = threading.Lock()
+        self._enough_joined = threading.Condition(self._lock)
+        self._enough = min(threads // 2, _MAX_GATHERED)
+        self._has_backlog = False
+        self._cpu = _CpuUsage()
         self._is_fetching = False
         self._next = _SharedFetch()
         self._watching = threading.Lock()
@@ -89,6 +101,8 @@ class Fetcher:
         with self._lock:
             self._next.join(request)
             must_wait, self._is_fetching = self._is_fetching, True
+            if len(self._next.requests) == self._enough:
+                self._enough_joined.notify()
         if must_wait and (reply := request.reply.get()) is not None:
             if isinstance(reply, BaseException):
                 raise reply
@@ -113,6 +127,9 @@ class Fetcher:
     def _fetch_for_all(self) -> FetchResult:
         """Send the next shared fetch, pass each worker its result, and return the first request's result."""
         with self._lock:
+            # Waiting costs nothing while the other threads keep the CPU busy, and a larger fetch costs less per job.
+            if self._enough > 1 and self._has_backlog and self.run_times.short and self._cpu.is_saturated():
+                self._enough_joined.wait_for(lambda: len(self._next.requests) >= self._enough, _MAX_GATHER_SECONDS)
             shared, self._next = self._next, _SharedFetch()
         others: Sequence[FetchResult | BaseException] = ()
         try:
@@ -141,6 +158,8 @@ class Fetcher:
             exchange = self._driver.exchange(settlements, queues, token, room)
         else:
             exchange = Exchange(Settled(), self._driver.pop(queues, token, room))
+        self._has_backlog = len(exchange.popped.reservations) >= len(requests)
+        self.on_popped(exchange.popped.reservations)
         if len(requests) == 1:
             return [FetchResult(exchange.settled, exchange.popped)]
         return self._split(requests, exchange)
@@ -170,6 +189,22 @@ class Fetcher:
             if len(shares[number]) < requests[number].limit:
                 heapq.heappush(loads, (load + self.run_times.expected(reservation.envelope.name), number))
         return shares
+
+
+class _CpuUsage:
+    """Measures whether this process uses most of a core, which is all that the GIL allows."""
+
+    def __init__(self) -> None:
+        self._measured_at, self._cpu_seconds, self._is_saturated = clock.monotonic(), time.process_time(), False
+
+    def is_saturated(self) -> bool:
+        if (elapsed := clock.monotonic() - self._measured_at) >= 0.1:
+            before, self._cpu_seconds = self._cpu_seconds, time.process_time()
+            self._measured_at, self._is_saturated = (
+                self._measured_at + elapsed,
+                self._cpu_seconds - before > elapsed / 2,
+            )
+        return self._is_saturated
 
 
 class _SharedFetch:

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import sys
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
+from typing import Any
 
 from .. import clock
 from .._internal import log
@@ -50,7 +52,7 @@ def run(bound: BoundConnection, settings: WorkSettings, handle: SupervisorHandle
     )
     worker = settings.worker
     # Shared by the threads, so that one round trip to the store serves them all.
-    fetcher = Fetcher(bound.driver, worker.queues, worker.shares)
+    fetcher = Fetcher(bound.driver, worker.queues, worker.shares, threads=settings.threads)
     # The supervisor never reloads its code, so with --reload the workers fire the schedules.
     scheduler = create_scheduler(bound) if settings.reload else contextlib.nullcontext()
     with PauseSignals(), create_threads(bound, settings, contexts, fetcher) as threads, scheduler:
@@ -74,13 +76,37 @@ def create_statement_canceller(bound: BoundConnection) -> StatementCanceller:
         return StatementCanceller(bound.state.sessions.engines(), bound.state.job_context)
 
 
+def _keep_connections_open(bound: BoundConnection, threads: int) -> None:
+    """Stop the app's pools from closing their overflow connections after each job. Their upper limits stay the same."""
+    with bound.state.job_context():
+        pools: set[Any] = {engine.pool for engine in bound.state.sessions.engines()}
+    for pool in pools:
+        # A pool has no public way to change its size. A different kind of pool is left as it is.
+        with contextlib.suppress(AttributeError):
+            size, overflow, in_use = pool._pool.maxsize, pool._max_overflow, pool._overflow
+            more = threads - size if overflow < 0 else min(threads - size, overflow)
+            if size and more > 0:
+                pool._pool.maxsize, pool._overflow = size + more, in_use - more
+                pool._max_overflow = overflow if overflow < 0 else overflow - more
+
+
 @contextlib.contextmanager
 def create_threads(
     bound: BoundConnection, settings: WorkSettings, contexts: Sequence[WorkerContext], fetcher: Fetcher | None = None
 ) -> Iterator[WorkerThreads]:
     """Prepare this process to run jobs, and yield its worker threads."""
     statements = create_statement_canceller(bound)
-    events, executor = bound.events, bound.state.executor(bound.name)
+    _keep_connections_open(bound, settings.threads)
+    events, executor, stack = bound.events, bound.state.executor(bound.name), contextlib.ExitStack()
+    if "sqlalchemy.orm" in sys.modules:  # otherwise the app has no models
+        from .row_loader import RowLoader
+
+        rows = RowLoader(bound.state)
+        executor = bound.state.new_executor(bound.name, decode=rows.decode)
+        prefetches = settings.is_concurrent if bound.settings.prefetch_rows is None else bound.settings.prefetch_rows
+        if fetcher is not None and prefetches:
+            fetcher.on_popped = rows.expect
+            stack.enter_context(rows.writes.listening())
     make = partial(
         build_worker,
         bound.driver,
@@ -92,7 +118,7 @@ def create_threads(
         statements=statements,
     )
     events.of_connection.process_started(settings.worker.queues)
-    with statements.listening():
+    with stack, statements.listening():
         yield WorkerThreads(make, contexts)
 
 

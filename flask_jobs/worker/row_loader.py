@@ -1,0 +1,144 @@
+"""Loads the rows of a worker's jobs. With `prefetch_rows`, one query loads the rows of all jobs of a fetch.
+
+The first job of a fetch loads the rows of the others, and detaches them from its session. Each of the other jobs attaches
+its rows to its own session. Whenever a row cannot be used, its job loads it as usual, and reports its own errors.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any
+
+import sqlalchemy as sa
+from sqlalchemy.orm import InstanceState, Session
+
+from .. import clock
+from ..app_state import AppState
+from ..driver.envelope import Envelope, Reservation
+from ..errors import JobsError
+from ..job import Job
+from ..registry.options import record_options
+from ..serializer.codec import InvalidValue, Reference
+from ..serializer.decoding import references_in
+from ..serializer.references import ModelReferences, end_transaction
+from ..serializer.serializer import Payload
+from .recent_writes import MAX_AGE, RecentWrites
+
+Rows = Mapping[Reference, object]
+
+
+@dataclass(eq=False, slots=True)
+class _PendingJob:
+    """A reserved job that has not started. `loaded_at` is the monotonic time at which the query for its rows began."""
+
+    envelope: Envelope
+    payload: Payload
+    references: set[Reference]
+    group: _Group
+    rows: Rows | None = None
+    loaded_at: float = 0.0
+
+
+@dataclass(eq=False, slots=True)
+class _Group:
+    """The jobs of one fetch that may share a query. `lock` is held while the query runs."""
+
+    fetched_at: float
+    jobs: list[_PendingJob] = field(default_factory=list)
+    lock: threading.Lock = field(default_factory=threading.Lock)
+
+
+class RowLoader:
+    """Rebuilds the jobs of a worker process. Its threads share one instance."""
+
+    def __init__(self, state: AppState) -> None:
+        self.writes = RecentWrites()
+        self._state = state
+        self._references = ModelReferences(state.registry, lambda: state.sessions.current(), autocommit=True)
+        self._pending: dict[str, _PendingJob] = {}
+        self._models_with_related_rows: set[str] = set()
+
+    def expect(self, reservations: Sequence[Reservation]) -> None:
+        """Prepare to load the rows of these jobs together. Call this after each fetch, before its jobs start."""
+        now, groups = clock.monotonic(), dict[str, _Group]()
+        # Forget the jobs that were returned to their queue.
+        for job in [job for job in list(self._pending.values()) if now - job.group.fetched_at > 2 * MAX_AGE]:
+            self._pending.pop(job.envelope.id, None)
+        for envelope in (reservation.envelope for reservation in reservations if len(reservations) > 1):
+            if '"$model"' in envelope.body and (found := self._read_shareable(envelope)) is not None:
+                # Carried values, such as a tenant, may select the database or filter the query.
+                group = groups.setdefault(repr((found[0].get("meta") or {}).get("carried")), _Group(now))
+                group.jobs.append(_PendingJob(envelope, *found, group))
+                self._pending[envelope.id] = group.jobs[-1]
+
+    def decode(self, envelope: Envelope) -> Job:
+        """Rebuild the job, with its rows in the current session."""
+        job = self._pending.pop(envelope.id, None)
+        if job is None or job.envelope is not envelope:
+            return self._state.serializer.decode(envelope, self._references.load, restores=True)
+        return self._state.serializer.decode(envelope, partial(self._load, job), restores=True, payload=job.payload)
+
+    def _read_shareable(self, envelope: Envelope) -> tuple[Payload, set[Reference]] | None:
+        """Return the job's payload and references, or None if it must load its rows itself."""
+        try:
+            payload = self._state.serializer.read_payload(envelope)
+            cls, references = self._state.registry.job_class(envelope.name), set(references_in(payload["fields"]))
+        except (JobsError, InvalidValue):
+            return None
+        is_atomic = (options := record_options(cls)) is not None and options.atomic
+        if is_atomic or payload["fields"].get("prefetch", cls.prefetch) == 1:
+            return None
+        is_shareable = self._models_with_related_rows.isdisjoint(reference.model for reference in references)
+        return (payload, references) if is_shareable and type(payload.get("meta")) is dict else None
+
+    def _load(self, job: _PendingJob, references: Collection[Reference]) -> Rows:
+        session, group, rows = self._state.sessions.current(), job.group, None
+        if not (session.in_transaction() or session.identity_map) and group.lock.acquire(timeout=MAX_AGE):
+            try:
+                others, group.jobs = [other for other in group.jobs if other is not job], []
+                rows = self._load_together(job, others, session) if others else None
+            finally:
+                group.lock.release()
+            rows = rows or self._attach(job, session)
+        return rows or self._references.load(references)
+
+    def _load_together(self, job: _PendingJob, others: Sequence[_PendingJob], session: Session) -> Rows | None:
+        """Load the rows of all jobs, hand over those of the other jobs, and return this job's rows if they exist."""
+        began = clock.monotonic()
+        try:
+            rows = self._references.load_existing(job.references.union(*(other.references for other in others)))
+        except Exception:  # another job's key may be the cause, and the app's listeners may raise anything
+            session.rollback()
+            return None
+        if related := {reference.model for reference, row in rows.items() if _has_related_rows(sa.inspect(row))}:
+            self._models_with_related_rows |= related
+        # Give each row to one job only, so that a later job with the same row sees what the earlier one writes.
+        taken = {id(rows[reference]) for reference in job.references if reference in rows}
+        for other in others if not related and not session.in_transaction() else ():
+            own = {reference: rows[reference] for reference in other.references if reference in rows}
+            distinct = {id(row): row for row in own.values()}
+            if len(own) == len(other.references) and taken.isdisjoint(distinct):
+                taken.update(distinct)
+                for row in distinct.values():
+                    session.expunge(row)
+                other.rows, other.loaded_at = own, began
+        return rows if job.references <= rows.keys() else None
+
+    def _attach(self, job: _PendingJob, session: Session) -> Rows | None:
+        """Add the job's prefetched rows to the session and return them, unless they may be outdated."""
+        if job.rows is None or not self.writes.are_current(job.rows.values(), since=job.loaded_at):
+            return None
+        session.add_all(job.rows.values())
+        end_transaction(session)  # it has no connection, so this sends nothing
+        return job.rows
+
+
+def _has_related_rows(state: InstanceState[Any]) -> bool:
+    """Whether the instance was loaded with other rows, or with values that may be computed from other rows."""
+    loaded, mapper = state.dict, state.mapper
+    if any(relationship.key in loaded for relationship in mapper.relationships):
+        return True
+    return any(each.key in loaded and not isinstance(each.expression, sa.Column) for each in mapper.column_attrs)
