@@ -38,6 +38,8 @@ def autocommitting(session: Session, mapper: Mapper[Any], select: sa.Select[Any]
 def _can_autocommit(connection: sa.Connection, raw: Any) -> bool:
     if connection.dialect.driver not in ("psycopg", "psycopg2") or connection.dialect.is_async or raw.autocommit:
         return False
+    if connection.dialect.driver == "psycopg2" and (raw.isolation_level, raw.readonly, raw.deferrable) != (None,) * 3:
+        return False  # it would apply these settings to the server's session, and reset them afterwards
     # A listener that runs at the start of a transaction, for example to SET LOCAL a tenant, has begun it by now.
     if raw.info.transaction_status != _IDLE or connection.default_isolation_level != "READ COMMITTED":
         return False

@@ -1,7 +1,7 @@
 """Loads the rows of a worker's jobs. With `prefetch_rows`, one query loads the rows of all jobs of a fetch.
 
-The first job of a fetch loads the rows of the others, and detaches them from its session. Each of the other jobs attaches
-its rows to its own session. Whenever a row cannot be used, its job loads it as usual, and reports its own errors.
+The first job of a fetch loads the rows of the others, and detaches them from its session. Each of the other jobs
+attaches its rows to its own session. If a row cannot be used, its job loads it as usual and reports its own errors.
 """
 
 from __future__ import annotations

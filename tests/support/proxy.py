@@ -36,6 +36,7 @@ class Proxy:
         self.target = target
         self.delay = 0.0
         self.cuts_made = 0
+        self.round_trips = 0
         self._cut: _Fault | None = None
         self.halted = threading.Event()
         self.executed = threading.Event()
@@ -129,7 +130,7 @@ class Proxy:
 
     def _forward(self, client: socket.socket, server: socket.socket) -> None:
         unread = b""
-        is_dropping_reply = False
+        is_dropping_reply, has_replied = False, True
         while not self._closing.is_set():
             readable, _, _ = select.select([client, server], [], [], 0.05)
             if self._frozen.is_set():
@@ -141,10 +142,12 @@ class Proxy:
                     return
                 time.sleep(self.delay)
                 client.sendall(reply)
+                has_replied = True
             if client in readable:
                 received = client.recv(1 << 20)
                 if not received:
                     return
+                self.round_trips, has_replied = self.round_trips + has_replied, False
                 commands, unread = _split(unread + received) if self._is_redis else ([received], b"")
                 for command in commands:
                     cut = self._fault_for(command)

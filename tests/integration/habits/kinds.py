@@ -14,6 +14,7 @@ from sqlalchemy.orm import make_transient_to_detached
 
 from flask_jobs import Job, JobInterrupted, WithoutOverlapping, current_job
 from tests.integration.habits.application import Account
+from tests.support.prefetching import prefetching_worker
 
 RECEIPT = "mail_receipt"
 RESULT = "the result"
@@ -165,6 +166,28 @@ def work(app):
 def run_in_worker(kind, script):
     sent = script.app.jobs.dispatch(build_job(kind, script))
     return [result for result in work(script.app) if result.id == sent.id][-1]
+
+
+def run_with_prefetched_rows(kind, script):
+    """Run the job behind one that loads its row for it. The first job's own row does not exist."""
+    app = script.app
+
+    @app.jobs.register("habits.first_of_fetch")
+    class FirstOfFetch(Job):
+        delete_when_missing = True
+
+        def __init__(self, account):
+            self.account = account
+
+        def handle(self):
+            raise AssertionError("the row does not exist")
+
+    missing = Account(id=404)
+    make_transient_to_detached(missing)
+    _, sent = app.jobs.dispatch_many([FirstOfFetch(missing), build_job(kind, script)])
+    with prefetching_worker(app.flask) as worker:
+        results = worker.run_all()
+    return [result for result in (*results, *work(app)) if result.id == sent.id][-1]
 
 
 def run_in_fake(kind, script):

@@ -154,7 +154,8 @@ def check_all(observations, habit, kind, disruption):
 
 def choose_runners(kind, disruption):
     if disruption is None:
-        return [kinds.run_in_worker, kinds.run_in_fake, kinds.run_directly]
+        prefetching = [] if kind.is_atomic else [kinds.run_with_prefetched_rows]
+        return [kinds.run_in_worker, *prefetching, kinds.run_in_fake, kinds.run_directly]
     if kind.body in (kinds.run_in_step, kinds.run_in_page):  # `jobs.run` only disrupts at checkpoints
         return [kinds.run_in_worker, kinds.run_directly]
     return [kinds.run_in_worker]
