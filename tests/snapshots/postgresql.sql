@@ -778,7 +778,7 @@ WHERE flask_jobs.seq = :row_seq::BIGINT;
 -- [SingleRoundTrip._exchange]
 --   :acks          JSON: for each pop by its token, the numbers of the rows that are done
 --   :remember_ids  seconds for which an id is remembered from its push
---   :queues        JSON: names of the queues, and whether jobs whose delay is over come first
+--   :queues        JSON: each queue's name and cursor, and whether its due jobs come first
 --   :limit         how many rows at most
 --   :means         JSON: expected seconds for each name of a job
 --   :box           seconds of work that the pop may take
@@ -803,9 +803,11 @@ WITH done AS MATERIALIZED (
     FROM gone
     RETURNING seq
 ), asked AS MATERIALIZED (
-    SELECT a.queue, a.due_first, a.place
-    FROM ROWS FROM (json_to_recordset(:queues::json) AS (queue text, due_first boolean)) WITH ORDINALITY AS a(queue,
-        due_first, place)
+    SELECT a.queue, a.due_first, a.place, coalesce(a.ready_seq, 0) AS ready_seq, coalesce(a.due_seq, 0) AS due_seq,
+        coalesce(a.due_at, '-infinity') AS due_at, coalesce(a.lease_at, '-infinity') AS lease_at
+    FROM ROWS FROM (json_to_recordset(:queues::json) AS ( queue text, due_first boolean, ready_seq bigint,
+        due_seq bigint, due_at float8, lease_at float8 )) WITH ORDINALITY AS a(queue, due_first, ready_seq, due_seq,
+        due_at, lease_at, place)
     WHERE NOT EXISTS (
         SELECT FROM flask_jobs_paused p
         WHERE p.queue = a.queue
@@ -819,6 +821,7 @@ WITH done AS MATERIALIZED (
             FROM flask_jobs j
             WHERE j.state = 2
                 AND j.queue = a.queue
+                AND j.at >= a.lease_at
                 AND j.at <= extract(epoch FROM statement_timestamp())::float8
             ORDER BY j.at
             LIMIT 1
@@ -828,13 +831,13 @@ WITH done AS MATERIALIZED (
     SELECT a.*, r.*
     FROM asked a
     CROSS JOIN LATERAL (
-        VALUES ('head', 0, '-infinity'::float8, -0.5::float8),
-            ('due', 1, '-infinity',
+        VALUES ('head', 0, '-infinity'::float8, 0, -0.5::float8),
+            ('due', 1, a.due_at, a.due_seq,
             CASE WHEN a.due_first THEN extract(epoch FROM statement_timestamp())::float8 END),
-            ('ready', 0, 0, 'infinity'),
-            ('due', 1, '-infinity',
+            ('ready', 0, 0, a.ready_seq, 'infinity'),
+            ('due', 1, a.due_at, a.due_seq,
             CASE WHEN NOT a.due_first THEN extract(epoch FROM statement_timestamp())::float8 END)
-    ) AS r(kind, state, earliest, latest)
+    ) AS r(kind, state, earliest, lowest, latest)
 ), next AS MATERIALIZED (
     SELECT j.*
     FROM ranges r
@@ -843,7 +846,7 @@ WITH done AS MATERIALIZED (
         FROM flask_jobs j
         WHERE j.state = r.state
             AND j.queue = r.queue
-            AND j.at >= r.earliest
+            AND (j.at, j.seq) >= (r.earliest, r.lowest)
             AND j.at <= r.latest
         ORDER BY j.at, j.seq
         LIMIT 1
@@ -857,7 +860,7 @@ WITH done AS MATERIALIZED (
         FROM flask_jobs j
         WHERE j.state = r.state
             AND j.queue = r.queue
-            AND j.at >= r.earliest
+            AND (j.at, j.seq) >= (r.earliest, r.lowest)
             AND j.at <= r.latest
         ORDER BY j.at, j.seq
         LIMIT :limit
@@ -960,7 +963,8 @@ WITH done AS MATERIALIZED (
         AND state < 2 AS gave_up
     FROM walk
 ), asked AS MATERIALIZED (
-    SELECT a.queue, strpos(:due_first::text, ',' || a.queue || ',') > 0 AS due_first, a.place
+    SELECT a.queue, strpos(:due_first::text, ',' || a.queue || ',') > 0 AS due_first, a.place,
+        0::bigint AS ready_seq, 0::bigint AS due_seq, '-infinity'::float8 AS due_at
     FROM (
         SELECT *
         FROM named a
@@ -987,13 +991,13 @@ WITH done AS MATERIALIZED (
     SELECT a.*, r.*
     FROM asked a
     CROSS JOIN LATERAL (
-        VALUES ('head', 0, '-infinity'::float8, -0.5::float8),
-            ('due', 1, '-infinity',
+        VALUES ('head', 0, '-infinity'::float8, 0, -0.5::float8),
+            ('due', 1, a.due_at, a.due_seq,
             CASE WHEN a.due_first THEN extract(epoch FROM statement_timestamp())::float8 END),
-            ('ready', 0, 0, 'infinity'),
-            ('due', 1, '-infinity',
+            ('ready', 0, 0, a.ready_seq, 'infinity'),
+            ('due', 1, a.due_at, a.due_seq,
             CASE WHEN NOT a.due_first THEN extract(epoch FROM statement_timestamp())::float8 END)
-    ) AS r(kind, state, earliest, latest)
+    ) AS r(kind, state, earliest, lowest, latest)
 ), next AS MATERIALIZED (
     SELECT j.*
     FROM ranges r
@@ -1002,7 +1006,7 @@ WITH done AS MATERIALIZED (
         FROM flask_jobs j
         WHERE j.state = r.state
             AND j.queue = r.queue
-            AND j.at >= r.earliest
+            AND (j.at, j.seq) >= (r.earliest, r.lowest)
             AND j.at <= r.latest
         ORDER BY j.at, j.seq
         LIMIT 1
@@ -1016,7 +1020,7 @@ WITH done AS MATERIALIZED (
         FROM flask_jobs j
         WHERE j.state = r.state
             AND j.queue = r.queue
-            AND j.at >= r.earliest
+            AND (j.at, j.seq) >= (r.earliest, r.lowest)
             AND j.at <= r.latest
         ORDER BY j.at, j.seq
         LIMIT :limit
@@ -1068,7 +1072,7 @@ ORDER BY t.nth;
 -- exchange: acknowledges jobs, or counts those with ties, then pops.
 -- [SingleRoundTrip._exchange]
 --   :settlements  JSON: the job id for each settlement
---   :queues       JSON: names of the queues, and whether jobs whose delay is over come first
+--   :queues       JSON: each queue's name and cursor, and whether its due jobs come first
 --   :limit        how many rows at most
 --   :means        JSON: expected seconds for each name of a job
 --   :box          seconds of work that the pop may take
@@ -1083,9 +1087,11 @@ WITH noted AS (
         OFFSET 0
     )
 ), asked AS MATERIALIZED (
-    SELECT a.queue, a.due_first, a.place
-    FROM ROWS FROM (json_to_recordset(:queues::json) AS (queue text, due_first boolean)) WITH ORDINALITY AS a(queue,
-        due_first, place)
+    SELECT a.queue, a.due_first, a.place, coalesce(a.ready_seq, 0) AS ready_seq, coalesce(a.due_seq, 0) AS due_seq,
+        coalesce(a.due_at, '-infinity') AS due_at, coalesce(a.lease_at, '-infinity') AS lease_at
+    FROM ROWS FROM (json_to_recordset(:queues::json) AS ( queue text, due_first boolean, ready_seq bigint,
+        due_seq bigint, due_at float8, lease_at float8 )) WITH ORDINALITY AS a(queue, due_first, ready_seq, due_seq,
+        due_at, lease_at, place)
     WHERE NOT EXISTS (
         SELECT FROM flask_jobs_paused p
         WHERE p.queue = a.queue
@@ -1099,6 +1105,7 @@ WITH noted AS (
             FROM flask_jobs j
             WHERE j.state = 2
                 AND j.queue = a.queue
+                AND j.at >= a.lease_at
                 AND j.at <= extract(epoch FROM statement_timestamp())::float8
             ORDER BY j.at
             LIMIT 1
@@ -1108,13 +1115,13 @@ WITH noted AS (
     SELECT a.*, r.*
     FROM asked a
     CROSS JOIN LATERAL (
-        VALUES ('head', 0, '-infinity'::float8, -0.5::float8),
-            ('due', 1, '-infinity',
+        VALUES ('head', 0, '-infinity'::float8, 0, -0.5::float8),
+            ('due', 1, a.due_at, a.due_seq,
             CASE WHEN a.due_first THEN extract(epoch FROM statement_timestamp())::float8 END),
-            ('ready', 0, 0, 'infinity'),
-            ('due', 1, '-infinity',
+            ('ready', 0, 0, a.ready_seq, 'infinity'),
+            ('due', 1, a.due_at, a.due_seq,
             CASE WHEN NOT a.due_first THEN extract(epoch FROM statement_timestamp())::float8 END)
-    ) AS r(kind, state, earliest, latest)
+    ) AS r(kind, state, earliest, lowest, latest)
 ), next AS MATERIALIZED (
     SELECT j.*
     FROM ranges r
@@ -1123,7 +1130,7 @@ WITH noted AS (
         FROM flask_jobs j
         WHERE j.state = r.state
             AND j.queue = r.queue
-            AND j.at >= r.earliest
+            AND (j.at, j.seq) >= (r.earliest, r.lowest)
             AND j.at <= r.latest
         ORDER BY j.at, j.seq
         LIMIT 1
@@ -1137,7 +1144,7 @@ WITH noted AS (
         FROM flask_jobs j
         WHERE j.state = r.state
             AND j.queue = r.queue
-            AND j.at >= r.earliest
+            AND (j.at, j.seq) >= (r.earliest, r.lowest)
             AND j.at <= r.latest
         ORDER BY j.at, j.seq
         LIMIT :limit
@@ -1229,7 +1236,8 @@ WITH noted AS (
         AND state < 2 AS gave_up
     FROM walk
 ), asked AS MATERIALIZED (
-    SELECT a.queue, strpos(:due_first::text, ',' || a.queue || ',') > 0 AS due_first, a.place
+    SELECT a.queue, strpos(:due_first::text, ',' || a.queue || ',') > 0 AS due_first, a.place,
+        0::bigint AS ready_seq, 0::bigint AS due_seq, '-infinity'::float8 AS due_at
     FROM (
         SELECT *
         FROM named a
@@ -1256,13 +1264,13 @@ WITH noted AS (
     SELECT a.*, r.*
     FROM asked a
     CROSS JOIN LATERAL (
-        VALUES ('head', 0, '-infinity'::float8, -0.5::float8),
-            ('due', 1, '-infinity',
+        VALUES ('head', 0, '-infinity'::float8, 0, -0.5::float8),
+            ('due', 1, a.due_at, a.due_seq,
             CASE WHEN a.due_first THEN extract(epoch FROM statement_timestamp())::float8 END),
-            ('ready', 0, 0, 'infinity'),
-            ('due', 1, '-infinity',
+            ('ready', 0, 0, a.ready_seq, 'infinity'),
+            ('due', 1, a.due_at, a.due_seq,
             CASE WHEN NOT a.due_first THEN extract(epoch FROM statement_timestamp())::float8 END)
-    ) AS r(kind, state, earliest, latest)
+    ) AS r(kind, state, earliest, lowest, latest)
 ), next AS MATERIALIZED (
     SELECT j.*
     FROM ranges r
@@ -1271,7 +1279,7 @@ WITH noted AS (
         FROM flask_jobs j
         WHERE j.state = r.state
             AND j.queue = r.queue
-            AND j.at >= r.earliest
+            AND (j.at, j.seq) >= (r.earliest, r.lowest)
             AND j.at <= r.latest
         ORDER BY j.at, j.seq
         LIMIT 1
@@ -1285,7 +1293,7 @@ WITH noted AS (
         FROM flask_jobs j
         WHERE j.state = r.state
             AND j.queue = r.queue
-            AND j.at >= r.earliest
+            AND (j.at, j.seq) >= (r.earliest, r.lowest)
             AND j.at <= r.latest
         ORDER BY j.at, j.seq
         LIMIT :limit
@@ -1362,9 +1370,11 @@ WITH done AS MATERIALIZED (
     FROM gone
     RETURNING seq
 ), asked AS MATERIALIZED (
-    SELECT a.queue, a.due_first, a.place
-    FROM ROWS FROM (json_to_recordset(:queues::json) AS (queue text, due_first boolean)) WITH ORDINALITY AS a(queue,
-        due_first, place)
+    SELECT a.queue, a.due_first, a.place, coalesce(a.ready_seq, 0) AS ready_seq, coalesce(a.due_seq, 0) AS due_seq,
+        coalesce(a.due_at, '-infinity') AS due_at, coalesce(a.lease_at, '-infinity') AS lease_at
+    FROM ROWS FROM (json_to_recordset(:queues::json) AS ( queue text, due_first boolean, ready_seq bigint,
+        due_seq bigint, due_at float8, lease_at float8 )) WITH ORDINALITY AS a(queue, due_first, ready_seq, due_seq,
+        due_at, lease_at, place)
     WHERE NOT EXISTS (
         SELECT FROM flask_jobs_paused p
         WHERE p.queue = a.queue
@@ -1378,6 +1388,7 @@ WITH done AS MATERIALIZED (
             FROM flask_jobs j
             WHERE j.state = 2
                 AND j.queue = a.queue
+                AND j.at >= a.lease_at
                 AND j.at <= extract(epoch FROM statement_timestamp())::float8
             ORDER BY j.at
             LIMIT 1
@@ -1387,13 +1398,13 @@ WITH done AS MATERIALIZED (
     SELECT a.*, r.*
     FROM asked a
     CROSS JOIN LATERAL (
-        VALUES ('head', 0, '-infinity'::float8, -0.5::float8),
-            ('due', 1, '-infinity',
+        VALUES ('head', 0, '-infinity'::float8, 0, -0.5::float8),
+            ('due', 1, a.due_at, a.due_seq,
             CASE WHEN a.due_first THEN extract(epoch FROM statement_timestamp())::float8 END),
-            ('ready', 0, 0, 'infinity'),
-            ('due', 1, '-infinity',
+            ('ready', 0, 0, a.ready_seq, 'infinity'),
+            ('due', 1, a.due_at, a.due_seq,
             CASE WHEN NOT a.due_first THEN extract(epoch FROM statement_timestamp())::float8 END)
-    ) AS r(kind, state, earliest, latest)
+    ) AS r(kind, state, earliest, lowest, latest)
 ), next AS MATERIALIZED (
     SELECT j.*
     FROM ranges r
@@ -1402,7 +1413,7 @@ WITH done AS MATERIALIZED (
         FROM flask_jobs j
         WHERE j.state = r.state
             AND j.queue = r.queue
-            AND j.at >= r.earliest
+            AND (j.at, j.seq) >= (r.earliest, r.lowest)
             AND j.at <= r.latest
         ORDER BY j.at, j.seq
         LIMIT 1
@@ -1416,7 +1427,7 @@ WITH done AS MATERIALIZED (
         FROM flask_jobs j
         WHERE j.state = r.state
             AND j.queue = r.queue
-            AND j.at >= r.earliest
+            AND (j.at, j.seq) >= (r.earliest, r.lowest)
             AND j.at <= r.latest
         ORDER BY j.at, j.seq
         LIMIT :limit
@@ -1470,6 +1481,83 @@ WITH done AS MATERIALIZED (
 )
 SELECT settlement
 FROM gone;
+
+-- pop, wait: finds where the live rows of each queue begin, and counts the dead rows.
+-- [QueueCursors._first_jobs]
+--   :queues  JSON: each queue's name and cursor
+WITH asked AS MATERIALIZED (
+    SELECT a.queue, a.due_first, a.place, coalesce(a.ready_seq, 0) AS ready_seq, coalesce(a.due_seq, 0) AS due_seq,
+        coalesce(a.due_at, '-infinity') AS due_at, coalesce(a.lease_at, '-infinity') AS lease_at
+    FROM ROWS FROM (json_to_recordset(:queues::json) AS ( queue text, due_first boolean, ready_seq bigint,
+        due_seq bigint, due_at float8, lease_at float8 )) WITH ORDINALITY AS a(queue, due_first, ready_seq, due_seq,
+        due_at, lease_at, place)
+    WHERE NOT EXISTS (
+        SELECT FROM flask_jobs_paused p
+        WHERE p.queue = a.queue
+            AND (p.until IS NULL OR p.until > extract(epoch FROM statement_timestamp())::float8)
+    )
+), expired AS MATERIALIZED (
+    SELECT EXISTS (
+        SELECT FROM asked a
+        CROSS JOIN LATERAL (
+            SELECT 1
+            FROM flask_jobs j
+            WHERE j.state = 2
+                AND j.queue = a.queue
+                AND j.at >= a.lease_at
+                AND j.at <= extract(epoch FROM statement_timestamp())::float8
+            ORDER BY j.at
+            LIMIT 1
+        ) AS x
+    ) AS is_so
+), start AS MATERIALIZED (
+    SELECT pg_stat_get_xact_tuples_returned(to_regclass('ix_flask_jobs_next')) AS entries,
+        pg_sequence_last_value(pg_get_serial_sequence('flask_jobs', 'seq')) AS seq
+)
+SELECT a.queue, extract(epoch FROM statement_timestamp())::float8,
+    pg_stat_get_xact_tuples_returned(to_regclass('ix_flask_jobs_next')) - (SELECT entries FROM start),
+    coalesce(h.seq, r.seq, l.seq) IS NOT NULL
+    OR (d.at <= extract(epoch FROM statement_timestamp())::float8) IS TRUE, coalesce(r.seq, (SELECT seq FROM start)),
+        d.at, d.seq, coalesce(l.at, extract(epoch FROM statement_timestamp())::float8)
+FROM asked a
+LEFT JOIN LATERAL (
+    SELECT at, seq
+    FROM flask_jobs
+    WHERE queue = a.queue
+        AND state = 0
+        AND at < 0
+    ORDER BY at, seq
+    LIMIT 1
+) AS h ON true
+LEFT JOIN LATERAL (
+    SELECT at, seq
+    FROM flask_jobs
+    WHERE queue = a.queue
+        AND state = 0
+        AND (at, seq) >= (0, a.ready_seq)
+    ORDER BY at, seq
+    LIMIT 1
+) AS r ON true
+LEFT JOIN LATERAL (
+    SELECT at, seq
+    FROM flask_jobs
+    WHERE queue = a.queue
+        AND state = 1
+        AND (at, seq) >= (a.due_at, a.due_seq)
+    ORDER BY at, seq
+    LIMIT 1
+) AS d ON true
+LEFT JOIN LATERAL (
+    SELECT at, seq
+    FROM flask_jobs
+    WHERE queue = a.queue
+        AND state = 2
+        AND at >= a.lease_at
+        AND at <= extract(epoch FROM statement_timestamp())::float8
+    ORDER BY at, seq
+    LIMIT 1
+) AS l ON true
+WHERE (SELECT entries FROM start) IS NOT NULL;
 
 -- settle: acknowledges jobs without ties, and says how many of them were reserved.
 -- [SingleRoundTrip._ack]

@@ -65,6 +65,7 @@ STATEMENTS: Mapping[str, str] = {
     "SingleRoundTrip._exchange": "exchange: acknowledges jobs, or counts those with ties, then pops.",
     "SingleRoundTrip._exchange_one": "exchange: acknowledges jobs without ties, then pops one job.",
     "SingleRoundTrip._end_each": "exchange, settle: acknowledges jobs with ties, and returns the live ones.",
+    "QueueCursors._first_jobs": "pop, wait: finds where the live rows of each queue begin, and counts the dead rows.",
     "SingleRoundTrip._ack": "settle: acknowledges jobs without ties, and says how many of them were reserved.",
     # settle
     "RowLocks._lock_all": "settle, renew: locks rows in the order of their numbers.",
@@ -363,7 +364,8 @@ ARGUMENTS: Mapping[str, str] = {
     "pushed_at": "when the job counts as pushed, in epoch seconds",
     "queue": "name of the queue",
     "queues": "JSON: names of the queues",
-    "SingleRoundTrip._exchange:queues": "JSON: names of the queues, and whether jobs whose delay is over come first",
+    "SingleRoundTrip._exchange:queues": "JSON: each queue's name and cursor, and whether its due jobs come first",
+    "QueueCursors._first_jobs:queues": "JSON: each queue's name and cursor",
     "quota_key": "key of the quota",
     "queue_names": "the queues in order of priority, separated by commas",
     "quotas": "JSON: key, amount, slice length and span of each quota, ordered by key",

@@ -157,7 +157,7 @@ class TableDriver(Leases, WorkflowOperations, AdminQueries, FailedJobs, Notes, K
 
     @retry_on_conflict
     def exchange(self, settlements: Sequence[Settlement], queues: Sequence[str], token: str, room: Room) -> Exchange:
-        """Apply the settlements and then pop jobs, in one transaction."""
+        """Apply the settlements and then pop jobs, usually in one transaction."""
         names = checked_queues(queues)
         self.delete_old_failed()
         self._advance_stopped_partitions()
@@ -198,15 +198,31 @@ class TableDriver(Leases, WorkflowOperations, AdminQueries, FailedJobs, Notes, K
     def _exchange(
         self, settlements: Sequence[Settlement], queues: Sequence[str], token: str, room: Room
     ) -> tuple[Settled, Popped]:
-        settled = Settled()
-        if self._single_round_trip is not None and self._single_round_trip.can_exchange(settlements):
-            settled, popped = self._single_round_trip.exchange(settlements, queues, token, room)
-            if popped is not None:
-                return settled, popped if popped.reservations else self._summarize(queues).popped()
-            settlements = ()
+        if (single := self._single_round_trip) is None:
+            return self._exchange_in_transaction(settlements, queues, token, room)
+        with single.cursors.popping(queues) as cursors:
+            if single.can_exchange(settlements):
+                settled, popped = single.exchange(settlements, queues, token, room, cursors=cursors)
+            elif cursors:  # a pop in the settlements' transaction would read the dead rows
+                settled = TableDriver.settle(self, settlements)
+                _, popped = single.exchange((), queues, token, room, cursors=cursors)
+            else:
+                return self._exchange_in_transaction(settlements, queues, token, room)
+        if popped is not None and popped.reservations:
+            return settled, popped
+        if popped is not None:
+            summary = self._summarize(queues)
+            if not (cursors and summary.has_work):
+                return settled, summary.popped()
+            single.cursors.expire()
+        return settled, self._exchange_in_transaction((), queues, token, room)[1]
+
+    def _exchange_in_transaction(
+        self, settlements: Sequence[Settlement], queues: Sequence[str], token: str, room: Room
+    ) -> tuple[Settled, Popped]:
         settlements = self._with_available_lines(settlements)
         with self.writing(durable=bool(settlements)) as transaction:
-            settle = self.settlement_writer.settle(transaction, settlements) if settlements else lambda: settled
+            settle = self.settlement_writer.settle(transaction, settlements) if settlements else Settled
             if transaction.partitions:
                 self.partitions.advance(transaction)
             popped = self._reserver.take(transaction, queues, token, room)
@@ -257,13 +273,13 @@ class TableDriver(Leases, WorkflowOperations, AdminQueries, FailedJobs, Notes, K
             self.write_autocommit(self._write_nothing, {"queue": ""}, durable=True)
 
     def _wait(self, queues: Sequence[str], deadline: float, stopping: Callable[[], bool]) -> None:
-        watch, seen = self._current_watch(), None
+        watch, seen, single = self._current_watch(), None, self._single_round_trip
         while not stopping() and (remaining := deadline - clocks.monotonic()) > 0:
             # Read the change counter first, so that a commit between the two reads is detected on the next iteration.
             count = watch.count(queues)
             if count is not None and count != seen:
                 seen = count
-                summary = self._summarize(queues)
+                summary = (single.cursors.summarize(queues) if single else None) or self._summarize(queues)
                 if summary.has_work:
                     # Let the next pop skip its check for empty queues.
                     self._was_empty = False

@@ -17,6 +17,7 @@ from ...statements import Compiler, OwnTransaction, Row
 from ...workflows import Workflows
 from ..dialect import Parameters, Statement
 from . import sql
+from .cursors import Cursors, QueueCursors
 from .dialect import text_statement
 from .partitions import PostgresqlPartitions
 
@@ -28,6 +29,7 @@ class SingleRoundTrip:
         self, database: DatabaseBase, ended_jobs: EndedJobs, reserver: JobReserver, settlement_writer: SettlementWriter
     ) -> None:
         local_clock = database.compile.local_clock
+        self.cursors = QueueCursors(database)
         self._database = database
         self._ended_jobs = ended_jobs
         self._reserver = reserver
@@ -59,7 +61,7 @@ class SingleRoundTrip:
         return self._settled(acks, ack_count)
 
     def exchange(
-        self, settlements: Sequence[Settlement], queues: Sequence[str], token: str, room: Room
+        self, settlements: Sequence[Settlement], queues: Sequence[str], token: str, room: Room, *, cursors: Cursors
     ) -> tuple[Settled, Popped | None]:
         """Apply the settlements and pop jobs. Return the stale settlements and the popped jobs.
 
@@ -69,14 +71,14 @@ class SingleRoundTrip:
         acks = cast("Sequence[Ack]", settlements)
         parameters = {
             **self._ack_parameters(acks),
-            **self._queue_parameters(queues),
+            **self._queue_parameters(queues, cursors),
             "token": token,
             "limit": room.limit,
             "box": room.box,
             "means": json.dumps(dict(room.means)) if room.limit > 1 else "{}",
             "retry_after": self._reserver.retry_after,
         }
-        many = len(queues) >= MANY_QUEUES
+        many = "queue_names" in parameters
         if self.can_settle(acks):
             statement = self._exchange_one if room.limit == 1 and not many else self._exchange[False, many]
             rows = self._database.run_autocommit(statement, parameters, durable=True)
@@ -114,12 +116,15 @@ class SingleRoundTrip:
             before += [self._partitions.lock_all, self._partitions.advance_all]
         return self._database.run_autocommit(pop, params, durable=True, before=before, wakes=set(changed.values()))
 
-    def _queue_parameters(self, queues: Sequence[str]) -> dict[str, object]:
+    def _queue_parameters(self, queues: Sequence[str], cursors: Cursors) -> dict[str, object]:
         due_first = self._reserver.due_first
-        if len(queues) >= MANY_QUEUES:
+        if len(queues) >= MANY_QUEUES and cursors:  # listing the non-empty queues would read the dead rows
+            queues = [queue for queue in queues if queue not in cursors or cursors[queue]["is_used"]]
+        elif len(queues) >= MANY_QUEUES:
             names = ",".join(filter(due_first.get, queues))
             return {"queue_names": ",".join(queues), "due_first": f",{names},"}
-        return {"queues": json.dumps([{"queue": queue, "due_first": due_first.get(queue, False)} for queue in queues])}
+        asked = [{"queue": name, "due_first": due_first.get(name, False), **cursors.get(name, {})} for name in queues]
+        return {"queues": json.dumps(asked)}
 
     def _ack_parameters(self, acks: Sequence[Ack]) -> dict[str, object]:
         return {"acks": json.dumps(rows_by_token(acks)), "remember_ids": self._ended_jobs.remember_ids}

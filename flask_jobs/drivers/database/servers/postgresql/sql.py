@@ -163,12 +163,14 @@ noted AS (
     WHERE EXISTS (SELECT FROM flask_jobs_ended e WHERE e.id = s.id AND e.settlement = s.settlement OFFSET 0)
 )"""
 
-# Lists the queues that are not paused, and checks them for expired leases.
+# Lists the queues that are not paused, with their cursors (see `cursors.py`), and checks them for expired leases.
 _QUEUES = """
 asked AS MATERIALIZED (
-    SELECT a.queue, a.due_first, a.place
-    FROM ROWS FROM (json_to_recordset(%(queues)s::json) AS (queue text, due_first boolean))
-        WITH ORDINALITY AS a(queue, due_first, place)
+    SELECT a.queue, a.due_first, a.place, coalesce(a.ready_seq, 0) AS ready_seq, coalesce(a.due_seq, 0) AS due_seq,
+        coalesce(a.due_at, '-infinity') AS due_at, coalesce(a.lease_at, '-infinity') AS lease_at
+    FROM ROWS FROM (json_to_recordset(%(queues)s::json) AS (
+        queue text, due_first boolean, ready_seq bigint, due_seq bigint, due_at float8, lease_at float8
+    )) WITH ORDINALITY AS a(queue, due_first, ready_seq, due_seq, due_at, lease_at, place)
     WHERE NOT EXISTS (
         SELECT FROM flask_jobs_paused p WHERE p.queue = a.queue AND (p.until IS NULL OR p.until > {now})
     )
@@ -176,10 +178,32 @@ asked AS MATERIALIZED (
 expired AS MATERIALIZED (
     SELECT EXISTS (
         SELECT FROM asked a CROSS JOIN LATERAL (
-            SELECT 1 FROM flask_jobs j WHERE j.state = 2 AND j.queue = a.queue AND j.at <= {now} ORDER BY j.at LIMIT 1
+            SELECT 1 FROM flask_jobs j WHERE j.state = 2 AND j.queue = a.queue AND j.at >= a.lease_at AND j.at <= {now}
+            ORDER BY j.at LIMIT 1
         ) AS x
     ) AS is_so
 )"""
+
+_ENTRIES_READ = "pg_stat_get_xact_tuples_returned(to_regclass('ix_flask_jobs_next'))"
+_FIRST = "LEFT JOIN LATERAL (SELECT at, seq FROM flask_jobs WHERE queue = a.queue AND {} ORDER BY at, seq LIMIT 1)"
+FIRST_JOBS = f"""
+WITH {_QUEUES}, start AS MATERIALIZED (
+    SELECT {_ENTRIES_READ} AS entries, pg_sequence_last_value(pg_get_serial_sequence('flask_jobs', 'seq')) AS seq
+)
+SELECT a.queue, {{now}}, {_ENTRIES_READ} - (SELECT entries FROM start),
+    coalesce(h.seq, r.seq, l.seq) IS NOT NULL OR (d.at <= {{now}}) IS TRUE,
+    coalesce(r.seq, (SELECT seq FROM start)), d.at, d.seq, coalesce(l.at, {{now}})
+FROM asked a
+{_FIRST.format("state = 0 AND at < 0")} AS h ON true
+{_FIRST.format("state = 0 AND (at, seq) >= (0, a.ready_seq)")} AS r ON true
+{_FIRST.format("state = 1 AND (at, seq) >= (a.due_at, a.due_seq)")} AS d ON true
+{_FIRST.format("state = 2 AND at >= a.lease_at AND at <= {now}")} AS l ON true
+WHERE (SELECT entries FROM start) IS NOT NULL"""
+"""Returns a row for each queue that is not paused. The WHERE clause makes the server evaluate `start` first.
+
+The columns are the queue, the time, the number of index entries read so far, whether the queue has work, the `seq` at
+which ready jobs begin, the `at` and `seq` of the first delayed job, and the `at` at which expired leases begin.
+"""
 
 # A loose index scan over the queues of each state. It finds all queues with reserved jobs, but gives up on the other
 # states after 32 queues; `_HAS_JOBS` then looks up each queue.
@@ -210,7 +234,8 @@ _HAS_JOBS = """(
 # Like `_QUEUES`, but skips empty queues. The server evaluates the `asked` CTE lazily.
 _MANY_QUEUES = f"""{_OCCUPIED},
 asked AS MATERIALIZED (
-    SELECT a.queue, strpos(%(due_first)s::text, ',' || a.queue || ',') > 0 AS due_first, a.place
+    SELECT a.queue, strpos(%(due_first)s::text, ',' || a.queue || ',') > 0 AS due_first, a.place,
+        0::bigint AS ready_seq, 0::bigint AS due_seq, '-infinity'::float8 AS due_at
     FROM (SELECT * FROM named a WHERE {_HAS_JOBS} OFFSET 0) AS a
     WHERE NOT EXISTS (
         SELECT FROM flask_jobs_paused p WHERE p.queue = a.queue AND (p.until IS NULL OR p.until > {{now}}) OFFSET 0
@@ -239,16 +264,16 @@ ORDER BY a.place"""
 _FIND = """
 ranges AS MATERIALIZED (
     SELECT a.*, r.* FROM asked a CROSS JOIN LATERAL (VALUES
-        ('head', 0, '-infinity'::float8, -0.5::float8),
-        ('due', 1, '-infinity', CASE WHEN a.due_first THEN {now} END),
-        ('ready', 0, 0, 'infinity'),
-        ('due', 1, '-infinity', CASE WHEN NOT a.due_first THEN {now} END)
-    ) AS r(kind, state, earliest, latest)
+        ('head', 0, '-infinity'::float8, 0, -0.5::float8),
+        ('due', 1, a.due_at, a.due_seq, CASE WHEN a.due_first THEN {now} END),
+        ('ready', 0, 0, a.ready_seq, 'infinity'),
+        ('due', 1, a.due_at, a.due_seq, CASE WHEN NOT a.due_first THEN {now} END)
+    ) AS r(kind, state, earliest, lowest, latest)
 ),
 next AS MATERIALIZED (
     SELECT j.* FROM ranges r CROSS JOIN LATERAL (
         SELECT j.name, j.attempts + j.interruptions = 0 AS is_first_attempt FROM flask_jobs j
-        WHERE j.state = r.state AND j.queue = r.queue AND j.at >= r.earliest AND j.at <= r.latest
+        WHERE j.state = r.state AND j.queue = r.queue AND (j.at, j.seq) >= (r.earliest, r.lowest) AND j.at <= r.latest
         ORDER BY j.at, j.seq LIMIT 1
     ) AS j
     LIMIT 1
@@ -256,7 +281,7 @@ next AS MATERIALIZED (
 found AS MATERIALIZED (
     SELECT r.place, r.due_first, r.kind, j.* FROM ranges r CROSS JOIN LATERAL (
         SELECT j.ctid AS spot, j.seq, j.at, j.name, j.attempts, j.interruptions FROM flask_jobs j
-        WHERE j.state = r.state AND j.queue = r.queue AND j.at >= r.earliest AND j.at <= r.latest
+        WHERE j.state = r.state AND j.queue = r.queue AND (j.at, j.seq) >= (r.earliest, r.lowest) AND j.at <= r.latest
         ORDER BY j.at, j.seq LIMIT %(limit)s FOR UPDATE SKIP LOCKED
     ) AS j
     WHERE NOT (SELECT e.is_so FROM expired e)
