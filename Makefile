@@ -56,12 +56,11 @@ types: $(READY)
 docs: $(READY)
 	$(BIN)/sphinx-build -W --keep-going -b html docs docs/_build/html
 
-bench: $(READY)  ## Compare with peers on the shop workload and on empty jobs, RUNS times; about an hour on an idle machine
+bench: $(READY)  ## Compare with peers on the shop workload, RUNS times; about half an hour on an idle machine
 	$(BIN)/python -m benchmarks.shop --install --runs $(RUNS) --write benchmarks/RESULTS.md
-	$(BIN)/python -m benchmarks.run --runs $(RUNS) --write benchmarks/RESULTS.md
 
-bench-quick: $(READY)  ## Compare with the bare loop only
-	$(BIN)/python -m benchmarks.run --quick --runs 1 --only flask_jobs --only "bare loop"
+bench-quick: $(READY)  ## Compare with the same work without a queue
+	$(BIN)/python -m benchmarks.shop --runs 1 --section throughput --only flask_jobs --only "no queue"
 
 $(DEMO_READY): requirements-dev.lock pyproject.toml
 	@echo "Installing flask_jobs and Flask-SQLAlchemy into $(VENV)."

@@ -1,1 +1,1 @@
-"""Benchmarks of the library: `python -m benchmarks.run`."""
+"""Benchmarks of the library: `python -m benchmarks.shop`."""

@@ -1,4 +1,4 @@
-"""The app under benchmark."""
+"""An app with empty jobs, for the benchmarks that measure flask_jobs alone."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import os
 
 from flask import Flask
 
-from flask_jobs import Job, Jobs
+from flask_jobs import Jobs
 
 from .record import perform
 
@@ -16,25 +16,13 @@ jobs = Jobs()
 
 @jobs.task("bench.job")
 def job(number: int, seconds: float) -> None:
-    """Run the body that all libraries run."""
+    """Sleep, and record the run."""
     perform(number, seconds)
 
 
 @jobs.task("bench.nothing")
 def nothing(number: int, seconds: float) -> None:
     """Do nothing, with the same arguments."""
-
-
-@jobs.register("bench.ordered")
-class Ordered(Job):
-    """A job that runs after the previously dispatched job of its partition."""
-
-    def partition_key(self) -> str:
-        """Put all jobs in one partition."""
-        return "all"
-
-    def handle(self) -> None:
-        """Do nothing."""
 
 
 def create_app(**settings: object) -> Flask:

@@ -1,4 +1,4 @@
-"""Compares the throughput of variants of the library: `python -m benchmarks.compare FOLDER[,NAME=VALUE] …`.
+"""Compares the rate of empty jobs between variants: `python -m benchmarks.compare FOLDER[,NAME=VALUE] …`.
 
 A variant is a checkout (with its own `.venv`, unless it is this one) plus environment variables. You can compare
 releases, settings (`.,FLASK_JOBS_CONNECTIONS__redis__keep_finished=0`), or the effect of open dashboards
@@ -17,10 +17,11 @@ import statistics
 import subprocess
 import sys
 import threading
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from itertools import cycle
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 TABS = "BENCH_TABS"
 """The environment variable with the number of open dashboards."""
@@ -69,34 +70,35 @@ def _measure_variant(variant: str, arguments: Sequence[object]) -> list[float]:
 def drain(store_name: str, drains: int, amount: int, processes: int) -> list[float]:
     """Return the jobs per second of several drains by the same workers. They are paused while jobs are dispatched."""
     # Imported here, because these modules may come from another checkout.
-    from benchmarks.contenders import CONTENDERS, OURS
+    from benchmarks.app import create_app, job, jobs
     from benchmarks.stores import STORES
-    from benchmarks.workloads import _rate, staged
+    from benchmarks.workers import Workers
 
     (store,) = (store for store in STORES if store.name == store_name)
-    (ours,) = (contender for contender in CONTENDERS if contender.name == OURS)
+    command = [sys.executable, *f"-m flask --app benchmarks.app jobs work --processes {processes}".split()]
     rates = []
-    with staged(ours, store) as stage:
-        environment = {name: value for name, value in os.environ.items() if name.startswith("FLASK_JOBS_")}
-        assert isinstance(stage.environment, dict)
-        stage.environment.update(environment)
-        first = stage.fill(4 * processes)
-        with stage.workers(processes) as workers, _open_tabs(int(os.environ.get(TABS, "0")), stage.environment):
-            workers.wait_for_first(first)
-            workers.wait_until_still()
+    with TemporaryDirectory(prefix="bench-") as folder, store.opened(Path(folder)) as place:
+        os.environ.update({**place.environment, **os.environ}, BENCH_FOLDER=folder, BENCH_RECORD=f"{folder}/record")
+        create_app().app_context().push()
+        jobs.driver().prepare()
+        jobs.dispatch_many(job(number, 0) for number in range(4 * processes))
+        with Workers(command, os.environ) as workers, _open_tabs(int(os.environ.get(TABS, "0"))):
+            workers.wait_for_first(4 * processes)
             for _ in range(drains):
+                workers.wait_until_still()
                 workers.hold()
                 workers.forget()
-                waiting = stage.fill(amount)
-                stage.place.take_stock()
+                jobs.dispatch_many(job(number, 0) for number in range(amount))
+                place.take_stock()
                 workers.let_go()
-                workers.wait_for_first()
-                rates.append(_rate(workers, waiting))
+                workers.wait_for_first(amount)
+                runs = workers.recorded()
+                rates.append(len(runs) / (max(run.ended for run in runs) - min(run.began for run in runs)) * 1e9)
     return rates
 
 
 @contextmanager
-def _open_tabs(amount: int, environment: Mapping[str, str]) -> Iterator[None]:
+def _open_tabs(amount: int) -> Iterator[None]:
     """Simulate `amount` browser tabs that each refresh the overview every few seconds."""
     if not amount:
         yield
@@ -106,7 +108,6 @@ def _open_tabs(amount: int, environment: Mapping[str, str]) -> Iterator[None]:
     from benchmarks.app import create_app, jobs
     from flask_jobs import Access
 
-    os.environ.update(environment)
     app = create_app()
     app.register_blueprint(jobs.dashboard(authorize=lambda: Access("bench", "act")), url_prefix="/ops")
     is_closed, tabs = threading.Event(), [(Client(app), {"Accept": "text/html"}) for _ in range(amount)]

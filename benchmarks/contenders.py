@@ -1,78 +1,55 @@
-"""The measured libraries, with their stores, options and Python environments."""
+"""A measured library in one configuration, and the Python environment that it is installed in."""
 
 from __future__ import annotations
 
-import json
-import os
 import re
 import subprocess
 import sys
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
 from pathlib import Path
-
-from .stores import Place
 
 ROOT = Path(__file__).parent.parent
 PEERS = ROOT / ".venv-bench"
 REQUIREMENTS = Path(__file__).parent / "requirements.txt"
 
-OURS = "flask_jobs"
-BARE = "bare loop"
-
-ONE_PROCESS = frozenset({"dispatch and drain"})
-THROUGHPUT = ONE_PROCESS | {"two processes"}
-PROCESSES = frozenset({"idle", "death", "ten processes"})
-COMPARED = THROUGHPUT | {"idle", "sleeping"}
+OURS, NO_QUEUE = "flask_jobs", "no queue"
 
 
 @dataclass(frozen=True, slots=True)
 class Contender:
-    """A library in one configuration. `options` holds flask_jobs settings, with {} for the connection's name."""
+    """A library in one configuration. Its adapter interprets `variant`; `arguments` go to its worker command."""
 
-    name: str
-    peer: str
+    library: str
     stores: frozenset[str]
-    option: str = ""
-    options: Mapping[str, str] = field(default_factory=dict)
-    measures: frozenset[str] = COMPARED
+    threads: int = 1
+    variant: str = ""
+    arguments: str = ""
+
+    @property
+    def peer(self) -> str:
+        """The name of the library's adapter and of its distribution."""
+        return "bare" if self.library == NO_QUEUE else self.library.lower()
+
+    @property
+    def name(self) -> str:
+        """The label of the rows that do not depend on the worker."""
+        return f"{self.library}, {self.variant}" if self.variant else self.library
+
+    @property
+    def label(self) -> str:
+        """The label of the rows that measure the worker."""
+        threads = "1 thread" if self.threads == 1 else f"{self.threads} threads"
+        return f"{self.name}, {threads}" + (f", `{self.arguments}`" if self.arguments else "")
 
     @property
     def python(self) -> str:
         """The path of the Python interpreter. Other libraries use a separate environment."""
-        return sys.executable if self.peer in ("flask_jobs", "bare") else str(PEERS / "bin" / "python")
-
-    def environment(self, store: str, place: Place, folder: Path, recorded: Path) -> dict[str, str]:
-        """The environment variables of the processes."""
-        connection = "redis" if store == "Redis" else "database"
-        inherited = {name: value for name, value in os.environ.items() if not name.startswith(("FLASK_", "PYTHON"))}
-        return {
-            **inherited,
-            "PYTHONPATH": str(ROOT),
-            "BENCH_STORE": store,
-            "BENCH_URL": place.url,
-            "BENCH_OPTION": self.option,
-            "BENCH_FOLDER": str(folder),
-            "BENCH_RECORD": str(recorded),
-            **place.environment,
-            **{name.format(connection): value for name, value in self.options.items()},
-        }
+        return sys.executable if self.library in (OURS, NO_QUEUE) else str(PEERS / "bin" / "python")
 
 
 class SideError(Exception):
     """A measured process failed, or took too long."""
-
-
-def run_side(contender: Contender, environment: Mapping[str, str], *action: object, limit: float = 60) -> object:
-    """Run `benchmarks.side`, and return the JSON value that it prints."""
-    command = [contender.python, "-m", "benchmarks.side", contender.peer, *map(str, action)]
-    try:
-        done = subprocess.run(command, env=environment, cwd=ROOT, capture_output=True, text=True, timeout=limit)
-    except subprocess.TimeoutExpired:
-        raise SideError(f"{action[0]} took longer than {limit:.0f} s") from None
-    if done.returncode:
-        raise SideError(f"{action[0]}: {reason(done.stderr)}")
-    return json.loads(done.stdout.splitlines()[-1])
 
 
 def reason(printed: str) -> str:
@@ -129,51 +106,3 @@ def _pip(arguments: list[str], limit: float) -> str | None:
     except (OSError, subprocess.TimeoutExpired) as error:
         return str(error)
     return reason(done.stderr) if done.returncode else None
-
-
-def _on(*stores: str) -> frozenset[str]:
-    return frozenset(stores)
-
-
-EVERYWHERE = _on("Redis", "PostgreSQL", "SQLite", "MariaDB")
-
-CONTENDERS = (
-    Contender(OURS, "flask_jobs", EVERYWHERE | {"RabbitMQ"}, measures=COMPARED | PROCESSES),
-    Contender("… JOBS_SIGN off", "flask_jobs", EVERYWHERE, options={"FLASK_JOBS_SIGN": "false"}, measures=ONE_PROCESS),
-    Contender(
-        "… prefetch 1",
-        "flask_jobs",
-        EVERYWHERE,
-        options={"FLASK_JOBS_CONNECTIONS__{}__prefetch": "1"},
-        measures=ONE_PROCESS,
-    ),
-    Contender(
-        "… after_commit off",
-        "flask_jobs",
-        EVERYWHERE,
-        options={"FLASK_JOBS_CONNECTIONS__{}__after_commit": "false"},
-        measures=ONE_PROCESS,
-    ),
-    Contender("… --preload", "flask_jobs", _on("Redis", "PostgreSQL"), option="--preload", measures=PROCESSES),
-    Contender(
-        "… classic queues",
-        "flask_jobs",
-        _on("RabbitMQ"),
-        options={"FLASK_JOBS_CONNECTIONS__rabbit__queue_type": "classic"},
-        measures=ONE_PROCESS,
-    ),
-    Contender("RQ", "rq", _on("Redis"), measures=COMPARED - {"sleeping"}),  # 32 processes would mostly measure forks
-    Contender("RQ, SimpleWorker", "rq", _on("Redis"), option="rq.SimpleWorker"),
-    Contender("Celery", "celery", _on("Redis", "RabbitMQ"), measures=COMPARED - {"sleeping"}),
-    Contender("Celery, solo", "celery", _on("Redis"), option="solo", measures=ONE_PROCESS),
-    Contender("Celery, threads", "celery", _on("Redis"), option="threads", measures=_on("sleeping")),
-    Contender("Celery, confirmed", "celery", _on("RabbitMQ"), option="confirmed", measures=ONE_PROCESS),
-    Contender("Dramatiq", "dramatiq", _on("Redis", "RabbitMQ")),
-    Contender("Dramatiq, confirmed", "dramatiq", _on("RabbitMQ"), option="confirmed", measures=ONE_PROCESS),
-    Contender("Huey", "huey", _on("Redis", "PostgreSQL", "SQLite")),
-    Contender("Taskiq", "taskiq", _on("Redis")),
-    Contender("SAQ", "saq", _on("Redis", "PostgreSQL")),
-    Contender("Procrastinate", "procrastinate", _on("PostgreSQL")),
-    Contender("PgQueuer", "pgqueuer", _on("PostgreSQL")),
-    Contender(BARE, "bare", EVERYWHERE, measures=THROUGHPUT),
-)

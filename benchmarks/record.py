@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import struct
 import time
@@ -11,11 +10,6 @@ from pathlib import Path
 from typing import NamedTuple
 
 _LINE = struct.Struct("<qqqq")
-
-BLOCK_FOREVER = -1.0
-"""A value of `seconds` that makes a job record its start and then block until it is killed."""
-
-_HANG_SECONDS = 600
 
 
 class Run(NamedTuple):
@@ -38,24 +32,10 @@ def record(number: int, began: int) -> None:
 
 
 def perform(number: int, seconds: float) -> None:
-    """The body of the job that all libraries run."""
+    """Sleep for `seconds`, and record the run."""
     began = now()
-    if seconds == BLOCK_FOREVER:
-        record(number, began)
-        time.sleep(_HANG_SECONDS)
-    elif seconds:
+    if seconds:
         time.sleep(seconds)
-    record(number, began)
-
-
-async def perform_async(number: int, seconds: float) -> None:
-    """Like `perform`, as a coroutine."""
-    began = now()
-    if seconds == BLOCK_FOREVER:
-        record(number, began)
-        await asyncio.sleep(_HANG_SECONDS)
-    elif seconds:
-        await asyncio.sleep(seconds)
     record(number, began)
 
 

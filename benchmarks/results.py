@@ -18,16 +18,12 @@ INTRODUCTION = """\
 # Benchmark results
 
 Each value is the median of the runs, followed by half their range. Each section ends with its command, its number of
-runs and its machine. Compare values only within a section. A ratio beside a target is the median of the ratios within
-each run, so it can differ from the ratio of the medians."""
-
-EMPTY_JOBS = "Empty jobs"
-"""Sections whose title starts with this come last."""
+runs and its machine. Compare values only within a section."""
 
 
-def describe_run(module: str, runs: int, versions: Mapping[str, str]) -> str:
+def describe_run(runs: int, versions: Mapping[str, str]) -> str:
     """Describe the measurement that is about to start."""
-    command = shlex.join(["python", "-m", f"benchmarks.{module}", *sys.argv[1:]])
+    command = shlex.join(["python", "-m", "benchmarks.shop", *sys.argv[1:]])
     text = (
         f"{runs} {'run' if runs == 1 else 'runs'} of `{command}` on {time.strftime('%Y-%m-%d')}. "
         f"{platform.system()} {platform.machine()}, {os.cpu_count()} cores, "
@@ -45,5 +41,4 @@ def publish(title: str, parts: Sequence[str], path: Path | None) -> None:
         return
     existing = re.split(r"^(?=## )", path.read_text("utf-8"), flags=re.MULTILINE)[1:] if path.exists() else []
     by_heading = {text.partition("\n")[0]: text.strip() for text in [*existing, section]}
-    ordered = sorted(by_heading.values(), key=lambda text: text.startswith(f"## {EMPTY_JOBS}"))
-    path.write_text("\n\n".join([INTRODUCTION, *ordered]) + "\n", "utf-8")
+    path.write_text("\n\n".join([INTRODUCTION, *by_heading.values()]) + "\n", "utf-8")

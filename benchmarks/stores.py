@@ -95,17 +95,18 @@ def _in_redis(_folder: Path) -> Iterator[Place]:
 @contextmanager
 def _in_rabbitmq(folder: Path) -> Iterator[Place]:
     """Use uniquely named queues. flask_jobs also gets an empty Redis database as the store behind the broker."""
-    settings = {"driver": "rabbitmq", "url": RABBITMQ, "store": "redis", "prefix": f"{NAME}."}
+    name = f"{NAME}_{next(_numbers)}"
+    settings = {"driver": "rabbitmq", "url": RABBITMQ, "store": "redis", "prefix": f"{name}."}
     ours = {f"FLASK_JOBS_CONNECTIONS__rabbit__{key}": value for key, value in settings.items()}
     with _in_redis(folder) as place:
         try:
-            yield Place(RABBITMQ, {**place.environment, **ours, "FLASK_JOBS_DEFAULT": "rabbit", "BENCH_QUEUE": NAME})
+            yield Place(RABBITMQ, {**place.environment, **ours, "FLASK_JOBS_DEFAULT": "rabbit", "BENCH_QUEUE": name})
         finally:
             with _rabbitmq() as connection:
                 channel = connection.channel()
                 for suffix in ("", ".DQ", ".XQ", ".default", ".idle"):
-                    channel.queue_delete(f"{NAME}{suffix}")
-                channel.exchange_delete(NAME)
+                    channel.queue_delete(f"{name}{suffix}")
+                channel.exchange_delete(name)
 
 
 @contextmanager

@@ -65,6 +65,10 @@ class Workers:
         """The recorded runs of the jobs."""
         return runs(self._recorded)
 
+    def count(self) -> int:
+        """The number of recorded runs."""
+        return count(self._recorded)
+
     def forget(self) -> None:
         """Delete the recorded runs."""
         os.truncate(self._recorded, 0)
@@ -77,11 +81,6 @@ class Workers:
         """Wait for the first jobs. On a timeout, the error includes the worker's output."""
         if not self.wait_for(amount, START_LIMIT):
             raise SideError(f"no job has begun within {START_LIMIT:.0f} s: {self._reason()}")
-
-    @property
-    def started_at(self) -> int:
-        """When the worker command was started, in monotonic nanoseconds."""
-        return int((self._folder / "started").read_text())
 
     def kill_running(self, limit: float) -> float | None:
         """Kill the process whose job started last, and return the seconds until a job starts again.
@@ -122,8 +121,8 @@ class Workers:
             _signal(process, signal.SIGCONT)
 
     def used(self) -> float:
-        """The CPU time of all processes, in seconds."""
-        return sum(sum(process.info["cpu_times"][:2]) for process in self._processes())
+        """The CPU time of all processes, including their exited children, in seconds."""
+        return sum(sum(process.info["cpu_times"][:4]) for process in self._processes())
 
     def memory(self) -> float:
         """The memory of all processes in megabytes. Shared memory counts once, if the system supports this."""

@@ -1,4 +1,4 @@
-"""Measure flask_jobs and its peers on the shop workload. Three runs take about 15 minutes on two cores."""
+"""Measure flask_jobs and its peers on the shop workload."""
 
 from __future__ import annotations
 
@@ -9,14 +9,30 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from ..contenders import EVERYWHERE, Contender, SideError, find_installed, install
+from ..contenders import Contender, SideError, find_installed, install
 from ..results import describe_run, publish
 from ..stores import STORES, Store
-from .deployment import LIBRARIES, database_for
+from .deployment import database_for
 from .measurements import RECOVERY, Size
+from .network import NoCompiler
 from .sections import SECTIONS, Results, Section
+from .targets import compare_with_targets
 
-TINY = Size(warm_up=2, slice=3, slices=2, feature_slice=4, feature_slices=1, bulk=20, jobs_per_slot=3, backlog=20)
+TINY = Size(
+    warm_up=2,
+    slice=3,
+    slices=2,
+    feature_slice=4,
+    feature_slices=1,
+    bulk=20,
+    jobs_per_slot=3,
+    backlog=20,
+    drain=200,
+    waiting=1_500,
+    dead_rows=500,
+    ramp_up=0,
+    window=0.1,
+)
 
 SLOW_RECOVERY = 15.0
 
@@ -27,29 +43,40 @@ def main() -> None:
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # so that context managers close databases and processes
     if arguments.install:
         install()
-    libraries, versions = find_installed([each for each in LIBRARIES if each.name in (arguments.only or [each.name])])
-    servers = _find_servers(arguments.store or list(EVERYWHERE))
+    sections = {name: SECTIONS[name] for name in arguments.section or SECTIONS}
+    wanted = [each for section in sections.values() for each in section.contenders]
+    installed, versions = find_installed(
+        [each for each in wanted if each.library in (arguments.only or [each.library])]
+    )
+    servers = _find_servers(arguments.store or [name for section in sections.values() for name in section.stores])
     failures = []
-    for name in arguments.section or SECTIONS:
-        section = SECTIONS[name]
+    for name, section in sections.items():
         stores = [store for store in servers if store.name in section.stores]
-        chosen = [library for library in libraries if library.name in section.libraries]
+        names = {store.name for store in stores}
+        chosen = [each for each in section.contenders if each in installed and each.stores & names]
+        if not chosen:
+            continue
         used = {each.peer: versions[each.peer] for each in chosen if each.peer in versions}
-        provenance = describe_run("shop", arguments.runs, used | {store.name: servers[store] for store in stores})
+        provenance = describe_run(arguments.runs, used | {store.name: servers[store] for store in stores})
         try:
             if results := _measure(section, stores, chosen, arguments):
                 publish(section.title, [*section.render(results, arguments.size), provenance], arguments.write)
+                for line in compare_with_targets(name, results):
+                    print(line, file=sys.stderr, flush=True)
+        except NoCompiler as error:
+            print(f"Left out: --section {name} ({error}).")
         except SideError as error:
             failures.append(f"--section {name} failed: {error}")
     sys.exit("\n".join(failures) or None)
 
 
 def _parse_arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(description=__doc__)
+    libraries = sorted({each.library for section in SECTIONS.values() for each in section.contenders})
+    parser = argparse.ArgumentParser(description=__doc__, epilog="--section, --store and --only may be repeated.")
     parser.add_argument("--runs", type=int, default=3, help="number of runs (default 3)")
     parser.add_argument("--section", action="append", choices=list(SECTIONS), help="only this section")
-    parser.add_argument("--store", action="append", choices=sorted(EVERYWHERE), help="only this store")
-    parser.add_argument("--only", action="append", choices=[each.name for each in LIBRARIES], help="only this library")
+    parser.add_argument("--store", action="append", choices=[store.name for store in STORES], help="only this store")
+    parser.add_argument("--only", action="append", choices=libraries, help="only this library")
     parser.add_argument("--tiny", action="store_const", dest="size", const=TINY, default=Size(), help="smoke test")
     parser.add_argument("--install", action="store_true", help="install the peers into .venv-bench first")
     parser.add_argument("--write", type=Path, metavar="FILE", help="replace the measured sections in this file")
@@ -83,7 +110,7 @@ def _measure(
 
 
 def _is_due(library: Contender, store: Store, results: Results) -> bool:
-    waits = results.get(store.name, {}).get(library.name, {}).get(RECOVERY, [])
+    waits = results.get(store.name, {}).get(library.label, {}).get(RECOVERY, [])
     return store.name in library.stores and not any(isinstance(wait, str) or wait > SLOW_RECOVERY for wait in waits)
 
 

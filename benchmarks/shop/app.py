@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import time
 
@@ -9,9 +10,14 @@ from flask import Flask
 from flask_sqlalchemy import SQLAlchemy
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
-from ..record import now, record
+from ..record import now, perform, record
 
 STORE, URL = os.environ["BENCH_STORE"], os.environ["BENCH_URL"]
+
+THREADS, VARIANT = int(os.environ["BENCH_THREADS"]), os.environ["BENCH_VARIANT"]
+
+QUEUE = os.environ.get("BENCH_QUEUE", "default")
+"""The name of the queue, on a store that has no separate databases."""
 
 HANG = float(os.environ.get("BENCH_HANG", "0"))
 """Seconds for which each job blocks at its end, so that its worker can be killed meanwhile."""
@@ -55,3 +61,16 @@ def invoice_by_id(order_id: int) -> None:
     """The job, for libraries that provide neither an app context nor the row."""
     with app.app_context():
         invoice(db.session.get_one(Order, order_id))
+
+
+def wait(number: int, seconds: float) -> None:
+    """The I/O-bound job, for libraries that provide no app context."""
+    with app.app_context():
+        perform(number, seconds)
+
+
+async def sleep(number: int, seconds: float) -> None:
+    """The body of the I/O-bound job as a coroutine."""
+    began = now()
+    await asyncio.sleep(seconds)
+    record(number, began)

@@ -3,56 +3,48 @@
 from __future__ import annotations
 
 import fcntl
+import os
 import select
 import subprocess
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
-from ..contenders import EVERYWHERE, OURS, ROOT, Contender, SideError, reason
-from ..stores import STORES, Store
+from ..contenders import ROOT, Contender, SideError, reason
+from ..stores import STORES, Place, Store
 from ..workers import Workers
-from ..workloads import staged
+from .network import Network
 
-NO_QUEUE = "no queue"
-THREADED = "… `--threads 8`"
 TIMEOUT = 60.0
-
-LIBRARIES = (
-    Contender(NO_QUEUE, "bare", EVERYWHERE),
-    Contender(OURS, "flask_jobs", EVERYWHERE),
-    Contender(THREADED, "flask_jobs", frozenset({"Redis", "PostgreSQL"}), option="--threads 8"),
-    Contender("Huey", "huey", EVERYWHERE - {"MariaDB"}),
-    Contender("Dramatiq", "dramatiq", frozenset({"Redis"})),
-    Contender("Celery", "celery", frozenset({"Redis"})),
-    Contender("RQ", "rq", frozenset({"Redis"})),
-    Contender("PgQueuer", "pgqueuer", frozenset({"PostgreSQL"})),
-    Contender("Procrastinate", "procrastinate", frozenset({"PostgreSQL"})),
-)
 
 # The arguments after `python -m`. For the other libraries, the `with_*` module starts the worker itself.
 _WORKERS = {
-    "flask_jobs": "flask --app {} jobs work",
-    "huey": "huey.bin.huey_consumer {}.queue --quiet",
-    "dramatiq": "dramatiq {} --processes 1",
-    "celery": "celery --app {}.queue worker --concurrency 1 --loglevel WARNING --without-mingle",
-    "procrastinate": "procrastinate --log-level warning --app {}.queue worker",
+    "flask_jobs": "flask --app {module} jobs work --threads {threads}",
+    "huey": "huey.bin.huey_consumer {module}.queue --quiet --workers {threads}",
+    "dramatiq": "dramatiq {module} --processes 1 --threads {threads}",
+    "celery": "celery --app {module}.queue worker --concurrency {threads} --loglevel WARNING --without-mingle",
+    "procrastinate": "procrastinate --log-level warning --app {module}.queue worker --concurrency {threads}",
 }
 
 
 class Shop:
     """A running web process. `worker` is a context manager that runs one worker process."""
 
-    def __init__(self, library: Contender, environment: Mapping[str, str]) -> None:
-        self._folder = Path(environment["BENCH_FOLDER"])
+    def __init__(
+        self, library: Contender, database: Place, *, web: Mapping[str, str], worker: Mapping[str, str]
+    ) -> None:
+        self.database = database
+        self._folder = Path(web["BENCH_FOLDER"])
         self._log = self._folder / "producer.log"
-        arguments = _WORKERS.get(library.peer, "{}").format(f"benchmarks.shop.with_{library.peer}").split()
-        self.worker = Workers([library.python, "-m", *arguments, *library.option.split()], environment)
+        module = f"benchmarks.shop.with_{library.peer}"
+        arguments = _WORKERS.get(library.peer, "{module}").format(module=module, threads=library.threads)
+        self.worker = Workers([library.python, "-m", *arguments.split(), *library.arguments.split()], worker)
         with self._log.open("w") as log:
             self._producer = subprocess.Popen(
                 [library.python, "-m", "benchmarks.shop.producer", library.peer],
-                env=environment,
+                env=web,
                 cwd=ROOT,
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
@@ -91,18 +83,44 @@ class Shop:
 
 
 def database_for(store: Store) -> Store:
-    """Return the store for the app's tables: PostgreSQL if the jobs are in Redis, otherwise the jobs' store."""
-    return next(each for each in STORES if each.name == "PostgreSQL") if store.name == "Redis" else store
+    """Return the store for the app's tables: the jobs' store if it is an SQL database, otherwise PostgreSQL."""
+    is_sql = store.name not in ("Redis", "RabbitMQ")
+    return store if is_sql else next(each for each in STORES if each.name == "PostgreSQL")
 
 
 @contextmanager
-def deploy(library: Contender, store: Store, *, hang: float = 0) -> Iterator[Shop]:
-    """Run the shop in empty databases. Each job blocks for `hang` seconds."""
-    with staged(library, store) as stage, ExitStack() as stack:
-        place, database = stage.place, database_for(store)
-        if database is not store:
-            place = stack.enter_context(database.opened(Path(stage.environment["BENCH_FOLDER"])))
-        url = place.environment["FLASK_JOBS_CONNECTIONS__database__url"]
-        shop = Shop(library, {**stage.environment, "BENCH_DATABASE": url, "BENCH_HANG": str(hang)})
+def deploy(
+    library: Contender, store: Store, *, hang: float = 0, web: Network | None = None, worker: Network | None = None
+) -> Iterator[Shop]:
+    """Run the shop in empty databases. Each job blocks for `hang` seconds.
+
+    The web process and the worker connect through the given networks, or else directly.
+    """
+    memory = Path("/dev/shm")  # records in memory need no disk access
+    with ExitStack() as stack:
+        folder = stack.enter_context(TemporaryDirectory(prefix="bench-"))
+        records = stack.enter_context(TemporaryDirectory(prefix="bench-", dir=memory if memory.is_dir() else None))
+        place = database = stack.enter_context(store.opened(Path(folder)))
+        if database_for(store) is not store:
+            database = stack.enter_context(database_for(store).opened(Path(folder)))
+        inherited = {name: value for name, value in os.environ.items() if not name.startswith(("FLASK_", "PYTHON"))}
+        settings = {
+            "PYTHONPATH": str(ROOT),
+            "BENCH_STORE": store.name,
+            "BENCH_URL": place.url,
+            "BENCH_DATABASE": database.environment["FLASK_JOBS_CONNECTIONS__database__url"],
+            "BENCH_THREADS": str(library.threads),
+            "BENCH_VARIANT": library.variant,
+            "BENCH_HANG": str(hang),
+            "BENCH_FOLDER": folder,
+            "BENCH_RECORD": f"{records}/record",
+            **place.environment,
+        }
+        shop = Shop(
+            library,
+            database,
+            web=inherited | (web.reroute(settings) if web else settings),
+            worker=inherited | (worker.reroute(settings) if worker else settings),
+        )
         stack.callback(shop.stop_producer)
         yield shop

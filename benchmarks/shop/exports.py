@@ -1,6 +1,10 @@
-"""The parameters that the contention workload's jobs share with its measurements."""
+"""The parameters that the jobs share with their measurements."""
 
 JOB_SECONDS = 0.1
+"""The duration of a job that holds a contended lock."""
+
+WAIT_SECONDS = 0.05
+"""The duration of an I/O-bound job."""
 
 SLOTS = {"exclusive": 1, "limited": 3}
 """The slots of `WithoutOverlapping` and of `ConcurrencyLimit`."""

@@ -1,10 +1,11 @@
-"""The measurements of the shop workload. Each function measures one run, and yields samples.
+"""The measurements that are not in `throughput`. Each function measures one run, and yields samples.
 
 A machine's speed drifts within seconds, so the compared variants alternate in short slices.
 """
 
 from __future__ import annotations
 
+import random
 import statistics
 import time
 from collections import defaultdict
@@ -17,13 +18,12 @@ from typing import TypeVar
 from ..contenders import Contender, SideError
 from ..record import Run, now
 from ..stores import Store
-from ..workloads import staged
 from .deployment import TIMEOUT, Shop, deploy
 from .exports import SECOND_CUSTOMER, SLOTS
 
 T = TypeVar("T")
 
-REQUESTS, JOBS, START, MEMORY = "requests/s", "jobs/s", "start, s", "MB"
+REQUESTS, JOBS, MEMORY, PICK_UP = "requests/s", "jobs/s", "MB", "request to job start, ms"
 RECOVERY, OVERHEAD = "job runs again after, s", "added time, %"
 
 VARIANTS = {
@@ -39,8 +39,6 @@ LOCKS = {"exclusive": "`WithoutOverlapping`", "limited": "`ConcurrencyLimit`"}
 MEASURED, HELD, SECOND_START = "measured", "slots held, %", "second customer starts after, s"
 EMPTY_JOBS = {"limited-empty": "empty job in line, ms", "ordered-empty": "empty ordered job with a lock, ms"}
 
-DRAIN_LIMIT = 4.0
-
 Sample = tuple[str, str, str, float | str]
 """The store, the row, the column, and the value or the reason why there is none."""
 
@@ -50,7 +48,7 @@ Lineup = Mapping[Store, Sequence[Contender]]
 
 @dataclass(frozen=True, slots=True)
 class Size:
-    """The numbers of requests or jobs in one run. `recovery` is the longest wait for a killed job, in seconds."""
+    """The numbers of requests, jobs or rows in one run, and durations in seconds."""
 
     warm_up: int = 30
     slice: int = 20
@@ -60,27 +58,12 @@ class Size:
     bulk: int = 10_000
     jobs_per_slot: int = 50
     backlog: int = 3_000
+    drain: int = 2_400
+    waiting: int = 12_000
+    dead_rows: int = 100_000
+    ramp_up: float = 0.3
+    window: float = 2
     recovery: float = 45
-
-
-def measure_throughput(lineup: Lineup, size: Size) -> Iterator[Sample]:
-    """Serve the requests without a worker, and then let one worker drain the queue."""
-    amount = size.slice * size.slices
-    for store, libraries in lineup.items():
-        with ExitStack() as stack:
-            shops = {library.name: stack.enter_context(deploy(library, store)) for library in libraries}
-            for name, seconds in _time_requests(shops, "plain", size, size.slices).items():
-                shops[name].stop_producer()  # it shares memory pages with the worker
-                yield store.name, name, REQUESTS, amount / sum(seconds)
-            for name, shop in shops.items():
-                began = now()
-                with shop.worker as worker:
-                    worker.wait_for_first(size.warm_up + 1)
-                    worker.wait_for(size.warm_up + amount, DRAIN_LIMIT)
-                    runs = worker.recorded()
-                    yield store.name, name, JOBS, _rate(runs[size.warm_up - 1 :])
-                    yield store.name, name, START, (runs[0].ended - began) / 1e9
-                    yield store.name, name, MEMORY, worker.memory()
 
 
 def measure_features(lineup: Lineup, size: Size) -> Iterator[Sample]:
@@ -92,7 +75,7 @@ def measure_features(lineup: Lineup, size: Size) -> Iterator[Sample]:
             with shop.worker:
                 for variant in VARIANTS:
                     _fill_and_drain(shop, variant, size.warm_up)
-                for variant in _alternate(list(VARIANTS), size.feature_slices):
+                for variant in alternate(list(VARIANTS), size.feature_slices):
                     for column, rate in _fill_and_drain(shop, variant, size.feature_slice).items():
                         rates[VARIANTS[variant], column].append(rate)
         for (row, column), values in rates.items():
@@ -111,19 +94,50 @@ def measure_overhead(lineup: Lineup, size: Size) -> Iterator[Sample]:
 
 
 def measure_bulk(lineup: Lineup, size: Size) -> Iterator[Sample]:
-    """Dispatch empty jobs with each library's bulk call."""
+    """Dispatch jobs with each library's bulk call."""
     for store, libraries in lineup.items():
         for library in libraries:
-            with staged(library, store) as stage:
-                if counted := stage.dispatch("many", size.bulk):
-                    yield store.name, library.name, JOBS, counted["jobs"] / counted["seconds"]
+            with deploy(library, store) as shop:
+                shop.request(1, "wait")
+                yield store.name, library.name, JOBS, size.bulk / shop.request(size.bulk, "wait")
+
+
+def measure_pick_up(lineup: Lineup, size: Size) -> Iterator[Sample]:
+    """Serve single requests while the worker is idle."""
+    for store, libraries in lineup.items():
+        for library in libraries:
+            with deploy(library, store) as shop:
+                shop.request(1)
+                with shop.worker as worker:
+                    worker.wait_for_first()
+                    sent = []
+                    for amount in range(2, 2 + size.slices):
+                        time.sleep(random.uniform(0.02, 0.05))
+                        sent.append(now())
+                        shop.request(1)
+                        worker.wait_for_first(amount)
+                    delays = [run.began - began for run, began in zip(worker.recorded()[1:], sent, strict=True)]
+            yield store.name, library.label, PICK_UP, statistics.median(delays) / 1e6
+
+
+def measure_memory(lineup: Lineup, _size: Size) -> Iterator[Sample]:
+    """Measure the memory of idle workers."""
+    for store, libraries in lineup.items():
+        for library in libraries:
+            with deploy(library, store) as shop:
+                shop.request(1)
+                shop.stop_producer()  # it shares memory pages with the workers
+                with shop.worker as worker:
+                    worker.wait_for(1, TIMEOUT)
+                    worker.wait_until_still(TIMEOUT)
+                    yield store.name, library.label, MEMORY, worker.memory()
 
 
 def measure_recovery(lineup: Lineup, size: Size) -> Iterator[Sample]:
     """Kill the process that runs a job, and wait for the job to run again. The long waits overlap."""
     with ExitStack() as stack:
         shops = {
-            (store.name, library.name): stack.enter_context(deploy(library, store, hang=600))
+            (store.name, library.label): stack.enter_context(deploy(library, store, hang=600))
             for store, libraries in lineup.items()
             for library in libraries
         }
@@ -146,7 +160,7 @@ def measure_contention(lineup: Lineup, size: Size) -> Iterator[Sample]:
     """Run backlogs under one key on eight threads, and then empty jobs on one thread."""
     for store, (library,) in lineup.items():
         for lock, title in LOCKS.items():
-            with deploy(replace(library, option="--threads 8"), store) as shop:
+            with deploy(replace(library, threads=8), store) as shop:
                 shop.request(1, f"{lock}-backlog")
                 with shop.worker as worker:
                     worker.wait_for_first()
@@ -189,7 +203,7 @@ def _time_empty_jobs(shop: Shop, size: Size) -> dict[str, float]:
     with shop.worker:
         for variant in EMPTY_JOBS:
             _fill_and_drain(shop, variant, size.warm_up)
-        for variant in _alternate(list(EMPTY_JOBS), 2 * size.feature_slices):
+        for variant in alternate(list(EMPTY_JOBS), 2 * size.feature_slices):
             rates = _fill_and_drain(shop, variant, size.feature_slice)
             milliseconds[variant].append(1e3 / rates[REQUESTS] + 1e3 / rates[JOBS])
     return {variant: statistics.mean(values) for variant, values in milliseconds.items()}
@@ -199,7 +213,7 @@ def _time_requests(shops: Mapping[str, Shop], variant: str, size: Size, slices: 
     for shop in shops.values():
         shop.request(size.warm_up, variant)
     seconds = defaultdict(list)
-    for name in _alternate(list(shops), slices):
+    for name in alternate(list(shops), slices):
         seconds[name].append(shops[name].request(size.slice, variant))
     return seconds
 
@@ -213,7 +227,8 @@ def _fill_and_drain(shop: Shop, variant: str, amount: int) -> dict[str, float]:
     return {REQUESTS: amount / seconds, JOBS: _rate(shop.worker.recorded())}
 
 
-def _alternate(items: Sequence[T], times: int) -> Iterator[T]:
+def alternate(items: Sequence[T], times: int) -> Iterator[T]:
+    """Yield the items `times` times, reversing their order in every other turn."""
     for turn in range(times):
         yield from reversed(items) if turn % 2 else items
 

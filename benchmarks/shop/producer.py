@@ -1,7 +1,7 @@
 """The web process: `python -m benchmarks.shop.producer LIBRARY`.
 
 For each input line `AMOUNT VARIANT`, it serves that many requests and prints the seconds that they took. A
-variant in the library's `WITHOUT_REQUEST` dispatches that many jobs directly instead.
+variant in the library's `BULK` or `WITHOUT_REQUEST` dispatches that many jobs directly instead.
 """
 
 from __future__ import annotations
@@ -10,8 +10,11 @@ import gc
 import importlib
 import sys
 import time
+from collections.abc import Callable
 
 from .app import STORE, Order, app, db
+
+CHUNK_SIZE = 1_000
 
 
 def main() -> None:
@@ -36,13 +39,27 @@ def main() -> None:
     for line in sys.stdin:
         amount, app.config["VARIANT"] = line.split()
         began = time.perf_counter()
-        if dispatch := getattr(library, "WITHOUT_REQUEST", {}).get(app.config["VARIANT"]):
+        if dispatch_many := library.BULK.get(app.config["VARIANT"]):
+            _fill(dispatch_many, int(amount), with_orders=app.config["VARIANT"] == "invoice")
+        elif dispatch := getattr(library, "WITHOUT_REQUEST", {}).get(app.config["VARIANT"]):
             with app.app_context():
                 dispatch(int(amount))
         else:
             for _ in range(int(amount)):
                 client.post("/")
         print(time.perf_counter() - began, flush=True)
+
+
+def _fill(dispatch_many: Callable[[range], object], amount: int, *, with_orders: bool) -> None:
+    with app.app_context():
+        first = 1
+        if with_orders:
+            first += db.session.scalar(db.select(db.func.max(Order.id))) or 0
+            db.session.execute(db.insert(Order), [{"id": first + offset} for offset in range(amount)])
+            db.session.commit()
+        for start in range(first, first + amount, CHUNK_SIZE):
+            dispatch_many(range(start, min(start + CHUNK_SIZE, first + amount)))
+        db.session.commit()
 
 
 if __name__ == "__main__":

@@ -1,33 +1,35 @@
-"""The sections of the shop report: what each one measures, and its targets."""
+"""The sections of the shop report: what each one measures, with which libraries, and how it describes its method."""
 
 from __future__ import annotations
 
 import statistics
-from collections.abc import Callable, Collection, Iterator
-from dataclasses import dataclass
+from collections.abc import Callable, Collection, Iterator, Sequence
+from dataclasses import dataclass, replace
 
-from ..contenders import EVERYWHERE, OURS
+from ..contenders import NO_QUEUE, OURS, Contender
 from ..report import format_cell, format_table
-from . import measurements
-from .deployment import LIBRARIES, NO_QUEUE, THREADED
-from .measurements import EMPTY_JOBS, HELD, JOBS, LOCKS, MEASURED, OVERHEAD, REQUESTS, VARIANTS, Lineup, Sample, Size
+from . import measurements, throughput
+from .measurements import OVERHEAD, Lineup, Sample, Size
 
 Results = dict[str, dict[str, dict[str, list[float | str]]]]
 """The value of each run, by store, row and column."""
 
-Targets = Iterator[list[str]]
-"""Table rows: the subject, the target, the measured value, and whether the target is met."""
+REDIS, POSTGRESQL, RABBITMQ = frozenset({"Redis"}), frozenset({"PostgreSQL"}), frozenset({"RabbitMQ"})
+SERVERS = REDIS | POSTGRESQL
+EVERYWHERE = SERVERS | {"SQLite", "MariaDB"}
 
-_PEERS = {library.name for library in LIBRARIES} - {OURS, THREADED, NO_QUEUE}
+BARE = Contender(NO_QUEUE, EVERYWHERE)
+DEFAULTS = Contender(OURS, EVERYWHERE | RABBITMQ)
+PREFETCHING = Contender(OURS, EVERYWHERE, variant="`prefetch_rows`")
+THREADED = Contender(OURS, SERVERS, threads=8)
+HUEY, HUEY_8 = Contender("Huey", SERVERS | {"SQLite"}), Contender("Huey", SERVERS, threads=8)
+DRAMATIQ, DRAMATIQ_8 = Contender("Dramatiq", REDIS), Contender("Dramatiq", REDIS | RABBITMQ, threads=8)
+PGQUEUER, PGQUEUER_8 = Contender("PgQueuer", POSTGRESQL), Contender("PgQueuer", POSTGRESQL, threads=8)
+CELERY, RQ = Contender("Celery", REDIS | RABBITMQ), Contender("RQ", REDIS)
+PROCRASTINATE = Contender("Procrastinate", POSTGRESQL)
 
-_FEATURE_TARGETS = (
-    ("limit", JOBS, 0.85),
-    ("lock", JOBS, 0.8),
-    ("all", JOBS, 0.7),
-    ("partition", JOBS, 0.85),
-    ("partition", REQUESTS, 0.85),
-    ("unique", REQUESTS, 0.85),
-)
+ONE_THREAD = (BARE, DEFAULTS, PREFETCHING, HUEY, DRAMATIQ, CELERY, RQ, PGQUEUER, PROCRASTINATE)
+EIGHT_THREADS = (THREADED, HUEY_8, DRAMATIQ_8, PGQUEUER_8)
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,71 +40,23 @@ class Section:
     text: str
     measure: Callable[[Lineup, Size], Iterator[Sample]]
     stores: Collection[str]
-    libraries: Collection[str]
-    targets: Callable[[Results], Targets] = lambda results: iter(())
+    contenders: Sequence[Contender]
 
     def render(self, results: Results, size: Size) -> list[str]:
-        """Return the description, a table for each store, and the table of targets."""
-        parts = [self.text.format(size=size)]
+        """Return the description, and a table for each store and set of columns."""
+        tables: dict[tuple[str, ...], list[list[str]]] = {}
         for store, rows in results.items():
-            columns = list(next(iter(rows.values())))
-            if columns != [OVERHEAD]:  # a relative spread is meaningless around zero
-                lines = [[name, *(format_cell(row[column]) for column in columns)] for name, row in rows.items()]
-                parts.append(format_table([[store, *columns], *lines]))
-        if targets := list(self.targets(results)):
-            parts.append(format_table([[OURS, "target", "measured", "met"], *targets]))
-        return parts
+            for name, row in rows.items():
+                cells = [_format(column, values) for column, values in row.items()]
+                tables.setdefault((store, *row), []).append([name, *cells])
+        return [self.text.format(size=size), *(format_table([head, *lines]) for head, lines in tables.items())]
 
 
-def _numbers(results: Results, store: str, row: str, column: str) -> list[float]:
-    return [float(value) for value in results.get(store, {}).get(row, {}).get(column, [])]
-
-
-def _compare(subject: str, ours: list[float], theirs: list[float], target: float) -> Targets:
-    if ours and theirs:
-        ratios = [one / other for one, other in zip(ours, theirs, strict=True)]
-        yield [subject, f"≥ {target:.2f}", format_cell(ratios), "yes" if statistics.median(ratios) >= target else "no"]
-
-
-def _throughput_targets(results: Results) -> Targets:
-    for store, jobs_target in (("Redis", 1.2), ("PostgreSQL", 1.1)):
-        for column, target in ((JOBS, jobs_target), (REQUESTS, 0.95)):
-            peers = {name: values for name in _PEERS if (values := _numbers(results, store, name, column))}
-            if peers:
-                best, theirs = max(peers.items(), key=lambda peer: statistics.median(peer[1]))
-                subject = f"{store}: {column} relative to {best}"
-                yield from _compare(subject, _numbers(results, store, OURS, column), theirs, target)
-
-
-def _feature_targets(results: Results) -> Targets:
-    for store in results:
-        for variant, column, target in _FEATURE_TARGETS:
-            ours, plain = (_numbers(results, store, VARIANTS[name], column) for name in (variant, "plain"))
-            yield from _compare(f"{store}: {column}, {VARIANTS[variant]}", ours, plain, target)
-
-
-def _overhead_targets(results: Results) -> Targets:
-    for store in results:
-        values = _numbers(results, store, OURS, OVERHEAD)
-        median = statistics.median(values)
-        measured = f"{median:.1f} ({min(values):.1f} to {max(values):.1f})"
-        yield [f"{store}: {OVERHEAD}", "≤ 2", measured, "yes" if median <= 2 else "no"]
-
-
-def _bulk_targets(results: Results) -> Targets:
-    ours, theirs = (_numbers(results, "PostgreSQL", name, JOBS) for name in (OURS, "PgQueuer"))
-    return _compare(f"PostgreSQL: {JOBS} relative to PgQueuer", ours, theirs, 0.8)
-
-
-def _contention_targets(results: Results) -> Targets:
-    for store in results:
-        for row in (f"{title}: {HELD}" for title in LOCKS.values() if store in ("Redis", "PostgreSQL")):
-            held = _numbers(results, store, row, MEASURED)
-            yield [f"{store}: {row}", "≥ 85", format_cell(held), "yes" if statistics.median(held) >= 85 else "no"]
-        in_line, ordered = (_numbers(results, store, row, MEASURED) for row in EMPTY_JOBS.values())
-        ratios = [one / other for one, other in zip(in_line, ordered, strict=True)]
-        subject = f"{store}: cost of a job in line relative to an ordered job"
-        yield [subject, "≤ 1.50", format_cell(ratios), "yes" if statistics.median(ratios) <= 1.5 else "no"]
+def _format(column: str, values: Sequence[float | str]) -> str:
+    if column != OVERHEAD:
+        return format_cell(values)
+    numbers = [float(value) for value in values]  # a relative spread is meaningless around zero
+    return f"{statistics.median(numbers):.1f} ({min(numbers):.1f} to {max(numbers):.1f})"
 
 
 _THROUGHPUT = """\
@@ -111,23 +65,50 @@ same Flask-SQLAlchemy app and has one worker process. The orders are in the same
 if the jobs are in Redis. Huey keeps its SQLite jobs in a separate file.
 
 In each run, the libraries take turns serving {size.slices} slices of {size.slice} requests through Flask's test client.
-Then each worker drains its queue, for up to four seconds. Start is the time until the first job has finished. Memory
-includes any supervisor and counts shared pages proportionally. Targets refer to the fastest peer on the same store.
+Then each worker in turn drains a backlog of {size.drain:,} jobs. It is measured for {size.window:g} s, starting
+{size.ramp_up:g} s after its first jobs, or until a tenth of the backlog is left. Start is the time until the first job
+has finished. CPU time and memory include any supervisor, but not the servers; shared pages count proportionally.
+The app keeps SQLAlchemy's default connection pool.
 
 | library | settings | job is stored |
 |---|---|---|
-| flask_jobs | defaults (1 thread) | in the transaction; on Redis after it |
+| flask_jobs | defaults, which include `prefetch_rows` with several threads | in the transaction; on Redis after it |
 | Celery | `task_acks_late`, `task_reject_on_worker_lost` | after the commit |
-| Dramatiq | defaults (8 threads) | after the commit |
+| Dramatiq | defaults; it is designed for 8 threads, and pauses between fetches with one | after the commit |
 | Huey | retries; `fsync` on SQLite | after the commit |
-| PgQueuer | jobs run in threads, up to 20 reserved | after the commit |
+| PgQueuer | jobs run in a thread pool, up to 20 reserved | after the commit |
 | Procrastinate | periodic retry of stalled jobs | in the transaction |
 | RQ | retries; forks for each job | after the commit |"""
+
+_LATENCY = """\
+The shop workload, with a proxy that adds 1 ms to each round trip to PostgreSQL and Redis, as if they were on another
+host. Round trips are those to the app's database, so on PostgreSQL they include the queue's own."""
+
+_WAITING = """\
+Each job waits for 50 ms in an app context, as for a remote service, and loads no row. One process runs 200 at once, so
+the limit is 4,000 jobs/s. Async jobs await the same delay; both libraries occupy a thread for each. The backlog of
+{size.waiting:,} jobs is measured as in the shop workload."""
+
+_LONG_TRANSACTION = """\
+The shop's worker, without and with an open transaction such as that of `pg_dump`. The transaction keeps PostgreSQL from
+removing the dead rows of {size.dead_rows:,} jobs, which were inserted, reserved and deleted in SQL after it began. The
+tables are vacuumed and analyzed before both drains. CPU time is the worker's, with the transaction."""
+
+_RABBITMQ = """\
+The shop workload with the jobs in RabbitMQ and the orders in PostgreSQL. flask_jobs uses quorum queues with Redis as
+the store behind the broker, and waits for publisher confirms. Celery and Dramatiq use classic queues, and wait only in
+the "confirmed" rows; otherwise a dropped connection can lose jobs silently."""
+
+_PICK_UP = """\
+The time from the start of a request to the start of its job's body, with an idle worker. Each run takes the median of
+{size.slices} requests."""
+
+_MEMORY = "The memory of ten idle worker processes of the shop and their supervisor. Shared pages count proportionally."
 
 _FEATURES = """\
 The shop's job with one feature added, without contention. "All three" adds `ThrottlesExceptions` to the other two.
 Partitioned jobs share 20 keys. In each run, the variants take turns in one worker, with
-{size.feature_slices} slices of {size.feature_slice} jobs. Targets are relative to the plain job."""
+{size.feature_slices} slices of {size.feature_slice} jobs."""
 
 _CONTENTION = """\
 One worker with eight threads runs jobs of 0.1 s that share a key, under `WithoutOverlapping` or under a
@@ -149,46 +130,53 @@ than 15 s are not repeated."""
 
 SECTIONS = {
     "throughput": Section(
-        "Shop workload",
-        _THROUGHPUT,
-        measurements.measure_throughput,
-        stores=EVERYWHERE,
-        libraries={OURS, THREADED, NO_QUEUE, *_PEERS},
-        targets=_throughput_targets,
+        "Shop workload", _THROUGHPUT, throughput.measure_locally, EVERYWHERE, [*ONE_THREAD, *EIGHT_THREADS]
     ),
-    "features": Section(
-        "Cost of features",
-        _FEATURES,
-        measurements.measure_features,
-        stores={"Redis", "PostgreSQL"},
-        libraries={OURS},
-        targets=_feature_targets,
+    "latency": Section(
+        "Network latency",
+        _LATENCY,
+        throughput.measure_with_latency,
+        SERVERS,
+        [BARE, DEFAULTS, PREFETCHING, HUEY, *EIGHT_THREADS],
     ),
-    "contention": Section(
-        "Contended locks",
-        _CONTENTION,
-        measurements.measure_contention,
-        stores=EVERYWHERE,
-        libraries={OURS},
-        targets=_contention_targets,
+    "io": Section(
+        "I/O-bound jobs",
+        _WAITING,
+        throughput.measure_waiting_jobs,
+        REDIS,
+        [replace(each, threads=200, variant=variant) for variant in ("", "async") for each in (DEFAULTS, DRAMATIQ)],
     ),
+    "long-transaction": Section(
+        "Long transaction", _LONG_TRANSACTION, throughput.measure_long_transaction, POSTGRESQL, [DEFAULTS, PGQUEUER]
+    ),
+    "rabbitmq": Section(
+        "RabbitMQ",
+        _RABBITMQ,
+        throughput.measure_locally,
+        RABBITMQ,
+        [DEFAULTS, *(replace(each, variant=variant) for each in (CELERY, DRAMATIQ_8) for variant in ("", "confirmed"))],
+    ),
+    "features": Section("Cost of features", _FEATURES, measurements.measure_features, SERVERS, [DEFAULTS]),
+    "contention": Section("Contended locks", _CONTENTION, measurements.measure_contention, EVERYWHERE, [DEFAULTS]),
     "overhead": Section(
-        "Requests without a dispatch",
-        _OVERHEAD,
-        measurements.measure_overhead,
-        stores={"PostgreSQL"},
-        libraries={OURS, NO_QUEUE},
-        targets=_overhead_targets,
+        "Requests without a dispatch", _OVERHEAD, measurements.measure_overhead, POSTGRESQL, [BARE, DEFAULTS]
     ),
-    "bulk": Section(
-        "Bulk dispatch",
-        _BULK,
-        measurements.measure_bulk,
-        stores={"PostgreSQL"},
-        libraries={OURS, "PgQueuer", "Procrastinate"},
-        targets=_bulk_targets,
+    "bulk": Section("Bulk dispatch", _BULK, measurements.measure_bulk, POSTGRESQL, [DEFAULTS, PGQUEUER, PROCRASTINATE]),
+    "pick-up": Section(
+        "Pick-up latency", _PICK_UP, measurements.measure_pick_up, EVERYWHERE, [DEFAULTS, HUEY, CELERY, PGQUEUER]
+    ),
+    "preload": Section(
+        "Preloading",
+        _MEMORY,
+        measurements.measure_memory,
+        POSTGRESQL,
+        [replace(DEFAULTS, arguments=arguments) for arguments in ("--processes 10", "--processes 10 --preload")],
     ),
     "recovery": Section(
-        "Killed worker", _RECOVERY, measurements.measure_recovery, stores=EVERYWHERE, libraries={OURS, *_PEERS}
+        "Killed worker",
+        _RECOVERY,
+        measurements.measure_recovery,
+        EVERYWHERE,
+        [DEFAULTS, HUEY, DRAMATIQ_8, CELERY, RQ, PGQUEUER_8, PROCRASTINATE],
     ),
 }

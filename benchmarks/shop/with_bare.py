@@ -16,9 +16,12 @@ def commit_and_dispatch(order: Order) -> None:
     commit(order)
 
 
+BULK = {"invoice": lambda order_ids: None}
+
+
 if __name__ == "__main__":
     with app.app_context():
-        order_ids = db.session.scalars(db.select(Order.id)).all()
+        order_ids = db.session.scalars(db.select(Order.id).order_by(Order.id)).all()
     for order_id in order_ids:
         invoice_by_id(order_id)
     signal.pause()

@@ -4,10 +4,16 @@ from __future__ import annotations
 
 import celery
 
-from .app import URL, Order, commit, invoice_by_id
+from .app import QUEUE, STORE, URL, VARIANT, Order, commit, invoice_by_id
 
 queue = celery.Celery("shop", broker=URL)
 queue.conf.update(task_acks_late=True, task_reject_on_worker_lost=True)
+if STORE == "RabbitMQ":
+    queue.conf.update(
+        task_default_queue=QUEUE,
+        broker_transport_options={"confirm_publish": VARIANT == "confirmed"},
+        worker_enable_remote_control=False,
+    )
 task = queue.task(invoice_by_id)
 
 
@@ -18,3 +24,6 @@ def prepare() -> None:
 def commit_and_dispatch(order: Order) -> None:
     """Dispatch after the commit."""
     task.delay(commit(order))
+
+
+BULK = {"invoice": lambda order_ids: [task.delay(order_id) for order_id in order_ids]}

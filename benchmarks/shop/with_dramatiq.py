@@ -3,12 +3,31 @@
 from __future__ import annotations
 
 import dramatiq
-from dramatiq.brokers.redis import RedisBroker
 
-from .app import URL, Order, commit, invoice_by_id
+from .app import QUEUE, STORE, URL, VARIANT, Order, app, commit, invoice_by_id, sleep, wait
+from .exports import WAIT_SECONDS
 
-dramatiq.set_broker(RedisBroker(url=URL))
-actor = dramatiq.actor(invoice_by_id)
+# Each broker is imported only if it is used, because the worker's start and memory are measured.
+if STORE == "RabbitMQ":
+    from dramatiq.brokers.rabbitmq import RabbitmqBroker
+
+    dramatiq.set_broker(RabbitmqBroker(url=URL, confirm_delivery=VARIANT == "confirmed"))
+else:
+    from dramatiq.brokers.redis import RedisBroker
+
+    dramatiq.set_broker(RedisBroker(url=URL))
+if VARIANT == "async":
+    dramatiq.get_broker().add_middleware(dramatiq.middleware.AsyncIO())
+
+
+async def wait_async(number: int, seconds: float) -> None:
+    """The I/O-bound job as a coroutine."""
+    with app.app_context():
+        await sleep(number, seconds)
+
+
+actor = dramatiq.actor(invoice_by_id, queue_name=QUEUE)
+waiter = dramatiq.actor(wait_async if VARIANT == "async" else wait, queue_name=QUEUE)
 
 
 def prepare() -> None:
@@ -18,3 +37,9 @@ def prepare() -> None:
 def commit_and_dispatch(order: Order) -> None:
     """Dispatch after the commit."""
     actor.send(commit(order))
+
+
+BULK = {
+    "invoice": lambda order_ids: [actor.send(order_id) for order_id in order_ids],
+    "wait": lambda numbers: [waiter.send(number, WAIT_SECONDS) for number in numbers],
+}

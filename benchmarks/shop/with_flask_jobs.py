@@ -1,4 +1,4 @@
-"""flask_jobs with its default settings, and a variant of the job for each measured feature."""
+"""flask_jobs, with a variant of the job for each measured feature."""
 
 from __future__ import annotations
 
@@ -21,13 +21,16 @@ from flask_jobs import (
 )
 
 from ..record import perform
-from .app import HANG, STORE, URL, Order, app, commit, invoice
-from .exports import JOB_SECONDS, SECOND_CUSTOMER, SLOTS
+from .app import HANG, STORE, VARIANT, Order, app, commit, db, invoice, sleep
+from .exports import JOB_SECONDS, SECOND_CUSTOMER, SLOTS, WAIT_SECONDS
 
 PARTITIONS = 20
 
-if STORE == "Redis":
-    app.config.update(JOBS_DEFAULT="redis", JOBS_CONNECTIONS={"redis": {"url": URL}})
+if STORE in ("Redis", "RabbitMQ"):
+    app.config.from_prefixed_env()
+if VARIANT == "`prefetch_rows`":
+    connections = app.config.setdefault("JOBS_CONNECTIONS", {})
+    connections.setdefault(app.config.get("JOBS_DEFAULT", "database"), {})["prefetch_rows"] = True
 jobs = Jobs()
 jobs.model("order")(Order)
 jobs.limiter("wide", lambda job: Limit.per_minute(1_000_000))
@@ -110,6 +113,8 @@ def wait_at_gate() -> None:
         fcntl.flock(gate, fcntl.LOCK_EX)
 
 
+wait = jobs.task("wait")(sleep if VARIANT == "async" else perform)
+
 jobs.init_app(app)
 logging.getLogger("flask_jobs").setLevel(logging.WARNING)
 
@@ -135,6 +140,18 @@ def _dispatch_empty(job: type[Export], amount: int) -> None:
     for number in range(amount):
         jobs.dispatch(job(number))
 
+
+def _dispatch_invoices(order_ids: range) -> None:
+    orders = db.session.scalars(
+        db.select(Order).where(Order.id.between(order_ids[0], order_ids[-1])).order_by(Order.id)
+    )
+    jobs.dispatch_many(map(Invoice, orders.all()))
+
+
+BULK: dict[str, Callable[[range], object]] = {
+    "invoice": _dispatch_invoices,
+    "wait": lambda numbers: jobs.dispatch_many(wait(number, WAIT_SECONDS) for number in numbers),
+}
 
 WITHOUT_REQUEST: dict[str, Callable[[int], None]] = {
     "limited-backlog": partial(_dispatch_backlog, Export),

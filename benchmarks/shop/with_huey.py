@@ -24,3 +24,6 @@ def prepare() -> None:
 def commit_and_dispatch(order: Order) -> None:
     """Dispatch after the commit."""
     task(commit(order))
+
+
+BULK = {"invoice": task.map}

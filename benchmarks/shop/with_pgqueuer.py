@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import json
+from concurrent.futures import ThreadPoolExecutor
 from functools import cache
 
 import asyncpg
@@ -13,7 +15,8 @@ from pgqueuer.db import AsyncpgDriver, SyncPsycopgDriver
 from pgqueuer.models import Job
 from pgqueuer.queries import Queries, SyncQueries
 
-from .app import URL, Order, commit, invoice_by_id
+from .app import THREADS, URL, Order, commit, invoice_by_id
+from .exports import WAIT_SECONDS
 
 
 def prepare() -> None:
@@ -24,6 +27,17 @@ def prepare() -> None:
 def commit_and_dispatch(order: Order) -> None:
     """Dispatch after the commit, because the synchronous driver requires autocommit."""
     _connect().enqueue("invoice", str(commit(order)).encode())
+
+
+def _enqueue(entrypoint: str, arguments: list[object]) -> None:
+    payloads = [json.dumps(each).encode() for each in arguments]
+    _connect().enqueue([entrypoint] * len(payloads), payloads, [0] * len(payloads))
+
+
+BULK = {
+    "invoice": lambda order_ids: _enqueue("invoice", list(order_ids)),
+    "wait": lambda numbers: _enqueue("wait", [(number, WAIT_SECONDS) for number in numbers]),
+}
 
 
 @cache
@@ -38,6 +52,7 @@ async def _install() -> None:
 
 
 async def _work() -> None:
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(THREADS))
     queue = PgQueuer(AsyncpgDriver(await asyncpg.connect(URL)))
 
     @queue.entrypoint("invoice")

@@ -20,6 +20,13 @@ def commit_and_dispatch(order: Order) -> None:
     queue.enqueue(invoice_by_id, commit(order), retry=rq.Retry(max=3))
 
 
+def _dispatch_invoices(order_ids: range) -> None:
+    queue.enqueue_many([queue.prepare_data(invoice_by_id, [each], retry=rq.Retry(max=3)) for each in order_ids])
+
+
+BULK = {"invoice": _dispatch_invoices}
+
+
 if __name__ == "__main__":
     configure_mappers()
     rq.Worker([queue], connection=queue.connection).work(logging_level="WARNING")

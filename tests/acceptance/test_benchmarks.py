@@ -2,90 +2,160 @@
 
 from __future__ import annotations
 
+import os
 import re
+import shutil
 import subprocess
 import sys
+import time
+from collections.abc import Iterator
 from pathlib import Path
 
+import psycopg
 import pytest
+import redis
 
-from benchmarks.contenders import CONTENDERS
-from benchmarks.report import Row, Sheet, tables
-from benchmarks.shop.sections import SECTIONS
+from benchmarks.shop.dead_rows import keep_dead_rows
+from benchmarks.shop.deployment import deploy
+from benchmarks.shop.network import open_proxy
+from benchmarks.shop.sections import DEFAULTS
+from benchmarks.shop.targets import compare_with_targets
+from benchmarks.stores import STORES
+from tests.support.databases import POSTGRESQL, required_server
+from tests.support.servers import redis_server
 
 ROOT = Path(__file__).parents[2]
 NUMBERS = r"\|( *[\d.,]+ \|)"
-TINY = ("--tiny", "--runs", "1", "--store", "SQLite", "--only", "flask_jobs")
+SHOP = ("-m", "benchmarks.shop", "--tiny", "--runs", "1")
+
+needs_compiler = pytest.mark.skipif(not shutil.which("cc"), reason="The proxy needs a C compiler.")
 
 
-@pytest.mark.slow
-def test_tiny_benchmark_run_prints_the_baseline_and_lists_omitted_libraries(tmp_path: Path) -> None:
-    options = ["--measure", "dispatch and drain", "--only", "bare loop", "--only", "Huey"]
-    results_file = tmp_path / "RESULTS.md"
+@pytest.fixture
+def redis_url(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
+    """Point the benchmarks at a private Redis server, because they use whole databases."""
+    with redis_server(tmp_path) as server:
+        monkeypatch.setenv("FLASK_JOBS_BENCH_REDIS", server.url)
+        yield server.url
 
-    output = _run_python("-m", "benchmarks.run", *TINY, *options, "--write", str(results_file))
 
-    for name in ("flask_jobs", "bare loop"):
-        assert re.search(rf"^\| {name} *{NUMBERS}{{3}}", output, re.MULTILINE), output
-    assert re.search(r"^\| \*\*times the bare loop\*\* *\|( *[\d.]+ \|){3}", output, re.MULTILINE)
-    assert re.search(r"^\| Huey  |^Left out: huey \(", output, re.MULTILINE)
-    assert re.search(rf"^\| signed *{NUMBERS}{{2}}", output, re.MULTILINE), output
-    assert "1 run of `python -m benchmarks.run" in results_file.read_text().partition("## Empty jobs on SQLite")[2]
+@pytest.fixture
+def postgresql(monkeypatch: pytest.MonkeyPatch) -> None:
+    url = required_server(POSTGRESQL).render_as_string(hide_password=False)
+    monkeypatch.setenv("FLASK_JOBS_BENCH_POSTGRESQL", url)
+    monkeypatch.setattr("benchmarks.stores.POSTGRESQL", url)
 
 
 @pytest.mark.slow
 def test_the_shop_benchmark_replaces_only_the_sections_it_measured(tmp_path: Path) -> None:
     results_file = tmp_path / "RESULTS.md"
-    results_file.write_text("## Shop workload\n\noutdated\n\n## Empty jobs\n\n7 runs\n")
+    results_file.write_text("## Shop workload\n\noutdated\n\n## Bulk dispatch\n\n7 runs\n")
+    options = ["--store", "SQLite", "--only", "flask_jobs", "--only", "no queue", "--write", str(results_file)]
 
-    _run_python("-m", "benchmarks.shop", *TINY, "--only", "no queue", "--write", str(results_file))
+    _run_python(*SHOP, *options)
 
-    _, shop, contended, killed, empty = results_file.read_text().split("\n## ")
+    _, shop, bulk, contended, pick_up, killed = results_file.read_text().split("\n## ")
     for name in ("flask_jobs", "no queue"):
-        assert re.search(rf"^\| {name} *{NUMBERS}{{4}}$", shop, re.MULTILINE), shop
+        assert re.search(rf"^\| {name} *{NUMBERS}$", shop, re.MULTILINE), shop
+        assert re.search(rf"^\| {name}, 1 thread *{NUMBERS}{{4}}$", shop, re.MULTILINE), shop
     assert "outdated" not in shop
     assert "1 run of" in shop
+    assert bulk == "Bulk dispatch\n\n7 runs\n"
     assert len(re.findall(rf"^\| [^|]+, (?:%|s|ms) *{NUMBERS}$", contended, re.MULTILINE)) == 6, contended
-    assert re.search(rf"^\| flask_jobs *{NUMBERS}$", killed, re.MULTILINE), killed
-    assert empty == "Empty jobs\n\n7 runs\n"
+    for section in (pick_up, killed):
+        assert re.search(rf"^\| flask_jobs, 1 thread *{NUMBERS}$", section, re.MULTILINE), section
 
 
-def test_targets_are_relative_to_the_fastest_competing_library_in_each_run() -> None:
+@pytest.mark.slow
+@needs_compiler
+@pytest.mark.usefixtures("redis_url", "postgresql")
+def test_the_latency_section_counts_round_trips_and_prints_targets_only_on_stderr() -> None:
+    done = _run(*SHOP, "--section", "latency", "--store", "Redis", "--only", "flask_jobs")
+
+    for threads in ("1 thread", "8 threads"):
+        row = re.search(rf"^\| flask_jobs, {threads} *{NUMBERS}{{3}}$", done.stdout, re.MULTILINE)
+        assert row, done.stdout + done.stderr
+        assert float(row[1].strip(" |")) > 0
+    assert re.search(r"^Redis: round trips/job of flask_jobs, 8 threads: [\d.]+ \(target", done.stderr, re.MULTILINE)
+    assert "target" not in done.stdout
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("postgresql")
+def test_the_latency_section_is_skipped_without_a_compiler(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PATH", os.fspath(tmp_path))
+
+    output = _run_python(*SHOP, "--section", "latency", "--store", "PostgreSQL", "--only", "no queue")
+
+    assert output == "Left out: --section latency (its proxy needs a C compiler, and `cc` is not on the PATH).\n"
+
+
+@needs_compiler
+def test_the_proxy_delays_and_counts_each_round_trip(redis_url: str) -> None:
+    with open_proxy(redis_url, 6379, 0.02) as proxy, redis.Redis("127.0.0.1", proxy.port) as client:
+        client.ping()
+        before, began = proxy.count_round_trips(), time.monotonic()
+        client.set("number", 1)
+        replies = client.pipeline(transaction=False).incr("number").incr("number").execute()
+
+        assert time.monotonic() - began >= 0.04
+        assert replies == [2, 3]
+        assert proxy.count_round_trips() - before == 2
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("postgresql")
+def test_the_long_transaction_section_measures_both_drains() -> None:
+    output = _run_python(*SHOP, "--section", "long-transaction", "--store", "PostgreSQL", "--only", "flask_jobs")
+
+    assert re.search(rf"^\| flask_jobs, 1 thread *{NUMBERS}{{3}}$", output, re.MULTILINE), output
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("postgresql")
+def test_dead_rows_survive_a_vacuum_while_the_long_transaction_is_open() -> None:
+    (store,) = (each for each in STORES if each.name == "PostgreSQL")
+    query = "SELECT count(*), pg_relation_size('flask_jobs') FROM flask_jobs"
+
+    with deploy(DEFAULTS, store) as shop, psycopg.connect(shop.database.url, autocommit=True) as connection:
+        shop.request(1, "invoice")
+        with keep_dead_rows(shop.database.url, "flask_jobs", 1_000):
+            shop.database.take_stock()
+            [(rows, size)] = connection.execute(query)
+
+    assert rows == 0
+    assert size > 2 * 1_000 * 100  # two versions of each row, of more than 100 bytes
+
+
+@pytest.mark.slow
+def test_a_failing_contender_is_reported_and_the_others_are_still_measured() -> None:
+    script = (
+        "from dataclasses import replace\n"
+        "from benchmarks.shop import __main__, sections\n"
+        "contenders = [replace(sections.DEFAULTS, threads=0), sections.BARE]\n"
+        "sections.SECTIONS['throughput'] = replace(sections.SECTIONS['throughput'], contenders=contenders)\n"
+        "__main__.main()\n"
+    )
+
+    done = _run("-c", script, "--tiny", "--runs", "1", "--section", "throughput", "--store", "SQLite")
+
+    assert re.search(r"^\| flask_jobs, 0 threads *\|( *failed \|){4}$", done.stdout, re.MULTILINE), done.stdout
+    assert re.search(rf"^\| no queue, 1 thread *{NUMBERS}{{4}}$", done.stdout, re.MULTILINE), done.stdout
+    assert re.search(r"^Failed: flask_jobs, 0 threads on SQLite \(.*--threads", done.stderr, re.MULTILINE)
+
+
+def test_a_target_is_compared_with_the_median_of_the_ratios_to_the_fastest_peer() -> None:
     rows = {
-        "no queue": {"jobs/s": [900, 900, 900], "requests/s": [900, 900, 900]},
-        "flask_jobs": {"jobs/s": [130, 260, 390], "requests/s": [90, 90, 90]},
-        "Huey": {"jobs/s": [100, 200, 300], "requests/s": [50, 50, 50]},
-        "Celery": {"jobs/s": [50, 50, 50], "requests/s": [100, 100, 100]},
+        "no queue, 1 thread": {"jobs/s": [900, 900, 900]},
+        "flask_jobs, 8 threads": {"jobs/s": [130, 200, 420]},
+        "Huey, 8 threads": {"jobs/s": [50, 50, 50]},
+        "PgQueuer, 8 threads": {"jobs/s": [100, 200, 300]},
+        "Celery, 1 thread": {"jobs/s": ["failed"] * 3},
     }
 
-    assert list(SECTIONS["throughput"].targets({"Redis": rows})) == [
-        ["Redis: jobs/s relative to Huey", "≥ 1.20", "1.30 ±0%", "yes"],
-        ["Redis: requests/s relative to Celery", "≥ 0.95", "0.90 ±0%", "no"],
+    assert list(compare_with_targets("latency", {"PostgreSQL": rows})) == [
+        "PostgreSQL: jobs/s of flask_jobs, 8 threads relative to PgQueuer, 8 threads: 1.30 ±15% (target ≥ 1.15, met)"
     ]
-
-
-@pytest.mark.slow
-def test_failing_measurement_is_reported_and_the_rest_still_run() -> None:
-    script = (
-        "from benchmarks import run\n"
-        "def broken(stage, amounts): raise ZeroDivisionError('there are no figures')\n"
-        "run.MEASURES['two processes'] = broken\n"
-        "run.main()\n"
-    )
-    options = ["--measure", "two processes", "--measure", "dispatch and drain"]
-
-    output = _run_python("-c", script, *TINY, *options)
-
-    assert re.search(rf"^\| flask_jobs *{NUMBERS}{{3}}", output, re.MULTILINE), output
-    reason = r"\(ZeroDivisionError: there are no figures\)"
-    assert re.search(rf"^Left out: two processes of flask_jobs on SQLite {reason}\.$", output, re.MULTILINE)
-
-
-@pytest.mark.slow
-def test_recovery_time_of_a_killed_job_is_reported() -> None:
-    output = _run_python("-m", "benchmarks.run", *TINY, "--measure", "death")
-
-    assert re.search(r"^\| flask_jobs .*\| *\d\.\d\d \|$", output, re.MULTILINE), output
 
 
 @pytest.mark.slow
@@ -106,14 +176,11 @@ def test_compare_script_benchmarks_a_checkout_with_and_without_open_dashboards()
     assert re.search(r"^SQLite +\d+ jobs/s +\d\.\d+  \.,BENCH_TABS=2$", output, re.MULTILINE), output
 
 
-def test_a_competing_library_that_measures_zero_can_rank_best() -> None:
-    idle = {"flask_jobs": 1.0, "Huey": 0.5, "Celery": 0.0}
-    rows = [Row(each, {"idle, % of a core": [idle[each.name]]}) for each in CONTENDERS if each.name in idle]
-
-    assert "0.00 (Celery)" in tables(Sheet("Redis", rows))[0]
-
-
 def _run_python(*arguments: str) -> str:
+    return _run(*arguments).stdout
+
+
+def _run(*arguments: str) -> subprocess.CompletedProcess[str]:
     done = subprocess.run([sys.executable, *arguments], cwd=ROOT, capture_output=True, text=True, timeout=110)
     assert done.returncode == 0, done.stderr
-    return done.stdout
+    return done
