@@ -52,16 +52,18 @@ class Shop:
                 bufsize=0,
             )
 
-    def request(self, amount: int, variant: str = "plain") -> float:
+    def request(self, amount: int, variant: str = "plain", *, timeout: float = TIMEOUT) -> float:
         """Serve `amount` requests, and return the seconds that they took."""
         commands, replies = self._producer.stdin, self._producer.stdout
         assert commands
         assert replies
         if self._producer.poll() is None:
             commands.write(f"{amount} {variant}\n".encode())
-            if select.select([replies], [], [], TIMEOUT)[0] and (reply := replies.readline()):
+            if not select.select([replies], [], [], timeout)[0]:
+                raise SideError(f"The web process did not reply within {timeout:.0f} s.")
+            if reply := replies.readline():
                 return float(reply)
-        raise SideError(f"The web process did not reply: {reason(self._log.read_text())}")
+        raise SideError(f"The web process has exited: {reason(self._log.read_text())}")
 
     @contextmanager
     def blocking_worker(self) -> Iterator[None]:

@@ -74,7 +74,7 @@ The app keeps SQLAlchemy's default connection pool.
 |---|---|---|
 | flask_jobs | defaults, which include `prefetch_rows` with several threads | in the transaction; on Redis after it |
 | Celery | `task_acks_late`, `task_reject_on_worker_lost` | after the commit |
-| Dramatiq | defaults; it is designed for 8 threads, and pauses between fetches with one | after the commit |
+| Dramatiq | defaults; 8 is its default number of threads | after the commit |
 | Huey | retries; `fsync` on SQLite | after the commit |
 | PgQueuer | jobs run in a thread pool, up to 20 reserved | after the commit |
 | Procrastinate | periodic retry of stalled jobs | in the transaction |

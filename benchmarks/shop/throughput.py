@@ -26,6 +26,7 @@ CPU, ROUND_TRIPS, START = "CPU ms/job", "round trips/job", "start, s"
 NORMAL, BEHIND = "jobs/s without", "jobs/s with the transaction"
 
 LATENCY = 0.001
+FILL_TIMEOUT = 300.0
 
 Figures = dict[str, float]
 
@@ -123,7 +124,7 @@ def _measure_drains(
 
 
 def _fill(shop: Shop, job: str, amount: int) -> None:
-    shop.request(amount, job)
+    shop.request(amount, job, timeout=FILL_TIMEOUT)
     shop.stop_producer()  # it shares memory pages with the worker
 
 

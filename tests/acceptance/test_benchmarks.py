@@ -52,18 +52,23 @@ def test_the_shop_benchmark_replaces_only_the_sections_it_measured(tmp_path: Pat
     results_file.write_text("## Shop workload\n\noutdated\n\n## Bulk dispatch\n\n7 runs\n")
     options = ["--store", "SQLite", "--only", "flask_jobs", "--only", "no queue", "--write", str(results_file)]
 
-    _run_python(*SHOP, *options)
+    _run_python(*SHOP, "--section", "throughput", *options)
 
-    _, shop, bulk, contended, pick_up, killed = results_file.read_text().split("\n## ")
+    _, shop, bulk = results_file.read_text().split("\n## ")
     for name in ("flask_jobs", "no queue"):
         assert re.search(rf"^\| {name} *{NUMBERS}$", shop, re.MULTILINE), shop
         assert re.search(rf"^\| {name}, 1 thread *{NUMBERS}{{4}}$", shop, re.MULTILINE), shop
     assert "outdated" not in shop
     assert "1 run of" in shop
     assert bulk == "Bulk dispatch\n\n7 runs\n"
-    assert len(re.findall(rf"^\| [^|]+, (?:%|s|ms) *{NUMBERS}$", contended, re.MULTILINE)) == 6, contended
-    for section in (pick_up, killed):
-        assert re.search(rf"^\| flask_jobs, 1 thread *{NUMBERS}$", section, re.MULTILINE), section
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("section", "rows"), [("contention", 6), ("pick-up", 1), ("recovery", 1)])
+def test_a_section_prints_a_figure_in_each_row(section: str, rows: int) -> None:
+    output = _run_python(*SHOP, "--section", section, "--store", "SQLite", "--only", "flask_jobs")
+
+    assert len(re.findall(rf"^\| [^|]+{NUMBERS}$", output, re.MULTILINE)) == rows, output
 
 
 @pytest.mark.slow
@@ -181,6 +186,11 @@ def _run_python(*arguments: str) -> str:
 
 
 def _run(*arguments: str) -> subprocess.CompletedProcess[str]:
-    done = subprocess.run([sys.executable, *arguments], cwd=ROOT, capture_output=True, text=True, timeout=110)
-    assert done.returncode == 0, done.stderr
-    return done
+    pipe = subprocess.PIPE
+    with subprocess.Popen([sys.executable, *arguments], cwd=ROOT, stdout=pipe, stderr=pipe, text=True) as process:
+        try:
+            stdout, stderr = process.communicate(timeout=110)
+        finally:
+            process.terminate()  # unlike a kill, this lets the benchmark stop its workers and drop its databases
+    assert process.returncode == 0, stderr
+    return subprocess.CompletedProcess(process.args, 0, stdout, stderr)
