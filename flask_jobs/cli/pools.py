@@ -165,6 +165,7 @@ def build_settings(target: CommandTarget, options: Options) -> WorkSettings:
     retry_after, queues, backoff = target.settings.retry_after, options["queues"], options["backoff"]
     # Without lease renewal, a job must finish shortly before its lease expires.
     lease = None if is_renewed else retry_after - safety_margin(retry_after)
+    is_concurrent = options["threads"] > 1 or options.get("has_siblings", options["processes"][1] > 1)
     settings = WorkSettings(
         WorkerSettings(
             queues=tuple(queues or [target.settings.queue]),
@@ -192,7 +193,7 @@ def build_settings(target: CommandTarget, options: Options) -> WorkSettings:
         reload=options["reload"],
         job_timeouts=job_timeouts(target.state.registry),
         is_pool=bool(options.get("is_pool")),
-        is_concurrent=options["threads"] > 1 or options.get("has_siblings", options["processes"][1] > 1),
+        prefetch_rows=is_concurrent if target.settings.prefetch_rows is None else target.settings.prefetch_rows,
     )
     if options["total"] is not None and not isinstance(target.driver, KeepsNotes):
         raise ConfigurationError(

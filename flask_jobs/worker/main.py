@@ -103,8 +103,7 @@ def create_threads(
 
         rows = RowLoader(bound.state)
         executor = bound.state.new_executor(bound.name, decode=rows.decode)
-        prefetches = settings.is_concurrent if bound.settings.prefetch_rows is None else bound.settings.prefetch_rows
-        if fetcher is not None and prefetches:
+        if fetcher is not None and settings.prefetch_rows:
             fetcher.on_popped = rows.expect
             stack.enter_context(rows.writes.listening())
     make = partial(

@@ -67,7 +67,7 @@ class WorkSettings:
     to the time limits set by their classes, where 0 means no limit. With a `pool`, `processes` is the maximum.
 
     If `is_pool`, `name` is a key of `JOBS_POOLS`. `worker_options` is sent to workers as `SupervisorHandle.options`.
-    `is_concurrent` means that the pool can run several jobs at once.
+    With `prefetch_rows`, one query loads the rows of the jobs that are reserved together.
     """
 
     worker: WorkerSettings
@@ -83,7 +83,7 @@ class WorkSettings:
     job_timeouts: Mapping[str, float] = field(default_factory=dict)
     is_pool: bool = False
     worker_options: str = ""
-    is_concurrent: bool = False
+    prefetch_rows: bool = False
 
 
 def safety_margin(retry_after: float) -> float:

@@ -11,13 +11,14 @@ from flask import Flask, current_app
 from flask_sqlalchemy import SQLAlchemy
 from sqlalchemy.orm import Mapped, mapped_column
 
-from flask_jobs import Jobs
+from flask_jobs import Jobs, current_job
 from tests.chaos.ledger import Ledger
 
 db = SQLAlchemy()
 jobs = Jobs()
 
 
+@jobs.model("entry")
 class Entry(db.Model):
     id: Mapped[int] = mapped_column(primary_key=True)
     number: Mapped[int]
@@ -42,6 +43,16 @@ def write_atomically(number: int) -> None:
 @jobs.task("chaos.committing", max_attempts=50, backoff=0)
 def write_and_commit(number: int) -> None:
     write(number)
+    db.session.commit()
+
+
+@jobs.task("chaos.advance", max_attempts=50, backoff=0, partition_key=lambda counter, step: counter.id)
+def advance(counter: Entry, step: int) -> None:
+    """Fails permanently if the row is outdated. After a kill, the job may find its own write."""
+    current_app.extensions["chaos"].record_event("begin", number=step)
+    if counter.number not in (step - 1, step):
+        current_job.fail(f"Step {step} found the counter at {counter.number}.")
+    counter.number = step
     db.session.commit()
 
 

@@ -1,5 +1,6 @@
 """With `prefetch_rows`, one query loads the rows of a fetch, and no job sees an outdated row."""
 
+import json
 from contextlib import ExitStack
 from unittest import mock
 
@@ -10,6 +11,9 @@ from sqlalchemy.dialects import sqlite
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, column_property, mapped_column, relationship
 
 from flask_jobs import ModelNotFound, WithoutOverlapping
+from flask_jobs.cli.pools import build_settings, plan_pools, select_pools
+from flask_jobs.cli.target import CommandTarget
+from flask_jobs.cli.work import work
 from flask_jobs.worker import recent_writes
 from tests.support.apps import InProcessShop, Order, Ship, note
 from tests.support.databases import POSTGRESQL
@@ -70,6 +74,31 @@ def test_one_query_loads_the_rows_of_all_jobs(shop, worker, orders):
 
     assert len(loads) == 1
     assert shop.rows("SELECT state FROM orders") == [("paid",)] * 3
+
+
+@pytest.mark.parametrize(
+    ("arguments", "setting", "expected"),
+    [
+        (["--queue", "default"], "auto", [False]),
+        (["--queue", "default", "--threads", "2"], "auto", [True]),
+        (["--queue", "default", "--processes", "1-2"], "auto", [True]),
+        (["--queue", "default", "--threads", "2"], False, [False]),
+        (["--queue", "default"], "true", [True]),
+        ([], "auto", [False, True, True, True]),
+    ],
+)
+def test_by_default_only_concurrent_pools_prefetch_rows(tmp_path, arguments, setting, expected):
+    pools = {"sequential": {}, "threaded": {"threads": 2}, "balanced": {"processes": 2, "balance": True}}
+    connections = {"database": {"prefetch_rows": setting}}
+    shop = InProcessShop("flask_sqlalchemy", tmp_path, JOBS_POOLS=pools, JOBS_CONNECTIONS=connections)
+    with shop.context(), work.make_context("work", ["--no-reload", *arguments]) as context:
+        options, target = context.params, CommandTarget.of(None)
+        planned = plan_pools(target, options, select_pools(work, options))
+
+        of_workers = [build_settings(target, options | json.loads(pool.worker_options or "{}")) for pool in planned]
+
+    shop.close()
+    assert [settings.prefetch_rows for settings in of_workers] == expected
 
 
 def test_a_row_is_read_after_its_job_is_reserved(shop, worker, orders):

@@ -1,4 +1,4 @@
-"""`flask jobs work` leaves no thread behind in the process that invoked it."""
+"""Worker threads reuse their connections, and leave no thread behind in the process that invoked the command."""
 
 from __future__ import annotations
 
@@ -9,11 +9,12 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+import sqlalchemy as sa
 
 from flask_jobs import current_job
 from flask_jobs.cli import jobs_cli
 from flask_jobs.middleware import WithoutOverlapping
-from tests.support.apps import InProcessShop, Note
+from tests.support.apps import InProcessShop, Note, Ship
 from tests.support.brokers import own_queues, required_rabbitmq
 
 WORK = ["work", "--in-process", "--stop-when-empty"]
@@ -67,3 +68,33 @@ def test_worker_leaks_no_threads_with_a_broker(open_shop: Callable[..., InProces
         shop.close()
 
     assert shop.noted == ["first", "second"]
+
+
+@pytest.mark.parametrize(("overflow", "threads", "busy"), [(10, 8, 8), (-1, 8, 8), (2, 8, 4)])
+def test_threads_keep_the_overflow_connections_of_the_apps_pool_open(open_shop, overflow, threads, busy):
+    shop = open_shop(SQLALCHEMY_ENGINE_OPTIONS={"pool_size": 2, "max_overflow": overflow})
+    together, opened = threading.Barrier(busy), []
+
+    @shop.jobs.task("query")
+    def query():
+        shop.session.execute(sa.select(1))
+        together.wait(60)
+
+    with shop.context():
+        shop.jobs.dispatch_many(query() for _ in range(5 * threads))
+        shop.engine.dispose()
+        sa.event.listen(shop.engine, "connect", lambda *arguments: opened.append(1))
+
+        assert shop.app.test_cli_runner().invoke(jobs_cli, [*WORK, "--threads", str(threads)]).exit_code == 0
+
+    assert len(opened) == busy
+
+
+def test_threads_work_with_a_pool_of_another_kind(open_shop):
+    shop = open_shop(SQLALCHEMY_ENGINE_OPTIONS={"poolclass": sa.NullPool})
+    with shop.context():
+        shop.jobs.dispatch(Ship(shop.add_order()))
+
+        assert shop.app.test_cli_runner().invoke(jobs_cli, [*WORK, "--threads", "256"]).exit_code == 0
+
+    assert shop.noted == ["ship new"]
