@@ -73,21 +73,19 @@ def test_worker_leaks_no_threads_with_a_broker(open_shop: Callable[..., InProces
 @pytest.mark.parametrize(("overflow", "threads", "busy"), [(10, 8, 8), (-1, 8, 8), (2, 8, 4)])
 def test_threads_keep_the_overflow_connections_of_the_apps_pool_open(open_shop, overflow, threads, busy):
     shop = open_shop(SQLALCHEMY_ENGINE_OPTIONS={"pool_size": 2, "max_overflow": overflow})
-    together, opened = threading.Barrier(busy), []
+    together, used = threading.Barrier(busy), set()
 
     @shop.jobs.task("query")
     def query():
-        shop.session.execute(sa.select(1))
+        used.add(shop.session.connection().connection.dbapi_connection)
         together.wait(60)
 
     with shop.context():
         shop.jobs.dispatch_many(query() for _ in range(5 * threads))
-        shop.engine.dispose()
-        sa.event.listen(shop.engine, "connect", lambda *arguments: opened.append(1))
 
         assert shop.app.test_cli_runner().invoke(jobs_cli, [*WORK, "--threads", str(threads)]).exit_code == 0
 
-    assert len(opened) == busy
+    assert len(used) == busy
 
 
 def test_threads_work_with_a_pool_of_another_kind(open_shop):
