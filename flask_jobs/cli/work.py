@@ -6,7 +6,6 @@ import gc
 import json
 import os
 import socket
-import threading
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import replace
@@ -15,13 +14,12 @@ from typing import Any
 import click
 from flask.cli import ScriptInfo
 
-from .. import drivers
 from .._internal.portability import can_fork_workers, can_supervise, read_peak_memory
 from ..app_state import current_state
-from ..errors import ConfigurationError, ConnectionLost, JobsError, StoreRefused
+from ..errors import ConfigurationError, ConnectionLost, StoreRefused
 from ..supervisor.spawn.command import own_command_line
-from ..supervisor.spawn.early import discard_early_worker, fork_early_worker, import_early
-from ..supervisor.spawn.fork_safety import find_obstacles, find_shared_resources
+from ..supervisor.spawn.early import discard_early_worker, fork_early_worker
+from ..supervisor.spawn.fork_safety import LoadObserver
 from ..supervisor.spawn.fork_server import ForkServer
 from ..supervisor.spawn.preload import renew_fork_server, start_fork_server
 from ..worker import main as worker_main
@@ -40,39 +38,42 @@ from .pools import Options, build_settings, find_unserved_queues, merge_pools, p
 from .stoppable import StoppableCommand, watch_outputs
 from .target import CommandTarget, connection_option
 
+_LOADING = "flask_jobs.loading"
+
+# The garbage collector's threshold while the application loads. Imports create many objects and little garbage.
+_LOADING_THRESHOLD = 50_000
+
 
 class WorkCommand(StoppableCommand):
-    """Forks the first worker before loading the application, if this process will be the supervisor."""
+    """Observes the loading of the application, if this process may fork the first worker afterwards."""
 
     def invoke(self, ctx: click.Context) -> Any:
         """Load the application and run the command."""
-        if _can_fork_early(ctx):
-            with suppress(OSError):  # only an optimization: the supervisor can start the worker itself
-                fork_early_worker()
-            ctx.call_on_close(discard_early_worker)
-        return super().invoke(ctx)
+        with ExitStack() as loading:
+            observer = loading.enter_context(LoadObserver()) if _may_fork_first_worker(ctx) else None
+            loading.callback(_restore_gc_threshold, gc.get_threshold()[0])
+            gc.set_threshold(_LOADING_THRESHOLD)
+            ctx.meta[_LOADING] = loading, observer
+            return super().invoke(ctx)
 
 
-def _can_fork_early(context: click.Context) -> bool:
-    """Whether a worker will be needed and this process is still safe to fork."""
+def _restore_gc_threshold(threshold: int) -> None:
+    gc.collect(0)  # garbage may hold files open, and would never be collected after `gc.freeze()`
+    if gc.get_threshold()[0] == _LOADING_THRESHOLD:  # otherwise the application has set its own
+        gc.set_threshold(threshold)
+
+
+def _may_fork_first_worker(context: click.Context) -> bool:
+    """Whether this process will be a supervisor that may choose to fork, and has yet to load the application."""
     options, info = context.params, context.find_object(ScriptInfo)
-    if options["preload"] or options["in_process"] or options["processes"][0] == 0 or VARIABLE in os.environ:
+    if options["preload"] is not None or options["in_process"] or VARIABLE in os.environ:
         return False
     # A custom script may already have loaded the application.
     is_plain_flask = info is not None and info.create_app is None and getattr(info, "_loaded_app", info) is None
-    is_main = threading.current_thread() is threading.main_thread()
-    if not can_fork_workers() or not is_plain_flask or not is_main or _own_command_line() is None:
-        return False
-    return not any(find_obstacles()) and not any(find_shared_resources())
+    return can_fork_workers() and is_plain_flask
 
 
-def _import_driver_early(connection: str | None) -> None:
-    """Have the first worker import the driver in parallel with this process."""
-    with suppress(JobsError):  # the command raises this error later
-        import_early(f"{drivers.__name__}.{current_state().connections.settings(connection).driver}.driver")
-
-
-def _check_preload(context: click.Context, parameter: click.Parameter, enabled: bool) -> bool:
+def _check_preload(context: click.Context, parameter: click.Parameter, enabled: bool | None) -> bool | None:
     """Raise a usage error for `--preload` if this system cannot fork workers safely."""
     if enabled and not can_fork_workers():
         raise click.BadParameter("Workers can be forked on Linux only. Remove --preload.", context, parameter)
@@ -120,10 +121,10 @@ def _check_preload(context: click.Context, parameter: click.Parameter, enabled: 
     "--threads", type=click.IntRange(1, 64), default=1, show_default=True, help="Concurrent jobs per process."
 )
 @click.option(
-    "--preload",
-    is_flag=True,
+    "--preload/--no-preload",
+    default=None,
     callback=_check_preload,
-    help="Load the app once, and fork the worker processes (Linux).",
+    help="Load the app once, and fork the worker processes (Linux). Default: fork only the first, if that is safe.",
 )
 @click.option("--once", is_flag=True, help="Fetch jobs once, run them, and exit.")
 @click.option("--stop-when-empty", is_flag=True, help="Exit when no job is due.")
@@ -210,6 +211,8 @@ def work(**options: Any) -> None:
     Exit codes: 0 after a stop, a limit or an empty queue; 1 after an error, or if a job was interrupted; 2 if the
     command line is invalid; 3 if the store was unavailable for longer than --give-up-after.
     """
+    loading, observer = click.get_current_context().meta.get(_LOADING, (ExitStack(), None))
+    loading.close()
     handle = SupervisorHandle.take()
     command = None if options["in_process"] or handle is not None or not can_supervise() else _own_command_line()
     options["reload"] = current_state().app.debug if options["reload"] is None else options["reload"]
@@ -218,7 +221,6 @@ def work(**options: Any) -> None:
     # A worker gets its pool from the supervisor, because JOBS_POOLS may have been edited since the command started.
     pools = select_pools(work, options) if handle is None else []
     options |= merge_pools(pools, is_supervised=command is not None) if pools else _sent_options(handle)
-    _import_driver_early(options["connection"])
     target = CommandTarget.of(options["connection"])
     _check(target)
     plan = [] if command is None else plan_pools(target, options, pools)
@@ -231,8 +233,13 @@ def work(**options: Any) -> None:
                 raise click.UsageError(str(error)) from None
         elif handle is not None:
             handle = renew_fork_server(handle)
-        # A forked process gets new drivers. Look up the connection again, so the worker and its jobs share a driver.
-        target = CommandTarget.of(options["connection"])
+    # If all pools start empty, the fork could wait indefinitely, and then run outdated code.
+    elif observer and any(one.pool is None or one.pool.min_processes for one in plan):
+        click.get_current_context().call_on_close(discard_early_worker)
+        with suppress(OSError):  # only an optimization: the supervisor can start the worker itself
+            handle = fork_early_worker() if observer.is_safe_to_fork() else None
+    # A forked process gets new drivers. Look up the connection again, so the worker and its jobs share a driver.
+    target = CommandTarget.of(options["connection"])
     settings = build_settings(target, options | _sent_options(handle))
     watch_outputs(click.get_current_context())
     process_name = _process_name(settings, handle, is_supervisor=command is not None)
@@ -343,7 +350,7 @@ def _reject_supervisor_options(options: Mapping[str, Any]) -> None:
     """Raise a usage error for options that a standalone worker cannot honor."""
     if options["health_port"] or options["heartbeat"]:
         raise click.UsageError("--health-port and --heartbeat need a supervisor: remove --in-process.")
-    if options["in_process"] and parameters.is_given("preload"):
+    if options["in_process"] and options["preload"]:
         raise click.UsageError("--preload needs a supervisor, which forks workers: remove --in-process.")
     if options["in_process"] and options["reload"] and parameters.is_given("reload"):
         raise click.UsageError("--reload needs a supervisor, which replaces workers: remove --in-process.")

@@ -24,7 +24,7 @@ from ..worker.process import VARIABLE, SupervisorHandle, stop_request
 from ..worker.stopping import StopReason
 from ..worker.subprocesses import find_process_trees, kill_processes
 from .spawn.command import initial_directory, initial_environment
-from .spawn.early import take_early_worker
+from .spawn.early import start_early_worker
 from .spawn.fork_server import FORK_SERVER_VARIABLE, ForkServer
 from .system import SYSTEMD_VARIABLES
 from .watchdog import KillReason
@@ -289,7 +289,7 @@ class WorkerProcess:
 
 def _start_command(command: Sequence[str], handle: SupervisorHandle, fork_server: ForkServer | None) -> StartedProcess:
     """Run the command as a worker process. The worker also starts a fork server if none exists yet."""
-    if (early := take_early_worker()) is not None and (process := early.begin(handle)) is not None:
+    if (process := start_early_worker(handle)) is not None:
         return process
     environment = {name: value for name, value in initial_environment().items() if name not in SYSTEMD_VARIABLES}
     environment[VARIABLE] = str(handle)

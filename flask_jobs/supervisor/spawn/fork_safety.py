@@ -2,20 +2,74 @@
 
 from __future__ import annotations
 
+import atexit
 import gc
 import logging
 import os
+import random
+import signal
 import socket
 import stat
 import sys
 import threading
-from collections.abc import Collection, Iterator
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterator
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 from ..system import SYSTEMD_VARIABLES
 
 _SQLITE = b"SQLite format 3\0"
+
+# Code that calls these functions depends on the process it runs in. `tempfile` and `multiprocessing` call them too.
+_OBSERVED = ((os, "getpid"), (os, "getppid"), (os, "register_at_fork"), (atexit, "register"))
+
+# The callers that are known to work the same after a fork, as prefixes of their qualified names.
+_FORK_SAFE = (
+    *("asyncio.", "certifi.", "concurrent.futures.thread.", "logging.", "redis.", "weakref."),
+    *("multiprocessing.util.<module>", "psutil._pslinux."),  # called on import
+    # Not the methods that open a driver, because a fork discards open drivers.
+    *(f"flask_jobs.drivers.connections.Connections.{method}" for method in ("__init__", "close_idle")),
+)
+
+
+class LoadObserver(ExitStack):
+    """Observes the loading of the application, from this object's creation until it is closed.
+
+    Its checks are stricter than those of `--preload`, because the user has not asked for a fork.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        # Python opens files with close-on-exec, so the others were inherited.
+        self._files = {number: path for number, path in _list_files().items() if os.get_inheritable(number)}
+        self._random_state = random.getstate()
+        self._callers: set[str] = set()
+        for module, name in _OBSERVED:
+            self._observe(vars(module), name, getattr(module, name))
+
+    def is_safe_to_fork(self) -> bool:
+        """Whether the process has nothing that a fork would share, lose or reset."""
+        with suppress(ChildProcessError):
+            os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+            return False  # a fork could not wait for this subprocess
+        return (
+            len(os.listdir("/proc/self/task")) == 1
+            and _list_files() == self._files
+            and b" rw-s " not in Path("/proc/self/maps").read_bytes()
+            and not any(signal.getitimer(signal.ITIMER_REAL))
+            and random.getstate() == self._random_state
+            and all(caller.startswith(_FORK_SAFE) for caller in self._callers)
+        )
+
+    def _observe(self, namespace: dict[str, object], name: str, function: Callable[..., object]) -> None:
+        def record_call(*args: object, **kwargs: object) -> object:
+            frame = sys._getframe(1)
+            self._callers.add(f"{frame.f_globals.get('__name__')}.{frame.f_code.co_qualname}")
+            return function(*args, **kwargs)
+
+        namespace[name] = observed = staticmethod(record_call)  # like a built-in function, it never binds as a method
+        # The application may have replaced the function in turn.
+        self.callback(lambda: namespace[name] is observed and namespace.update({name: function}))
 
 
 def close_idle_connections() -> None:
@@ -33,7 +87,7 @@ def close_idle_connections() -> None:
 
 def reopen_files() -> None:
     """Reopen files that are open for reading or appending, so that this forked process has its own offsets."""
-    for descriptor in _list_descriptors():
+    for descriptor in list_descriptors():
         if _can_reopen(descriptor):
             copy = os.open(f"/proc/self/fd/{descriptor}", _read_flags(descriptor) & (os.O_ACCMODE | os.O_APPEND))
             with suppress(OSError):  # not every file can seek
@@ -72,14 +126,19 @@ def find_shared_resources(own: Collection[int] = ()) -> Iterator[str]:
 
 def _list_opened_files(own: Collection[int]) -> list[tuple[int, str]]:
     # Python opens files with close-on-exec. Other descriptors were inherited, such as systemd's log.
-    opened = [number for number in _list_descriptors() if number not in own and not os.get_inheritable(number)]
+    opened = [number for number in list_descriptors() if number not in own and not os.get_inheritable(number)]
     return [(number, os.readlink(f"/proc/self/fd/{number}")) for number in opened]
 
 
-def _list_descriptors() -> list[int]:
+def _list_files() -> dict[int, str]:
+    """Map each open file descriptor to its path."""
+    links = {number: f"/proc/self/fd/{number}" for number in sorted(map(int, os.listdir("/proc/self/fd")))}
+    return {number: os.readlink(link) for number, link in links.items() if os.path.lexists(link)}
+
+
+def list_descriptors() -> list[int]:
     """Return the open file descriptors, except for the standard streams."""
-    numbers = sorted(map(int, os.listdir("/proc/self/fd")))
-    return [number for number in numbers if number > 2 and os.path.lexists(f"/proc/self/fd/{number}")]
+    return [number for number in _list_files() if number > 2]
 
 
 def _read_flags(descriptor: int) -> int:

@@ -74,7 +74,7 @@ def test_stop_when_empty_exits_cleanly(site: Site) -> None:
 
 
 def test_a_worker_startup_error_is_reported_once_and_the_supervisor_exits(site: Site) -> None:
-    worker = site.supervise("--processes", "3", FAULTS_BROKEN="yes")
+    worker = site.supervise("--processes", "3", "--no-preload", FAULTS_BROKEN="yes")
 
     assert worker.wait() == 1
     assert worker.log.count("Traceback (most recent call last)") == 1

@@ -88,6 +88,7 @@ def wait():
     time.sleep(60)
 
 def create_app():
+    global app
     note("loads", os.getpid())
     app = Flask(__name__)
     app.config.update(SECRET_KEY="not a secret", SQLALCHEMY_DATABASE_URI=f"sqlite:///{Path('shop.db').absolute()}")
@@ -153,7 +154,7 @@ def test_forked_and_spawned_workers_give_jobs_the_same_environment(shop: Preload
     # systemd watches the supervisor only.
     environment = {"NOTIFY_SOCKET": str(shop.folder / "systemd")}
 
-    assert shop.work("--max-jobs", "1", **environment).wait() == 0
+    assert shop.work("--no-preload", "--max-jobs", "1", **environment).wait() == 0
     assert shop.work("--preload", "--recycle", "1", "--stop-when-empty", **environment).wait() == 0
 
     started, *forked = shop.noted("looks")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import random
 import signal
@@ -49,7 +50,7 @@ def test_a_stop_signal_while_the_app_loads_exits_immediately(site: Site, number:
 
 
 def test_a_stop_signal_while_the_first_worker_starts_exits_immediately(site: Site) -> None:
-    supervisor = site.supervise(FAULTS_SLOW="3")
+    supervisor = site.supervise("--no-preload", FAULTS_SLOW="3")
     starting(site, "worker")
 
     supervisor.process.send_signal(signal.SIGTERM)
@@ -75,7 +76,7 @@ def test_a_stop_signal_at_any_point_of_startup_leaves_no_process_behind(site: Si
 
 def test_a_first_worker_killed_during_startup_is_restarted(site: Site) -> None:
     site.dispatch(Brief("one"))
-    supervisor = site.supervise("--stop-when-empty", FAULTS_SLOW="0.5")
+    supervisor = site.supervise("--no-preload", "--stop-when-empty", FAULTS_SLOW="0.5")
 
     os.kill(starting(site, "worker"), signal.SIGKILL)
 
@@ -87,7 +88,7 @@ def test_a_first_worker_killed_during_startup_is_restarted(site: Site) -> None:
 
 @pytest.mark.slow
 def test_the_supervisor_exits_if_workers_are_repeatedly_killed_during_startup(site: Site) -> None:
-    supervisor = site.supervise(FAULTS_BROKEN="killed")
+    supervisor = site.supervise("--no-preload", FAULTS_BROKEN="killed")
 
     assert supervisor.wait() == 1
     assert len([line for line in supervisor.lines("WARNING") if "Worker 1 (pid" in line]) == 5
@@ -95,7 +96,7 @@ def test_the_supervisor_exits_if_workers_are_repeatedly_killed_during_startup(si
 
 
 def test_a_worker_that_exceeds_the_start_timeout_is_killed_and_restarted(site: Site) -> None:
-    supervisor = site.supervise("--start-timeout", "0.1")
+    supervisor = site.supervise("--no-preload", "--start-timeout", "0.1")
 
     wait_until(lambda: supervisor.log.count("is being killed: it was not ready in time") == 2, within=60)
     supervisor.process.send_signal(signal.SIGTERM)
@@ -103,36 +104,25 @@ def test_a_worker_that_exceeds_the_start_timeout_is_killed_and_restarted(site: S
     assert supervisor.wait() == 0
 
 
-def waiting(supervisor: Worker) -> int:
-    """Return the pid of the worker that is waiting for its supervisor to load the app."""
-    (pid,) = wait_until(lambda: supervisor.children)
-    return pid
+def supervise_during_outage(site: Site) -> Worker:
+    """Start a supervisor whose store is unavailable, so that its forked worker keeps waiting."""
+    store = {"driver": "redis", "url": f"unix://{site.folder / 'missing.sock'}"}
+    supervisor = site.supervise(FAULTS_CONFIG=json.dumps({"JOBS_DEFAULT": "away", "JOBS_CONNECTIONS": {"away": store}}))
+    wait_until(lambda: supervisor.lines("WARNING") + supervisor.lines("ERROR"))
+    assert len(supervisor.children) == 1
+    return supervisor
 
 
 @needs_forks
-def test_the_first_worker_waits_while_the_supervisor_loads_the_app(site: Site) -> None:
-    site.dispatch(Brief("one"))
-    supervisor = site.supervise("--stop-when-empty", FAULTS_SLOW="1")
-    starting(site, "command")
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
+def test_a_waiting_first_worker_exits_with_its_supervisor(site: Site, number: signal.Signals) -> None:
+    supervisor = supervise_during_outage(site)
 
-    early = waiting(supervisor)
+    supervisor.process.send_signal(number)
 
-    assert not (site.folder / "worker-is-starting").exists()
-    assert supervisor.wait() == 0, supervisor.log
-    assert [entry["pid"] for entry in site.ledger("end")] == [early]
-
-
-@needs_forks
-def test_a_worker_that_dies_while_waiting_for_the_supervisor_is_replaced_silently(site: Site) -> None:
-    site.dispatch(Brief("one"))
-    supervisor = site.supervise("--stop-when-empty", FAULTS_SLOW="1")
-    starting(site, "command")
-
-    os.kill(waiting(supervisor), signal.SIGKILL)
-
-    assert supervisor.wait() == 0, supervisor.log
-    assert len(site.ledger("end")) == 1
-    assert supervisor.lines("WARNING") == supervisor.lines("ERROR") == []
+    supervisor.wait()
+    wait_until(lambda: not left_behind(site))
+    assert "Traceback" not in supervisor.log
 
 
 def test_a_usage_error_is_reported_once_and_leaves_no_process_behind(site: Site) -> None:
@@ -141,16 +131,3 @@ def test_a_usage_error_is_reported_once_and_leaves_no_process_behind(site: Site)
     assert supervisor.wait() == 2
     assert supervisor.log.count("elsewhere") == 1
     assert left_behind(site) == []
-
-
-@needs_forks
-def test_the_first_worker_exits_if_the_supervisor_is_killed_while_loading_the_app(site: Site) -> None:
-    supervisor = site.supervise(FAULTS_SLOW="60")
-    starting(site, "command")
-    waiting(supervisor)
-
-    os.kill(supervisor.pid, signal.SIGKILL)
-
-    wait_until(lambda: not left_behind(site))
-    supervisor.wait()
-    assert supervisor.log == supervisor.output == ""
