@@ -20,11 +20,12 @@ import click
 from ..operations.formatting import format_job_count as format_job_count
 from ..operations.formatting import iso as iso
 from ..operations.formatting import plain as plain
-from ..operations.jobs.actions import ActionResult
 from ..worker.stopping import StopReason
 
 if TYPE_CHECKING:
     from rich.console import Console
+
+    from ..operations.jobs.actions import ActionResult
 
 OK = 0
 """The command succeeded. A worker exits with this code if a signal stopped it or it ran out of work."""
@@ -202,7 +203,7 @@ def _console() -> Console:
     return Console(width=width, highlight=False, markup=False, emoji=False, soft_wrap=False)
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False, repr=False)
 class RemovalReport:
     """Collects the results of a command that removes jobs by id, grouped into removed, unknown and running jobs."""
 

@@ -10,7 +10,6 @@ import click
 
 from ..app_state import BoundConnection, current_state
 from ..errors import CapabilityMissing, InvalidArgument
-from ..operations.jobs.search import misspelt_queues, queue_typo_hint
 from .output import say
 
 connection_option = click.option("--connection", metavar="NAME", help="Use this connection instead of JOBS_DEFAULT.")
@@ -40,11 +39,15 @@ class CommandTarget(BoundConnection):
 
     def warn_of_misspelling(self, *queues: str | None) -> None:
         """Print a suggested correction on stderr for each queue name that is probably misspelt."""
+        from ..operations.jobs.search import queue_typo_hint  # deferred, so that worker processes start faster
+
         for queue, suggestion in self.misspelt(*queues).items():
             say(queue_typo_hint(queue, suggestion), err=True)
 
     def misspelt(self, *queues: str | None) -> dict[str, str]:
         """Map likely misspelt queue names to suggestions. Only queues without jobs or workers are checked."""
+        from ..operations.jobs.search import misspelt_queues
+
         return misspelt_queues(self, [*filter(None, queues)])
 
     def _unsupported(self, message: str) -> CapabilityMissing:

@@ -75,7 +75,7 @@ class DriverFactory(Protocol):
         """Create the driver for a connection with these settings."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, eq=False, repr=False)
 class BuiltIn:
     """Creates a built-in driver, importing its module on first use.
 

@@ -45,7 +45,7 @@ AttemptCall = Callable[[], BaseException | None]
 HookLimit = Callable[[Job], float]
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, eq=False, repr=False)
 class JobLoader:
     """Rebuilds a job with its models. `retry_options` reads the options of a job that could not be rebuilt."""
 
@@ -54,7 +54,7 @@ class JobLoader:
     retry_options: Callable[[Envelope], Mapping[str, object]]
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, eq=False, repr=False)
 class AttemptScope:
     """Provides an attempt's app context, sessions and tracing span. `run_in_span` is None if tracing is off."""
 
@@ -221,7 +221,7 @@ class Executor:
             _log_errors(context.__exit__, "A teardown function after a job", reservation, kind, error, trace)
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False, repr=False)
 class Attempt:
     """The result of one attempt.
 

@@ -83,7 +83,7 @@ class AttemptRecord(Steps, Protocol):
     def result(self) -> object: ...
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, eq=False, repr=False)
 class WorkerRuntime:
     """The resources that a worker provides to each attempt. `driver` stores the job, batch, unique key and record."""
 
@@ -94,7 +94,7 @@ class WorkerRuntime:
     scoreboard: NullWriter
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, eq=False, repr=False)
 class AppRuntime:
     """The resources that the app provides to each attempt.
 

@@ -208,7 +208,7 @@ def default_backoff(attempt: int, jitter: float) -> float:
     return delay * (0.25 + 0.75 * jitter)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, eq=False, repr=False)
 class _Case:
     """The inputs of one decision, with methods that build settlements from them."""
 

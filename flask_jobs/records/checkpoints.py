@@ -44,7 +44,7 @@ MAX_CHECKPOINTS = 65_536
 _NOT_RETURNED = object()
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False, repr=False)
 class Simulation:
     """The interruptions that `jobs.run` simulates. `crash_at` is cleared after the simulated crash."""
 

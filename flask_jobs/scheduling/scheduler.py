@@ -214,7 +214,7 @@ class _Build:
             self.ended.set()
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False, repr=False)
 class _Entry:
     """A declared schedule and a cached copy of its stored state.
 
@@ -262,7 +262,7 @@ class _Entry:
         return history.summary(error)[:_MAX_PROBLEM_LENGTH]
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, eq=False, repr=False)
 class _Step:
     """An update to a schedule: its new state and, optionally, a job to push."""
 

@@ -27,7 +27,7 @@ FETCH_WITHIN = 10.0
 _POLL_INTERVAL = 1.0
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, eq=False, repr=False)
 class _Workers:
     """The state of the workers at the last poll.
 

@@ -250,7 +250,7 @@ class Rescuer:
         return failed_job.counters.attempts <= job.attempt
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, slots=True, kw_only=True, eq=False, repr=False)
 class DeadWorker:
     """The final scoreboard state of a dead worker process, and its cause of death.
 

@@ -24,7 +24,7 @@ _MIN_THREAD_FRACTION = 1e-6
 _FORGOTTEN_AFTER = 100
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, eq=False, repr=False)
 class Backlog:
     """The number of due jobs in one queue, and their mean run time in seconds.
 
@@ -42,7 +42,7 @@ class Backlog:
         return self.jobs + self.reserved
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, eq=False, repr=False)
 class BusyThread:
     """A thread that is running a job, with the elapsed time and the job's usual run time in seconds."""
 
@@ -93,7 +93,7 @@ def share(total: int, limits: Mapping[str, int]) -> dict[str, int]:
     return shares
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, eq=False, repr=False)
 class Peers:
     """This supervisor, its process limit, and the live supervisors that share its workload.
 

@@ -26,7 +26,7 @@ class KillReason(Enum):
 _EXTRA_SECONDS = 5.0
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, eq=False, repr=False)
 class HealthRules:
     """Time limits for worker processes, all in seconds.
 
@@ -52,7 +52,7 @@ class HealthRules:
         return max(limits) + _EXTRA_SECONDS if all(limits) else math.inf
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, eq=False, repr=False)
 class Observation:
     """What the supervisor knows about one worker thread at monotonic time `now`.
 

@@ -214,7 +214,7 @@ class MemoryStore(InspectableStore):
         self._until_sweep = _CALLS_PER_SWEEP + len(self._locks) + len(self._counts) + len(self._bookings) + slices
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False, repr=False)
 class _Hold:
     """A lock slot that is currently held."""
 
@@ -222,7 +222,7 @@ class _Hold:
     until: float
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False, repr=False)
 class _RateLimit:
     """Tracks the job starts that count against one quota."""
 

@@ -13,7 +13,7 @@ from ..transitions import End, callbacks_due, check_names, counted, has_failed_b
 from .storage import JobRecord, MemoryBase
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False, repr=False)
 class _Chain:
     """An unfinished chain. `job_id` is its current link, which is waiting, running or failed."""
 
@@ -35,7 +35,7 @@ class _Chain:
         )
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False, repr=False)
 class _Batch:
     """A batch and its pending callbacks."""
 

@@ -42,7 +42,7 @@ end
 """
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, eq=False, repr=False)
 class Script:
     """The full text of a script, and its SHA-1 hash."""
 
@@ -130,7 +130,7 @@ WAITING_PREFIX = 17
 """The length of the prefix (sequence number and stop-on-failure flag) on each job id in a `waiting` sorted set."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, eq=False, repr=False)
 class KeyNames:
     """Builds the key names for one connection. All keys share one hash tag, so that a Cluster keeps them on one node.
 

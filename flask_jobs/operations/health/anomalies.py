@@ -31,7 +31,7 @@ RECENT = 10 * MINUTE
 _DAY = 24 * HOUR
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, eq=False, repr=False)
 class Baseline:
     """Failure counts by cause for the last day (`failures`) and the last ten minutes (`recent`).
 

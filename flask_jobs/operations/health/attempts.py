@@ -22,7 +22,7 @@ MIN_ATTEMPTS = 10
 _ERROR_TYPE = re.compile(r"(?:\S+\.)?(\w+)(?::|$)")
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False, repr=False)
 class _LatestAttempts:
     errors: int = 0
     done: int = 0

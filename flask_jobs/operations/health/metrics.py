@@ -21,7 +21,7 @@ from .status import STATUS_NOTES, StoreStatus, read_status
 _DAY = 24 * HOUR
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, eq=False, repr=False)
 class ProbeResponse:
     """The HTTP response of a probe or metrics endpoint."""
 

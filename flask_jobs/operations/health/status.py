@@ -31,7 +31,7 @@ FINDING_NOTES = {HEARTBEATS: READ_REPORTS, **prefetch_limits(MINUTE, 11)}
 STATUS_NOTES = {HEARTBEATS: READ_REPORTS, QUEUE_SIZES: 10, STOPPED_PARTITIONS: 1, **prefetch_limits(MINUTE, 61)}
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, eq=False, repr=False)
 class StoreStatus:
     """A snapshot of a connection. `failed` and `last_hour` are None if the driver does not track them.
 

@@ -28,7 +28,7 @@ IN_PARTITION = "The job is waiting for other jobs in its partition or line."
 """The reason why `promote_jobs` skips a job that is not running."""
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False, repr=False)
 class ActionResult:
     """The job ids of an action, grouped by outcome. `kept` jobs were left unchanged, and `reasons` says why.
 

@@ -158,7 +158,7 @@ SEARCHED_JOBS = 5_000
 _SEARCH_SECONDS = 0.15
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, eq=False, repr=False)
 class Page:
     """A page of search results. `last` is the row to continue from, if any; `read` counts the jobs scanned."""
 

@@ -16,7 +16,7 @@ from ..notes.finished import EndedJob
 from ..queues import Pause
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, eq=False, repr=False)
 class Explanation:
     """A sentence describing a job's state, plus its history (oldest first) and any latest error or traceback."""
 

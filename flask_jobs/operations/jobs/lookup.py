@@ -30,7 +30,7 @@ _SEARCHED_JOBS = 1_000
 _JOBS_PER_NOTE = 500
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, eq=False, repr=False)
 class JobReport:
     """The details shown by `flask jobs explain` and the job's page. `is_served` is None without heartbeat support."""
 
