@@ -34,10 +34,7 @@ MAX_PREFETCH = 50
 _CHECK_EVERY = 0.5
 
 # A fetch waits for at most this many threads to join it, and for at most this many seconds.
-_MAX_GATHERED, _MAX_GATHER_SECONDS = (
-    int(__import__("os").environ.get("G", 8)),
-    float(__import__("os").environ.get("GS", 0.01)),
-)
+_MAX_GATHERED, _MAX_GATHER_SECONDS = 24, 0.02
 
 
 @dataclass(slots=True)
@@ -85,7 +82,7 @@ class Fetcher:
         self._order = QueueOrder(queues, shares)
         self._lock = threading.Lock()
         self._enough_joined = threading.Condition(self._lock)
-        self._enough = min(threads // 2, _MAX_GATHERED)
+        self._enough = min(threads - 2, threads * 3 // 4, _MAX_GATHERED)
         self._has_backlog = False
         self._cpu = _CpuUsage()
         self._is_fetching = False
@@ -128,7 +125,7 @@ class Fetcher:
         """Send the next shared fetch, pass each worker its result, and return the first request's result."""
         with self._lock:
             # Waiting costs nothing while the other threads keep the CPU busy, and a larger fetch costs less per job.
-            if self._enough > 1 and self._has_backlog and self.run_times.short and self._cpu.is_saturated():
+            if self._enough > 1 and self._has_backlog and self._cpu.is_saturated():
                 self._enough_joined.wait_for(lambda: len(self._next.requests) >= self._enough, _MAX_GATHER_SECONDS)
             shared, self._next = self._next, _SharedFetch()
         others: Sequence[FetchResult | BaseException] = ()

@@ -103,8 +103,8 @@ def test_labels_print_one_at_a_time_and_explain_names_the_lock_holder(
     assert "label-printer" in explanation
     assert first["id"] in explanation
     kill(printing)
-    shop.flask("jobs", "work", "--pool", "orders", "--max-jobs", "2")
-    assert shop.documents("labels") == ["order-00001.txt", "order-00002.txt"]
+    started.append(shop.start("jobs", "work", "--pool", "orders", "--in-process"))
+    wait_until(lambda: shop.documents("labels") == ["order-00001.txt", "order-00002.txt"], what="both labels")
 
 
 def test_report_requested_twice_is_written_once(shop: ExampleShop) -> None:
