@@ -36,6 +36,9 @@ _CHECK_EVERY = 0.5
 # A fetch waits for at most this many threads to join it, and for at most this many seconds.
 _MAX_GATHERED, _MAX_GATHER_SECONDS = 24, 0.02
 
+# A fetch leaves this many threads running, and does not wait for a thread that has been busy for this many seconds.
+_KEPT_BUSY, _SHORT_SECONDS = 2, 0.1
+
 
 @dataclass(slots=True)
 class FetchRequest:
@@ -74,7 +77,7 @@ class Fetcher:
     `run_times` decides how many jobs one pop may reserve. See `WorkerSettings` for `shares`.
     """
 
-    def __init__(self, driver: Driver, queues: Sequence[str], shares: Sequence[int] = (), *, threads: int = 1) -> None:
+    def __init__(self, driver: Driver, queues: Sequence[str], shares: Sequence[int] = ()) -> None:
         self.run_times = RunTimes()
         self.on_popped: Callable[[Sequence[Reservation]], None] = lambda reservations: None
         self._driver = driver
@@ -82,8 +85,9 @@ class Fetcher:
         self._order = QueueOrder(queues, shares)
         self._lock = threading.Lock()
         self._enough_joined = threading.Condition(self._lock)
-        self._enough = min(threads - 2, threads * 3 // 4, _MAX_GATHERED)
-        self._has_backlog = False
+        self._enough = 0
+        # When each thread that is running jobs received them, by thread id.
+        self._busy_since: dict[int, float] = {}
         self._cpu = _CpuUsage()
         self._is_fetching = False
         self._next = _SharedFetch()
@@ -96,15 +100,18 @@ class Fetcher:
             shared.join(request)
             return self._send(shared)[0]
         with self._lock:
+            self._busy_since.pop(threading.get_ident(), None)
             self._next.join(request)
             must_wait, self._is_fetching = self._is_fetching, True
             if len(self._next.requests) == self._enough:
                 self._enough_joined.notify()
-        if must_wait and (reply := request.reply.get()) is not None:
-            if isinstance(reply, BaseException):
-                raise reply
-            return reply
-        return self._fetch_for_all()
+        result = request.reply.get() if must_wait else None
+        result = self._fetch_for_all() if result is None else result
+        if isinstance(result, BaseException):
+            raise result
+        if result.popped.reservations:
+            self._busy_since[threading.get_ident()] = clock.monotonic()
+        return result
 
     def wait(self, *, timeout: float, stopping: Callable[[], bool]) -> None:
         """Block until there may be work, `timeout` seconds have passed, or `stopping()` is true.
@@ -124,9 +131,8 @@ class Fetcher:
     def _fetch_for_all(self) -> FetchResult:
         """Send the next shared fetch, pass each worker its result, and return the first request's result."""
         with self._lock:
-            # Waiting costs nothing while the other threads keep the CPU busy, and a larger fetch costs less per job.
-            if self._enough > 1 and self._has_backlog and self._cpu.is_saturated():
-                self._enough_joined.wait_for(lambda: len(self._next.requests) >= self._enough, _MAX_GATHER_SECONDS)
+            if len(self._busy_since) > _KEPT_BUSY and self._cpu.is_saturated():
+                self._gather()
             shared, self._next = self._next, _SharedFetch()
         others: Sequence[FetchResult | BaseException] = ()
         try:
@@ -139,6 +145,16 @@ class Fetcher:
             self._start_next()
             for request, result in zip(shared.requests[1:], others, strict=True):
                 request.reply.put(result)
+
+    def _gather(self) -> None:
+        """Wait for the threads that are running short jobs to join the next fetch. The caller holds the lock.
+
+        Waiting costs nothing while other threads keep the CPU busy, and a larger fetch costs less per job.
+        """
+        recently = clock.monotonic() - _SHORT_SECONDS
+        coming = sum(since > recently for since in list(self._busy_since.values())) - _KEPT_BUSY
+        self._enough = min(len(self._next.requests) + coming, _MAX_GATHERED)
+        self._enough_joined.wait_for(lambda: len(self._next.requests) >= self._enough, _MAX_GATHER_SECONDS)
 
     def _start_next(self) -> None:
         with self._lock:
@@ -155,7 +171,6 @@ class Fetcher:
             exchange = self._driver.exchange(settlements, queues, token, room)
         else:
             exchange = Exchange(Settled(), self._driver.pop(queues, token, room))
-        self._has_backlog = len(exchange.popped.reservations) >= len(requests)
         self.on_popped(exchange.popped.reservations)
         if len(requests) == 1:
             return [FetchResult(exchange.settled, exchange.popped)]
