@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 
 import pytest
 
@@ -118,6 +120,33 @@ def test_requests_made_during_a_fetch_are_combined_into_one_exchange(store: Gate
     assert len({one.request.token for one in others}) == 1
     assert [one.tokens for one in (first, *others)] == [[one.request.token] for one in (first, *others)]
     assert [room.limit for room in store.rooms] == [1, 3]
+
+
+@pytest.mark.parametrize(("is_saturated", "threads", "limits"), [(True, 5, [3]), (True, 3, [1]), (False, 5, [1, 1, 1])])
+def test_with_a_saturated_cpu_a_fetch_waits_for_all_but_two_busy_threads(
+    store, fetcher, monkeypatch, is_saturated, threads, limits
+):
+    def fetch():
+        return fetcher.fetch(FetchRequest((), 1, tokens.append))
+
+    tokens = []
+    store.go.release(100)
+    for _ in range(20):
+        store.add("demo")
+    monkeypatch.setattr("flask_jobs.worker.fetcher._CpuUsage.is_saturated", lambda usage: False)
+    with ExitStack() as stack:
+        workers = [stack.enter_context(ThreadPoolExecutor(1)) for _ in range(threads)]
+        for worker in workers:
+            worker.submit(fetch).result(30)
+        monkeypatch.setattr("flask_jobs.worker.fetcher._CpuUsage.is_saturated", lambda usage: is_saturated)
+        for name in ("_MAX_GATHER_SECONDS", "_SHORT_SECONDS"):
+            monkeypatch.setattr(f"flask_jobs.worker.fetcher.{name}", 600)
+
+        for number, worker in enumerate(workers[:-2], start=threads + 1):
+            fetching = worker.submit(fetch)
+            wait_until(lambda: len(tokens) == number if is_saturated else fetching.done())  # noqa: B023 - used at once
+
+    assert [room.limit for room in store.rooms[threads:]] == limits
 
 
 def test_single_worker_fetches_immediately(store: Gate, fetcher: Fetcher) -> None:
