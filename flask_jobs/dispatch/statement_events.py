@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import sqlite3
 import weakref
+from typing import Any
 
 import sqlalchemy as sa
 from flask import g, has_app_context
@@ -28,10 +29,9 @@ def context_id() -> int | None:
     return id(vars(g)) if has_app_context() else None
 
 
-def on_execute(
-    cursor: object, statement: str, parameters: object, context: ExecutionContext | None, *_: object
-) -> None:
+def on_execute(cursor: object, statement: str, *arguments: Any) -> None:
     """Classify a statement that is about to run."""
+    context: ExecutionContext | None = arguments[-1]  # a statement may have no parameters before it
     if context is None:
         return
     connection = context.root_connection
