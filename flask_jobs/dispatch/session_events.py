@@ -19,6 +19,7 @@ from sqlalchemy import event
 from sqlalchemy.orm import Session, SessionTransaction, scoped_session, sessionmaker
 
 from ..errors import StoreRefused
+from ..serializer.autocommit import execute_in_autocommit
 from . import statements
 from .commit_queue import QUEUE, CommitQueue, QueuedItem, count_changes, is_in_transaction
 from .statement_events import begin_on_sqlite, context_id, on_error, on_execute, queues_on
@@ -69,6 +70,8 @@ def watch_engine(engine: sa.Engine) -> None:
             return
         for name in ("do_execute", "do_executemany", "do_execute_no_params"):
             event.listen(engine, name, on_execute)
+        if engine.dialect.name == "postgresql":
+            event.listen(engine, "do_execute", execute_in_autocommit)
         event.listen(engine, "handle_error", on_error, insert=True)
         setattr(engine.dialect, _WATCHED, True)
 
@@ -99,6 +102,12 @@ def track(session: Session) -> None:
         watch_expunge(session)
         _intercept(session, "merge", _before_merge)
         _intercept(session, "bulk_save_objects", _before_bulk_save)
+
+
+def track_idle(session: Session) -> None:
+    """Report a session that holds rows but has not begun a transaction to the running job, if there is one."""
+    session.info.setdefault(QUEUE, CommitQueue())
+    track(session)
 
 
 def _intercept(session: Session, method: str, before: Callable[..., tuple[Any, ...]]) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import contextmanager, suppress
 from functools import lru_cache
 from typing import Any
 
@@ -14,7 +14,7 @@ from sqlalchemy.orm.attributes import set_committed_value
 
 from ..errors import ModelNotFound, NotRegistered, UnrebuildableJob, UnserializableJob
 from ..registry.registry import Model, Registry, kebab
-from .autocommit import autocommitting
+from .autocommit import AUTOCOMMIT
 from .codec import Reference
 from .keys import from_stored, to_stored
 
@@ -159,9 +159,7 @@ class ModelReferences:
             for name in sorted({reference.model for reference in references}):
                 model = self._registry.model_named(name)
                 keys = {reference: self._key_of(reference) for reference in references if reference.model == name}
-                mapper, skips_transaction = _mapper_of(model), self._autocommit and is_ours
-                with autocommitting(session, mapper, _select_many(mapper)) if skips_transaction else nullcontext():
-                    rows |= _load_model(session, model, keys, is_open=is_open)
+                rows |= _load_model(session, model, keys, is_open=is_open, autocommit=self._autocommit and is_ours)
                 missing |= {reference: model for reference in keys if reference not in rows}
         if is_ours:
             end_transaction(session)
@@ -246,22 +244,22 @@ def _expire_unchanged(session: Session, rows: Iterable[Any]) -> None:
 
 
 def _load_model(
-    session: Session, model: Model, keys: Mapping[Reference, _Key], *, is_open: bool
+    session: Session, model: Model, keys: Mapping[Reference, _Key], *, is_open: bool, autocommit: bool
 ) -> dict[Reference, object]:
     mapper = _mapper_of(model)
     locks = is_open and _has_snapshot(session.connection(bind_arguments={"mapper": mapper}))
     found: dict[_Key, object] = {}
     if len(keys) > 1:
         values = [key if len(key) > 1 else key[0] for key in keys.values()]
-        size = VALUES // len(mapper.primary_key)
+        size, select = VALUES // len(mapper.primary_key), _select_many(mapper, autocommit=autocommit)
         with suppress(NotImplementedError):  # SQLAlchemy cannot put a type with a `bind_expression` in a tuple
             for start in range(0, len(values), size):
-                rows = _query(session, model, _select_many(mapper), {_KEY: values[start : start + size]}, locks=locks)
+                rows = _query(session, model, select, {_KEY: values[start : start + size]}, locks=locks)
                 found |= {sa.inspect(row).identity: row for row in rows}
     # Look up missing keys individually, because the database may have returned them padded or in another time zone.
     for key in keys.values():
         if key not in found:
-            select = _select_one(mapper, nulls=tuple(part is None for part in key))
+            select = _select_one(mapper, nulls=tuple(part is None for part in key), autocommit=autocommit)
             parameters = {f"{_KEY}_{index}": part for index, part in enumerate(key) if part is not None}
             if rows := _query(session, model, select, parameters, locks=locks):
                 found[key] = rows[0]
@@ -277,24 +275,28 @@ def _has_snapshot(connection: sa.Connection) -> bool:
 
 
 @lru_cache(maxsize=256)
-def _select_many(mapper: Mapper[Any]) -> sa.Select[Any]:
+def _select_many(mapper: Mapper[Any], *, autocommit: bool) -> sa.Select[Any]:
     """Select the rows whose key is in the parameter `_KEY`.
 
     Cached, because building a statement and its cache key takes longer than executing it.
     """
     keys = mapper.primary_key
     key = keys[0] if len(keys) == 1 else sa.tuple_(*keys)
-    return sa.select(mapper.class_).where(key.in_(sa.bindparam(_KEY, type_=key.type, expanding=True)))
+    return _select(mapper, autocommit).where(key.in_(sa.bindparam(_KEY, type_=key.type, expanding=True)))
 
 
 @lru_cache(maxsize=256)
-def _select_one(mapper: Mapper[Any], *, nulls: tuple[bool, ...]) -> sa.Select[Any]:
+def _select_one(mapper: Mapper[Any], *, nulls: tuple[bool, ...], autocommit: bool) -> sa.Select[Any]:
     """Select a row as `session.get()` does, with one parameter for each key column that is not NULL."""
     conditions = [
         column.is_(None) if nulls[index] else column == sa.bindparam(f"{_KEY}_{index}", type_=column.type)
         for index, column in enumerate(mapper.primary_key)
     ]
-    return sa.select(mapper.class_).where(*conditions)
+    return _select(mapper, autocommit).where(*conditions)
+
+
+def _select(mapper: Mapper[Any], autocommit: bool) -> sa.Select[Any]:
+    return sa.select(mapper.class_).execution_options(**{AUTOCOMMIT: True} if autocommit else {})
 
 
 def _query(

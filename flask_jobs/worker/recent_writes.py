@@ -11,7 +11,7 @@ from typing import Any
 import sqlalchemy as sa
 from sqlalchemy import event
 from sqlalchemy.engine.default import DefaultExecutionContext
-from sqlalchemy.orm import Mapper
+from sqlalchemy.orm import InstanceState, Mapper
 from sqlalchemy.pool import ConnectionPoolEntry, Pool
 
 from .. import clock
@@ -51,13 +51,13 @@ class RecentWrites:
 
     def are_current(self, rows: Iterable[object], *, since: float) -> bool:
         """Whether rows that were read at this monotonic time are recent enough, and have not been written since."""
-        keys = (_ANY_ROW, *(sa.inspect(row, raiseerr=True).identity for row in rows))
+        keys = (_ANY_ROW, *map(_key_of, rows))
         is_written = any(self._written_at.get(key, -math.inf) >= since for key in keys)
         return not is_written and clock.monotonic() - since <= MAX_AGE
 
     def _before_update(self, mapper: Mapper[Any], connection: sa.Connection, row: object) -> None:
         connection.info[_IS_UPDATING] = True
-        self._add(connection, sa.inspect(row, raiseerr=True).identity)
+        self._add(connection, _key_of(row))
 
     def _after_update(self, mapper: Mapper[Any], connection: sa.Connection, row: object) -> None:
         connection.info[_IS_UPDATING] = False
@@ -88,6 +88,12 @@ class RecentWrites:
 
 # Above this many keys, they are replaced with a single write to all rows.
 _MAX_KEYS = 1_000
+
+
+def _key_of(row: object) -> str:
+    """Return the row's primary key in a form that also matches an instance built with `id="17"` instead of 17."""
+    state: InstanceState[Any] = sa.inspect(row, raiseerr=True)
+    return " ".join(map(str, state.identity or ())).casefold()
 
 
 def _is_plain_flush(context: DefaultExecutionContext) -> bool:

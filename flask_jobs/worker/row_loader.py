@@ -13,14 +13,16 @@ from functools import partial
 from typing import Any
 
 import sqlalchemy as sa
-from sqlalchemy.orm import InstanceState, Session
+from sqlalchemy.orm import InstanceState, Session, class_mapper
 
 from .. import clock
 from ..app_state import AppState
+from ..dispatch.session_events import track_idle
 from ..driver.envelope import Envelope, Reservation
 from ..errors import JobsError
 from ..job import Job
 from ..registry.options import record_options
+from ..serializer.autocommit import has_listeners
 from ..serializer.codec import InvalidValue, Reference
 from ..serializer.decoding import references_in
 from ..serializer.references import ModelReferences, end_transaction
@@ -105,11 +107,20 @@ class RowLoader:
             rows = rows or self._attach(job, session)
         return rows or self._references.load(references)
 
+    def _has_load_listeners(self, references: Collection[Reference], session: Session) -> bool:
+        """Whether loading the rows runs the app's code, which must do so once, in the context of the row's job."""
+        names = {reference.model for reference in references}
+        mappers = (class_mapper(self._state.registry.model_named(name).cls) for name in names)
+        managers = (each.class_manager for mapper in mappers for each in mapper.self_and_descendants)
+        return has_listeners(session, "loaded_as_persistent") or any(has_listeners(each, "load") for each in managers)
+
     def _load_together(self, job: _PendingJob, others: Sequence[_PendingJob], session: Session) -> Rows | None:
         """Load the rows of all jobs, hand over those of the other jobs, and return this job's rows if they exist."""
-        began = clock.monotonic()
+        began, references = clock.monotonic(), job.references.union(*(other.references for other in others))
         try:
-            rows = self._references.load_existing(job.references.union(*(other.references for other in others)))
+            if self._has_load_listeners(references, session):
+                return None
+            rows = self._references.load_existing(references)
         except Exception:  # another job's key may be the cause, and the app's listeners may raise anything
             session.rollback()
             return None
@@ -131,8 +142,15 @@ class RowLoader:
         """Add the job's prefetched rows to the session and return them, unless they may be outdated."""
         if job.rows is None or not self.writes.are_current(job.rows.values(), since=job.loaded_at):
             return None
-        session.add_all(job.rows.values())
-        end_transaction(session)  # it has no connection, so this sends nothing
+        # `add` begins a transaction, and ending that costs a twentieth of a short job. `_after_attach` is private.
+        if has_listeners(session, "before_attach") or not hasattr(session, "_after_attach"):
+            session.add_all(job.rows.values())
+            end_transaction(session)
+            return job.rows
+        track_idle(session)
+        for state in {sa.inspect(row, raiseerr=True) for row in job.rows.values()}:
+            session.identity_map.add(state)
+            session._after_attach(state, state.object)
         return job.rows
 
 

@@ -8,7 +8,15 @@ import pytest
 import sqlalchemy as sa
 from flask import g
 from sqlalchemy.dialects import sqlite
-from sqlalchemy.orm import DeclarativeBase, Mapped, Session, column_property, mapped_column, relationship
+from sqlalchemy.orm import (
+    DeclarativeBase,
+    Mapped,
+    Session,
+    column_property,
+    make_transient_to_detached,
+    mapped_column,
+    relationship,
+)
 
 from flask_jobs import ModelNotFound, WithoutOverlapping
 from flask_jobs.cli.pools import build_settings, plan_pools, select_pools
@@ -167,13 +175,23 @@ def upsert(session):
     session.execute(statement, [{"id": 2, "state": "changed"}])
 
 
+def through_a_detached_copy(session):
+    make_transient_to_detached(copy := Order(id="2"))
+    session.add(copy)
+    copy.state = "changed"
+
+
 WRITES = {
+    "key of another type": through_a_detached_copy,
     "flush": lambda session: setattr(session.get(Order, 2), "state", "changed"),
     "merge": lambda session: session.merge(Order(id=2, state="changed")),
     "update": lambda session: session.execute(sa.update(Order).where(Order.id == 2).values(state="changed")),
     "bulk update": lambda session: session.execute(sa.update(Order), [{"id": 2, "state": "changed"}]),
     "legacy bulk update": lambda session: session.bulk_update_mappings(Order, [{"id": 2, "state": "changed"}]),
     "text": lambda session: session.execute(sa.text("UPDATE orders SET state = 'changed'")),
+    "driver sql without parameters": lambda session: session.connection().exec_driver_sql(
+        "UPDATE orders SET state = 'changed' WHERE state LIKE '%'", execution_options={"no_parameters": True}
+    ),
     "driver sql": lambda session: session.connection().exec_driver_sql("UPDATE orders SET state = 'changed'"),
     "replace": lambda session: session.execute(
         sa.insert(Order).prefix_with("OR REPLACE"), [{"id": 2, "state": "changed"}]
@@ -288,6 +306,42 @@ def test_jobs_with_different_carried_values_do_not_share_a_query(shop, worker, o
     assert loaded_for == [("a", [1, 3]), ("b", [2])]
 
 
+@pytest.mark.parametrize("event", ["load", "loaded_as_persistent"])
+def test_a_load_listener_runs_once_in_the_session_of_each_job(shop, worker, orders, event):
+    def count(*arguments):
+        shop.session.info["loads"] = shop.session.info.get("loads", 0) + 1
+
+    report = shop.jobs.task("report")(lambda order: note(shop.session.info.get("loads")))
+    shop.jobs.dispatch_many(map(report, orders))
+    target = Order if event == "load" else shop.session
+    sa.event.listen(target, event, count)
+
+    worker.run_all()
+
+    sa.event.remove(target, event, count)
+    assert shop.noted == [1, 1, 1]
+
+
+@pytest.mark.parametrize("uses_add", [False, True])
+def test_a_prefetched_row_is_attached_and_its_lost_changes_are_reported(shop, worker, orders, caplog, uses_add):
+    @shop.jobs.task("careless")
+    def careless(order):
+        note((order in shop.session, sa.inspect(order).session.in_transaction()))
+        shop.session.close()
+        order.state = "paid"
+
+    shop.jobs.dispatch_many(map(careless, orders))
+    if uses_add:
+        sa.event.listen(shop.session, "before_attach", lambda session, row: None)
+    loads = count_loads(shop.engine)
+
+    worker.run_all()
+
+    assert len(loads) == 1
+    assert shop.noted == [[True, False]] * 3
+    assert caplog.text.count("the changed rows were detached") == 3
+
+
 class Base(DeclarativeBase):
     pass
 
@@ -388,14 +442,51 @@ def test_a_job_can_still_roll_back_after_its_rows_were_loaded_without_a_transact
     assert shop.noted == ["new"]
 
 
-@pytest.mark.parametrize("event", ["after_begin", "do_orm_execute", "begin", "before_cursor_execute", "checkout"])
-def test_a_setting_that_a_listener_makes_for_the_transaction_applies_to_the_query(on_postgresql, event):
+def test_the_statements_of_a_load_listener_run_in_a_transaction(on_postgresql):
     shop, _, worker = on_postgresql
+    shop.jobs.dispatch(Ship(shop.add_order()))
+    shop.session.close()
+
+    def read_setting(row, context):
+        context.session.execute(sa.text("SET LOCAL app.tenant = 'acme'"))
+        note(context.session.scalar(sa.text("SELECT current_setting('app.tenant', true)")))
+
+    sa.event.listen(Order, "load", read_setting)
+
+    worker.run_all()
+
+    sa.event.remove(Order, "load", read_setting)
+    assert shop.noted == ["acme", "ship new"]
+
+
+def dispatch_orders_whose_state_is_the_tenant(shop):
     shop.jobs.dispatch_many([Ship(shop.add_order()), Ship(shop.add_order())])
     # The view hides the table on the pool's only connection.
     view = "CREATE TEMP VIEW orders AS SELECT id, current_setting('app.tenant', true) AS state FROM orders"
     shop.session.execute(sa.text(view))
     shop.session.commit()
+
+
+def test_a_setting_that_a_session_subclass_makes_for_the_transaction_applies_to_the_query(on_postgresql):
+    shop, _, worker = on_postgresql
+    dispatch_orders_whose_state_is_the_tenant(shop)
+
+    def scalars(session, *arguments):
+        session.execute(sa.text("SET LOCAL app.tenant = 'acme'"))
+        return Session.scalars(session, *arguments)
+
+    with mock.patch.object(type(shop.session()), "scalars", scalars):
+        worker.run_all()
+
+    assert shop.noted == ["ship acme"] * 2
+
+
+@pytest.mark.parametrize(
+    "event", ["after_begin", "do_orm_execute", "begin", "before_cursor_execute", "do_execute", "checkout"]
+)
+def test_a_setting_that_a_listener_makes_for_the_transaction_applies_to_the_query(on_postgresql, event):
+    shop, _, worker = on_postgresql
+    dispatch_orders_whose_state_is_the_tenant(shop)
 
     def set_tenant(raw):
         raw.cursor().execute("SET LOCAL app.tenant = 'acme'")
@@ -405,6 +496,7 @@ def test_a_setting_that_a_listener_makes_for_the_transaction_applies_to_the_quer
         "do_orm_execute": (shop.session, lambda state: set_tenant(state.session.connection().connection)),
         "begin": (shop.engine, lambda connection: set_tenant(connection.connection)),
         "before_cursor_execute": (shop.engine, lambda connection, *rest: set_tenant(connection.connection)),
+        "do_execute": (shop.engine, lambda cursor, *rest: set_tenant(cursor.connection)),
         "checkout": (shop.engine, lambda raw, entry, proxy: set_tenant(raw)),
     }[event]
     sa.event.listen(target, event, listener)

@@ -38,6 +38,7 @@ def test_sqlalchemy_has_the_internals_that_are_used():
     assert callable(engine.pool.dispatch.connect)
     assert list(engine.dialect.dispatch.do_connect) == []
     assert Session()._flushing is False
+    assert callable(Session()._after_attach)
     assert Session()._autobegin_t()._connections == {}
     assert engine.dialect._on_connect_isolation_level is None
     assert sa.select(1)._for_update_arg is None

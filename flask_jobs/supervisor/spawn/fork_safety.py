@@ -56,7 +56,9 @@ class LoadObserver(ExitStack):
             len(os.listdir("/proc/self/task")) == 1
             and _list_files() == self._files
             and b" rw-s " not in Path("/proc/self/maps").read_bytes()
-            and not any(signal.getitimer(signal.ITIMER_REAL))
+            and not any(
+                signal.getitimer(each)[0] for each in (signal.ITIMER_REAL, signal.ITIMER_PROF, signal.ITIMER_VIRTUAL)
+            )
             and random.getstate() == self._random_state
             and all(caller.startswith(_FORK_SAFE) for caller in self._callers)
         )

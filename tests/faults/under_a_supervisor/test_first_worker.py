@@ -33,6 +33,7 @@ HABITS = {
     "shared memory": "import mmap; memory = mmap.mmap(-1, 10)",
     "subprocess": "os.posix_spawnp('true', ['true'], {})",
     "timer": "signal.alarm(600)",
+    "profiler": "signal.setitimer(signal.ITIMER_PROF, 600)",
     "pid": "PID = os.getpid()",
     "seed": "random.seed(1)",
     "temporary directory": "import tempfile; scratch = tempfile.TemporaryDirectory()",
