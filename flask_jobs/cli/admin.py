@@ -21,7 +21,7 @@ from . import parameters
 from .fields import read_fields
 from .group import jobs_cli
 from .output import ERROR, OK, exit_with, format_job_count, json_option, print_error, progress, say, show_json
-from .target import CommandTarget, connection_option
+from .target import CommandTarget, connection_option, with_target
 
 # The interval between progress messages while existing failed jobs are being grouped by cause.
 _GROUP_SECONDS = 5.0
@@ -128,23 +128,18 @@ def _request_restarts(names: Sequence[str]) -> dict[str, bool]:
 
 @jobs_cli.command("init-db")
 @click.option("--sql", is_flag=True, help="Print the SQL statements instead of running them.")
-@connection_option
-@json_option
-def init_db(*, sql: bool, connection: str | None, as_json: bool) -> None:
+@with_target
+def init_db(*, sql: bool, target: CommandTarget, as_json: bool) -> None:
     """Create a connection's missing tables and upgrade its existing ones."""
-    target = CommandTarget.of(connection)
     driver = target.driver if isinstance(target.driver, KeepsTables) else None
     if sql:
         statements = "" if driver is None else driver.create_sql()
         show_json({"connection": target.name, "sql": statements}) if as_json else click.echo(statements.rstrip())
         return
+    message = f"Connection {target.name} (driver {target.settings.driver}) needs no tables."
     if driver is not None:
         driver.create_tables()
         while grouped := group_new_failures(driver, seconds=_GROUP_SECONDS):
             progress(f"{format_job_count(grouped, 'failed')} grouped by their cause")
-    if as_json:
-        show_json({"connection": target.name, "driver": target.settings.driver, "ready": True})
-    elif driver is None:
-        say(f"Connection {target.name} (driver {target.settings.driver}) needs no tables.")
-    else:
-        say(f"The tables of connection {target.name} are ready.")
+        message = f"The tables of connection {target.name} are ready."
+    target.report({"driver": target.settings.driver, "ready": True}, message, as_json=as_json)

@@ -34,7 +34,6 @@ from .fields import read_fields
 from .group import jobs_cli
 from .output import (
     Interruption,
-    RemovalReport,
     confirm_deletion,
     exit_with,
     force_option,
@@ -49,7 +48,7 @@ from .output import (
     show_table,
     why_option,
 )
-from .target import CommandTarget, connection_option
+from .target import CommandTarget, connection_option, with_target
 
 IdPair = tuple[str, str]
 """The id of a failed job, and the new id under which it was retried."""
@@ -203,26 +202,29 @@ def retry(
 @jobs_cli.command()
 @click.argument("ids", nargs=-1, required=True, metavar="ID...")
 @force_option
-@connection_option
-@json_option
-def forget(*, ids: Sequence[str], force: bool, connection: str | None, as_json: bool) -> None:
+@with_target
+def forget(*, ids: Sequence[str], force: bool, target: CommandTarget, as_json: bool) -> None:
     """Delete failed jobs by their ids."""
-    target = CommandTarget.of(connection)
     store = target.require(StoresFailedJobs)
-    report = RemovalReport()
     known: list[str] = []
+    unknown: list[str] = []
     for raw_id in lookup.expand_ids(target, ids, lookup.failed_ids):
         job_id = normalized_id(raw_id)
         if job_id is not None and store.find_failed(job_id) is not None:
             known.append(job_id)
         else:
-            report.unknown.append(raw_id)
+            unknown.append(raw_id)
     if known and not confirm_deletion(
         f"{format_job_count(len(known), 'failed')} from connection {target.name!r}", force=force
     ):
         known = []
-    report.add(forget_jobs(target, known, by=target.operator))
-    report.show(target.name, "forgotten", "No failed job has the id", as_json=as_json)
+    result = forget_jobs(target, known, by=target.operator)
+    unknown += result.unknown
+    lines = [f"{job_id} forgotten" for job_id in result.done]
+    target.report({"forgotten": result.done, "unknown": unknown}, *lines, as_json=as_json)
+    for raw_id in unknown:
+        print_error(f"No failed job has the id {raw_id!r} on connection {target.name!r}.")
+    exit_with(output.ERROR if unknown else output.OK)
 
 
 @jobs_cli.command()
@@ -231,8 +233,7 @@ def forget(*, ids: Sequence[str], force: bool, connection: str | None, as_json: 
 @click.option("--queue", type=parameters.queue, help="Delete only jobs of this queue.")
 @click.option("--cause", type=parameters.cause, metavar="CAUSE", help="Delete only jobs with this cause.")
 @force_option
-@connection_option
-@json_option
+@with_target
 def flush(
     *,
     hours: float | None,
@@ -240,14 +241,13 @@ def flush(
     queue: str | None,
     cause: str | None,
     force: bool,
-    connection: str | None,
+    target: CommandTarget,
     as_json: bool,
 ) -> None:
     """Delete all failed jobs, or only the older ones.
 
     With --hours or --older-than, a failed job that stops its partition is kept.
     """
-    target = CommandTarget.of(connection)
     store = target.require(StoresFailedJobs)
     if hours is not None and older_than is not None:
         raise click.UsageError("--hours and --older-than are equivalent: pass only one of them.")
@@ -257,10 +257,8 @@ def flush(
     confirmed = confirm_deletion(f"{_selection(age, queue, cause)} from connection {target.name!r}", force=force)
     with Interruption() as interruption:
         count = flush_failed(target, selection, interruption) if confirmed else 0
-    if as_json:
-        show_json({"connection": target.name, "flushed": count, "interrupted": interruption.requested})
-    else:
-        say(f"{format_job_count(count, 'failed')} deleted.")
+    document = {"flushed": count, "interrupted": interruption.requested}
+    target.report(document, f"{format_job_count(count, 'failed')} deleted.", as_json=as_json)
     exit_with(output.INTERRUPTED if interruption.requested else output.OK)
 
 

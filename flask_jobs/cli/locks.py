@@ -91,10 +91,8 @@ def free(*, key: str, why: str, force: bool, connection: str | None, as_json: bo
     if not confirm(f"release the lock {key!r} of {_holders(found)}", force=force):
         found = []
     freed = free_locks(target, found, by=target.operator, why=why)
-    if as_json:
-        show_json({"connection": target.name, "key": key, "freed": [lock.hold.job_id for lock in freed]})
-    for lock in freed if not as_json else ():
-        say(f"{key} is free: {lock.hold.job_id} held it.")
+    lines = [f"{key} is free: {lock.hold.job_id} held it." for lock in freed]
+    target.report({"key": key, "freed": [lock.hold.job_id for lock in freed]}, *lines, as_json=as_json)
 
 
 def _target(connection: str | None) -> CommandTarget:

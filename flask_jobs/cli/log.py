@@ -11,18 +11,16 @@ from ..operations.formatting import relative
 from ..operations.notes.audit_log import Action, read_actions
 from . import parameters
 from .group import jobs_cli
-from .output import json_option, say, show_json, show_table
-from .target import CommandTarget, connection_option
+from .output import say, show_json, show_table
+from .target import CommandTarget, with_target
 
 
 @jobs_cli.command("log")
 @click.option("--limit", type=parameters.LIMIT, default=50, show_default=True, help="List at most this many actions.")
 @click.option("--before", metavar="KEY", help="List the actions before this one.")
-@connection_option
-@json_option
-def show_log(*, limit: int, before: str | None, connection: str | None, as_json: bool) -> None:
+@with_target
+def show_log(*, limit: int, before: str | None, target: CommandTarget, as_json: bool) -> None:
     """Show the audit log of command-line and dashboard actions, newest first."""
-    target = CommandTarget.of(connection)
     actions = read_actions(target.require(KeepsNotes, "keep an audit log"), before=before, limit=limit)
     if as_json:
         show_json({"connection": target.name, "actions": [documents.action(action) for action in actions]})

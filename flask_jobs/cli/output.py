@@ -11,7 +11,6 @@ import textwrap
 import threading
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
 from types import FrameType
 from typing import TYPE_CHECKING, Any, TextIO
 
@@ -25,7 +24,6 @@ from ..worker.stopping import StopReason
 if TYPE_CHECKING:
     from rich.console import Console
 
-    from ..operations.jobs.actions import ActionResult
 
 OK = 0
 """The command succeeded. A worker exits with this code if a signal stopped it or it ran out of work."""
@@ -201,38 +199,6 @@ def _console() -> Console:
     # Create a new console each time, because stdout may have been replaced.
     width = None if sys.stdout.isatty() or "COLUMNS" in os.environ else PIPE_WIDTH
     return Console(width=width, highlight=False, markup=False, emoji=False, soft_wrap=False)
-
-
-@dataclass(slots=True, eq=False, repr=False)
-class RemovalReport:
-    """Collects the results of a command that removes jobs by id, grouped into removed, unknown and running jobs."""
-
-    done: list[str] = field(default_factory=list)
-    unknown: list[str] = field(default_factory=list)
-    running: list[str] = field(default_factory=list)
-
-    def add(self, result: ActionResult) -> None:
-        """Add the result of an action."""
-        self.done += result.done
-        self.unknown += result.unknown
-        self.running += result.kept
-
-    def show(self, connection: str, verb: str, unknown: str, *, as_json: bool) -> None:
-        """Print the removed jobs, and an error for each id that was not removed. Exit if there were errors.
-
-        `verb` describes what happened to the removed jobs. `unknown` is the prefix of the error for an unknown id.
-        """
-        if as_json:
-            document = {"connection": connection, verb: self.done, "unknown": self.unknown}
-            show_json(document if verb == "forgotten" else {**document, "running": self.running})
-        else:
-            for job_id in self.done:
-                say(f"{job_id} {verb}")
-        for raw_id in self.unknown:
-            print_error(f"{unknown} {raw_id!r} on connection {connection!r}.")
-        for job_id in self.running:
-            print_error(f"{job_id} is running: it cannot be {verb} any more.")
-        exit_with(ERROR if self.unknown or self.running else OK)
 
 
 _STEP_PAUSE = 0.01

@@ -8,7 +8,7 @@ import click
 
 from ..dispatch.cancellation import find_latest
 from ..driver import Clearable, Inspectable
-from ..driver.stored import State, StoredJob
+from ..driver.stored import State
 from ..driver.validation import normalized_id
 from ..operations.jobs.actions import IN_PARTITION, cancel_jobs, pause_queue, promote_jobs, resume_queue
 from ..operations.jobs.bulk import cancel_selected
@@ -18,7 +18,6 @@ from . import lookup, output, parameters
 from .group import jobs_cli
 from .output import (
     Interruption,
-    RemovalReport,
     confirm_deletion,
     exit_with,
     force_option,
@@ -26,10 +25,9 @@ from .output import (
     json_option,
     print_error,
     say,
-    show_json,
     why_option,
 )
-from .target import CommandTarget, connection_option
+from .target import CommandTarget, connection_option, with_target
 
 
 @jobs_cli.command()
@@ -63,13 +61,10 @@ def clear(
             if not interruption.requested:
                 rest = cancel_selected(target, selection, should_continue=should_continue, by=target.operator)
                 cleared[selection.queue or ""] = rest.done
-    if as_json:
-        each = [{"queue": queue, "cleared": count} for queue, count in cleared.items()]
-        document = {"connection": target.name, "queue": ",".join(cleared), "cleared": sum(cleared.values())}
-        show_json({**document, "queues": each, "interrupted": interruption.requested})
-    else:
-        for queue, count in cleared.items():
-            say(f"{format_job_count(count)} deleted from queue {queue}.")
+    each = [{"queue": queue, "cleared": count} for queue, count in cleared.items()]
+    document = {"queue": ",".join(cleared), "cleared": sum(cleared.values()), "queues": each}
+    lines = [f"{format_job_count(count)} deleted from queue {queue}." for queue, count in cleared.items()]
+    target.report({**document, "interrupted": interruption.requested}, *lines, as_json=as_json)
     exit_with(output.INTERRUPTED if interruption.requested else output.OK)
 
 
@@ -77,73 +72,69 @@ def clear(
 @click.argument("queue", type=parameters.queue)
 @click.option("--for", "span", type=parameters.seconds, metavar="SECONDS", help="Resume after this many seconds.")
 @why_option
-@connection_option
-@json_option
-def pause(*, queue: str, span: float | None, why: str, connection: str | None, as_json: bool) -> None:
+@with_target
+def pause(*, queue: str, span: float | None, why: str, target: CommandTarget, as_json: bool) -> None:
     """Pause a queue: workers take no jobs from it until it is resumed."""
-    target = CommandTarget.of(connection)
     suggestion = target.misspelt(queue).get(queue)  # check first, because a paused queue counts as known
     pause_queue(target, queue, seconds=span, by=target.operator, why=why)
-    if as_json:
-        show_json({"connection": target.name, "queue": queue, "paused": True, "seconds": span})
-    else:
-        say(f"Queue {queue} is paused {'until it is resumed' if span is None else f'for {span:g} s'}.")
+    message = f"Queue {queue} is paused {'until it is resumed' if span is None else f'for {span:g} s'}."
+    target.report({"queue": queue, "paused": True, "seconds": span}, message, as_json=as_json)
     if suggestion is not None:
         say(f"{queue_typo_hint(queue, suggestion)} That queue is not affected.", err=True)
 
 
 @jobs_cli.command()
 @click.argument("queue", type=parameters.queue)
-@connection_option
-@json_option
-def resume(*, queue: str, connection: str | None, as_json: bool) -> None:
+@with_target
+def resume(*, queue: str, target: CommandTarget, as_json: bool) -> None:
     """Resume a paused queue."""
-    target = CommandTarget.of(connection)
     was_paused = resume_queue(target, queue, by=target.operator)
     if not was_paused:
         target.warn_of_misspelling(queue)
-    if as_json:
-        show_json({"connection": target.name, "queue": queue, "resumed": was_paused})
-        return
-    say(f"Queue {queue} is resumed." if was_paused else f"Queue {queue} was not paused.")
+    message = f"Queue {queue} is resumed." if was_paused else f"Queue {queue} was not paused."
+    target.report({"queue": queue, "resumed": was_paused}, message, as_json=as_json)
 
 
 @jobs_cli.command()
 @click.argument("ids", nargs=-1, required=True, metavar="ID...")
 @force_option
-@connection_option
-@json_option
-def cancel(*, ids: Sequence[str], force: bool, connection: str | None, as_json: bool) -> None:
+@with_target
+def cancel(*, ids: Sequence[str], force: bool, target: CommandTarget, as_json: bool) -> None:
     """Delete waiting jobs by their ids. Running jobs are not affected."""
-    target = CommandTarget.of(connection)
     driver = target.require(Inspectable)
-    report = RemovalReport()
-    whole_ids = lookup.expand_ids(target, ids, lookup.stored_ids)
-    waiting = [job.envelope.id for raw_id in whole_ids if (job := _waiting_job(driver, raw_id, report)) is not None]
+    waiting, running, unknown = list[str](), list[str](), list[str]()
+    for raw_id in lookup.expand_ids(target, ids, lookup.stored_ids):
+        job_id = normalized_id(raw_id)
+        if job_id is None or (job := find_latest(driver, job_id)) is None:
+            unknown.append(raw_id)
+        else:
+            (running if job.state is State.RESERVED else waiting).append(job.envelope.id)
     jobs = format_job_count(len(waiting), "waiting")
     if waiting and not confirm_deletion(f"{jobs} from connection {target.name!r}", force=force):
         waiting = []
-    report.add(cancel_jobs(target, waiting, by=target.operator))
-    report.show(target.name, "cancelled", "No waiting job has the id", as_json=as_json)
+    result = cancel_jobs(target, waiting, by=target.operator)
+    unknown += result.unknown
+    running += result.kept
+    lines = [f"{job_id} cancelled" for job_id in result.done]
+    target.report({"cancelled": result.done, "unknown": unknown, "running": running}, *lines, as_json=as_json)
+    for raw_id in unknown:
+        print_error(f"No waiting job has the id {raw_id!r} on connection {target.name!r}.")
+    for job_id in running:
+        print_error(f"{job_id} is running: it cannot be cancelled any more.")
+    exit_with(output.ERROR if unknown or running else output.OK)
 
 
 @jobs_cli.command("run-now")
 @click.argument("ids", nargs=-1, required=True, metavar="ID...")
-@connection_option
-@json_option
-def run_now(*, ids: Sequence[str], connection: str | None, as_json: bool) -> None:
+@with_target
+def run_now(*, ids: Sequence[str], target: CommandTarget, as_json: bool) -> None:
     """Run delayed jobs now, including those waiting for a retry."""
-    target = CommandTarget.of(connection)
     whole_ids = lookup.expand_ids(target, ids, lookup.stored_ids)
     report = promote_jobs(target, whole_ids, by=target.operator)
     waiting = [job_id for job_id in report.kept if report.reasons[job_id] == IN_PARTITION]
     running = [job_id for job_id in report.kept if job_id not in waiting]
-    if as_json:
-        document = {"connection": target.name, "due": report.done, "unknown": report.unknown}
-        show_json({**document, "running": running, "waiting": waiting})
-    else:
-        for job_id in report.done:
-            say(f"{job_id} is due now.")
+    document = {"due": report.done, "unknown": report.unknown, "running": running, "waiting": waiting}
+    target.report(document, *(f"{job_id} is due now." for job_id in report.done), as_json=as_json)
     for raw_id in report.unknown:
         print_error(f"No waiting job has the id {raw_id!r} on connection {target.name!r}.")
     for job_id in running:
@@ -151,19 +142,6 @@ def run_now(*, ids: Sequence[str], connection: str | None, as_json: bool) -> Non
     for job_id in waiting:
         print_error(f"{job_id} is waiting for other jobs in its partition or line: see `flask jobs explain {job_id}`.")
     exit_with(output.ERROR if report.unknown or report.kept else output.OK)
-
-
-def _waiting_job(driver: Inspectable, raw_id: str, report: RemovalReport) -> StoredJob | None:
-    """Return the waiting job with this id. For an unknown or running job, update the report and return None."""
-    job_id = normalized_id(raw_id)
-    job = None if job_id is None else find_latest(driver, job_id)
-    if job is None:
-        report.unknown.append(raw_id)
-    elif job.state is State.RESERVED:
-        report.running.append(job.envelope.id)
-    else:
-        return job
-    return None
 
 
 def _named(queues: Sequence[str]) -> str:

@@ -74,8 +74,6 @@ def _run_now(target: CommandTarget, selection: Selection, *, as_json: bool) -> N
     with Interruption() as interruption:
         should_continue = interruption.with_progress("queued to run now")
         done = promote_selected(target, selection, should_continue=should_continue, by=target.operator).done
-    if as_json:
-        show_json({"connection": target.name, "promoted": done, "interrupted": interruption.requested})
-    else:
-        say(f"{format_job_count(done)} queued to run now.")
+    document = {"promoted": done, "interrupted": interruption.requested}
+    target.report(document, f"{format_job_count(done)} queued to run now.", as_json=as_json)
     exit_with(output.INTERRUPTED if interruption.requested else output.OK)

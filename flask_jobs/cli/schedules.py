@@ -19,23 +19,21 @@ from ..operations.schedules import (
 )
 from ..scheduling.state import KEPT_TICKS, Tick
 from .group import jobs_cli, without_command
-from .output import json_option, say, show_json, show_lines, why_option
-from .target import CommandTarget, connection_option
+from .output import say, show_json, show_lines, why_option
+from .target import CommandTarget, with_target
 
 # The number of past ticks in the text output.
 _LAST = 3
 
 
 @jobs_cli.group(invoke_without_command=True)
-@connection_option
-@json_option
 @without_command
-def schedules(*, connection: str | None, as_json: bool) -> None:
+@with_target
+def schedules(*, target: CommandTarget, as_json: bool) -> None:
     """List schedules with their upcoming runs and recent results.
 
     Use the subcommands to run, pause or resume a schedule.
     """
-    target = CommandTarget.of(connection)
     found = read_schedules(target)
     outcomes = read_outcomes(target.driver, found, last=_LAST)
     findings = [
@@ -56,48 +54,40 @@ def schedules(*, connection: str | None, as_json: bool) -> None:
 
 @schedules.command()
 @click.argument("name")
-@connection_option
-@json_option
-def run(*, name: str, connection: str | None, as_json: bool) -> None:
+@with_target
+def run(*, name: str, target: CommandTarget, as_json: bool) -> None:
     """Dispatch a schedule's job now, without changing its next run."""
-    target = CommandTarget.of(connection)
     pushed = run_schedule(target, name, by=target.operator)
-    if as_json:
-        show_json({"connection": target.name, "schedule": name, "id": pushed.id, "holder": pushed.holder})
-    elif pushed.holder is None:
-        say(f"{pushed.id} pushed: the job of {name}.")
-    else:
-        say(f"Nothing was pushed: the job {pushed.holder} holds the unique key.")
+    message = f"{pushed.id} pushed: the job of {name}."
+    if pushed.holder is not None:
+        message = f"Nothing was pushed: the job {pushed.holder} holds the unique key."
+    target.report({"schedule": name, "id": pushed.id, "holder": pushed.holder}, message, as_json=as_json)
 
 
 @schedules.command()
 @click.argument("name")
 @why_option
-@connection_option
-@json_option
-def pause(*, name: str, why: str, connection: str | None, as_json: bool) -> None:
+@with_target
+def pause(*, name: str, why: str, target: CommandTarget, as_json: bool) -> None:
     """Pause a schedule. Runs that fall due while it is paused are skipped."""
-    _pause(name, connection, as_json=as_json, paused=True, why=why)
+    _pause(name, target, as_json=as_json, paused=True, why=why)
 
 
 @schedules.command()
 @click.argument("name")
-@connection_option
-@json_option
-def resume(*, name: str, connection: str | None, as_json: bool) -> None:
+@with_target
+def resume(*, name: str, target: CommandTarget, as_json: bool) -> None:
     """Resume a paused schedule from its next run."""
-    _pause(name, connection, as_json=as_json, paused=False)
+    _pause(name, target, as_json=as_json, paused=False)
 
 
-def _pause(name: str, connection: str | None, *, as_json: bool, paused: bool, why: str = "") -> None:
-    target = CommandTarget.of(connection)
+def _pause(name: str, target: CommandTarget, *, as_json: bool, paused: bool, why: str = "") -> None:
     has_changed = pause_schedule(target, name, paused=paused, by=target.operator, why=why)
-    if as_json:
-        show_json({"connection": target.name, "schedule": name, "paused": paused, "changed": has_changed})
-    elif has_changed:
-        say(f"The schedule {name} is {'paused until it is resumed' if paused else 'resumed'}.")
+    if has_changed:
+        message = f"The schedule {name} is {'paused until it is resumed' if paused else 'resumed'}."
     else:
-        say(f"The schedule {name} {'is paused already' if paused else 'was not paused'}.")
+        message = f"The schedule {name} {'is paused already' if paused else 'was not paused'}."
+    target.report({"schedule": name, "paused": paused, "changed": has_changed}, message, as_json=as_json)
 
 
 def explain_schedule(target: CommandTarget, name: str, *, as_json: bool) -> bool:

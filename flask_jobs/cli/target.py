@@ -5,12 +5,15 @@ from __future__ import annotations
 import getpass
 import os
 import socket
+from collections.abc import Callable, Mapping
+from functools import wraps
+from typing import Any
 
 import click
 
 from ..app_state import BoundConnection, current_state
 from ..errors import CapabilityMissing, InvalidArgument
-from .output import say
+from .output import json_option, say, show_json
 
 connection_option = click.option("--connection", metavar="NAME", help="Use this connection instead of JOBS_DEFAULT.")
 
@@ -37,6 +40,14 @@ class CommandTarget(BoundConnection):
             user = str(os.getuid()) if hasattr(os, "getuid") else "unknown"
         return f"{user}@{socket.gethostname()}"
 
+    def report(self, document: Mapping[str, Any], *lines: str, as_json: bool) -> None:
+        """Print a command's result: with `as_json` the document and the connection's name, and otherwise the lines."""
+        if as_json:
+            show_json({"connection": self.name, **document})
+        else:
+            for line in lines:
+                say(line)
+
     def warn_of_misspelling(self, *queues: str | None) -> None:
         """Print a suggested correction on stderr for each queue name that is probably misspelt."""
         from ..operations.jobs.search import queue_typo_hint  # deferred, so that worker processes start faster
@@ -52,3 +63,15 @@ class CommandTarget(BoundConnection):
 
     def _unsupported(self, message: str) -> CapabilityMissing:
         return CapabilityMissing(f"{message} Choose another connection with --connection.")
+
+
+def with_target(command: Callable[..., None]) -> Callable[..., None]:
+    """Add `--connection` and `--json` to a command, which receives them as `target` and `as_json`."""
+
+    @connection_option
+    @json_option
+    @wraps(command)
+    def run(*, connection: str | None, **options: Any) -> None:
+        command(target=CommandTarget.of(connection), **options)
+
+    return run

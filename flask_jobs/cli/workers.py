@@ -22,8 +22,8 @@ from ..operations.notes.control_commands import (
 from ..operations.notes.heartbeats import SupervisorReport, WorkerReport, read_heartbeats
 from . import lookup, output
 from .group import jobs_cli, without_command
-from .output import exit_with, json_option, print_error, say, show_json, show_table, why_option
-from .target import CommandTarget, connection_option
+from .output import exit_with, print_error, say, show_json, show_table, why_option
+from .target import CommandTarget, with_target
 
 # The timeout and poll interval of `stop`, in seconds. A supervisor polls for commands every two seconds, and then
 # allows a job two more seconds to exit.
@@ -37,15 +37,13 @@ _COMMAND_EFFECTS = {
 
 
 @jobs_cli.group(invoke_without_command=True)
-@connection_option
-@json_option
 @without_command
-def workers(*, connection: str | None, as_json: bool) -> None:
+@with_target
+def workers(*, target: CommandTarget, as_json: bool) -> None:
     """Show workers on all hosts and their current jobs.
 
     Use the subcommands to pause, resume or shut them down. ID is a host, a pool, the --name of a worker, or a pid.
     """
-    target = CommandTarget.of(connection)
     supervisors = read_heartbeats(target.require(KeepsNotes, "list workers"))
     if as_json:
         show_json({"connection": target.name, "supervisors": [asdict(report) for report in supervisors]})
@@ -90,60 +88,51 @@ def _runs(report: SupervisorReport, worker: WorkerReport) -> str:
 @workers.command()
 @click.argument("id_", metavar="ID")
 @why_option
-@connection_option
-@json_option
-def pause(*, id_: str, why: str, connection: str | None, as_json: bool) -> None:
+@with_target
+def pause(*, id_: str, why: str, target: CommandTarget, as_json: bool) -> None:
     """Pause workers so that they fetch no new jobs. Running jobs continue."""
-    _send_command(id_, ControlCommand.PAUSE, connection, why=why, as_json=as_json)
+    _send_command(id_, ControlCommand.PAUSE, target, why=why, as_json=as_json)
 
 
 @workers.command()
 @click.argument("id_", metavar="ID")
-@connection_option
-@json_option
-def resume(*, id_: str, connection: str | None, as_json: bool) -> None:
+@with_target
+def resume(*, id_: str, target: CommandTarget, as_json: bool) -> None:
     """Resume paused workers."""
-    _send_command(id_, ControlCommand.RESUME, connection, as_json=as_json)
+    _send_command(id_, ControlCommand.RESUME, target, as_json=as_json)
 
 
 @workers.command()
 @click.argument("id_", metavar="ID")
 @why_option
-@connection_option
-@json_option
-def leave(*, id_: str, why: str, connection: str | None, as_json: bool) -> None:
+@with_target
+def leave(*, id_: str, why: str, target: CommandTarget, as_json: bool) -> None:
     """Shut down workers after their current job.
 
     For a host or a supervisor the whole `flask jobs work` command exits. A single worker process, or each process of a
     pool, is replaced by a new one.
     """
-    _send_command(id_, ControlCommand.LEAVE, connection, why=why, as_json=as_json)
+    _send_command(id_, ControlCommand.LEAVE, target, why=why, as_json=as_json)
 
 
-def _send_command(id_: str, command: ControlCommand, connection: str | None, *, as_json: bool, why: str = "") -> None:
-    target = CommandTarget.of(connection)
+def _send_command(id_: str, command: ControlCommand, target: CommandTarget, *, as_json: bool, why: str = "") -> None:
     driver = target.require(KeepsNotes, "control workers remotely")
     chosen = choose_workers(driver, id_)
     send_command(driver, chosen, command, by=target.operator, why=why)
-    if as_json:
-        each = [{"host": one.supervisor.host, "pid": (one.worker or one.supervisor).pid} for one in chosen]
-        show_json({"connection": target.name, "order": command.value, "workers": each})
-        return
-    for one in chosen:
-        say(f"{str(one)[0].upper()}{str(one)[1:]} {_COMMAND_EFFECTS[command]}.")
+    each = [{"host": one.supervisor.host, "pid": (one.worker or one.supervisor).pid} for one in chosen]
+    lines = [f"{str(one)[0].upper()}{str(one)[1:]} {_COMMAND_EFFECTS[command]}." for one in chosen]
+    target.report({"order": command.value, "workers": each}, *lines, as_json=as_json)
 
 
 @jobs_cli.command()
 @click.argument("ids", nargs=-1, required=True, metavar="ID...")
 @why_option
-@connection_option
-@json_option
-def stop(*, ids: Sequence[str], why: str, connection: str | None, as_json: bool) -> None:
+@with_target
+def stop(*, ids: Sequence[str], why: str, target: CommandTarget, as_json: bool) -> None:
     """Stop running jobs. Each is interrupted as if it had timed out, and fails permanently.
 
     The command waits until the jobs have ended, which takes a few seconds. A stopped job can be retried.
     """
-    target = CommandTarget.of(connection)
     driver = target.require(Inspectable)
     whole_ids = lookup.expand_ids(target, ids, lookup.stored_ids)
     requested = stop_jobs(target, whole_ids, by=target.operator, why=why)
@@ -155,10 +144,8 @@ def stop(*, ids: Sequence[str], why: str, connection: str | None, as_json: bool)
     by_outcome = {
         outcome.value: [job_id for job_id, found in outcomes.items() if found is outcome] for outcome in StopOutcome
     }
-    if as_json:
-        show_json({"connection": target.name, **by_outcome, "waiting": requested.kept, "unknown": requested.unknown})
-    for job_id in by_outcome["stopped"] if not as_json else ():
-        say(f"{job_id} stopped")
+    document = {**by_outcome, "waiting": requested.kept, "unknown": requested.unknown}
+    target.report(document, *(f"{job_id} stopped" for job_id in by_outcome["stopped"]), as_json=as_json)
     for job_id in by_outcome["ended"]:
         print_error(f"{job_id} ended on its own: nothing was stopped.")
     for job_id in by_outcome["running"]:

@@ -29,7 +29,6 @@ from .output import (
     force_option,
     format_job_count,
     iso,
-    json_option,
     print_error,
     say,
     show_facts,
@@ -38,21 +37,19 @@ from .output import (
     show_table,
     why_option,
 )
-from .target import CommandTarget, connection_option
+from .target import CommandTarget, with_target
 
 
 @jobs_cli.group(invoke_without_command=True)
 @click.option("--limit", type=parameters.LIMIT, default=50, show_default=True, help="List at most this many batches.")
 @click.option("--before", metavar="ID", help="List the batches that are older than this one.")
-@connection_option
-@json_option
 @without_command
-def batches(*, limit: int, before: str | None, connection: str | None, as_json: bool) -> None:
+@with_target
+def batches(*, limit: int, before: str | None, target: CommandTarget, as_json: bool) -> None:
     """List the batches, newest first.
 
     Use the subcommands to cancel a batch or retry its failed jobs.
     """
-    target = CommandTarget.of(connection)
     found = target.require(RunsBatches).batches(before=before, limit=limit)
     if as_json:
         show_json({"connection": target.name, "batches": [documents.batch(batch) for batch in found]})
@@ -71,36 +68,28 @@ def batches(*, limit: int, before: str | None, connection: str | None, as_json: 
 @click.argument("id_", type=parameters.job_id, metavar="ID")
 @why_option
 @force_option
-@connection_option
-@json_option
-def cancel_one(*, id_: str, why: str, force: bool, connection: str | None, as_json: bool) -> None:
+@with_target
+def cancel_one(*, id_: str, why: str, force: bool, target: CommandTarget, as_json: bool) -> None:
     """Cancel a batch: members that have not started are skipped."""
-    target = CommandTarget.of(connection)
     driver = target.require(RunsBatches)
     batch = driver.batch(id_)
     is_open = batch is not None and batch.finished_at is None and batch.cancelled_at is None
     if is_open and not confirm(f"cancel the batch {id_}", force=force):
-        if as_json:
-            show_json({"connection": target.name, "batch": id_, "cancelled": False})
-        return
-    is_cancelled = cancel_batch(target, id_, by=target.operator, why=why)
-    if as_json:
-        show_json({"connection": target.name, "batch": id_, "cancelled": is_cancelled})
-    elif is_cancelled:
-        say(f"The batch {id_} is cancelled.")
-    if not is_cancelled:
+        target.report({"batch": id_, "cancelled": False}, as_json=as_json)
+    elif cancel_batch(target, id_, by=target.operator, why=why):
+        target.report({"batch": id_, "cancelled": True}, f"The batch {id_} is cancelled.", as_json=as_json)
+    else:
+        target.report({"batch": id_, "cancelled": False}, as_json=as_json)
         print_error(f"The batch {id_} was not cancelled: it has finished, was already cancelled, or never existed.")
-    exit_with(output.OK if is_cancelled else output.ERROR)
+        exit_with(output.ERROR)
 
 
 @batches.command("retry")
 @click.argument("id_", type=parameters.job_id, metavar="ID")
 @why_option
-@connection_option
-@json_option
-def retry_one(*, id_: str, why: str, connection: str | None, as_json: bool) -> None:
+@with_target
+def retry_one(*, id_: str, why: str, target: CommandTarget, as_json: bool) -> None:
     """Retry the failed jobs of a batch."""
-    target = CommandTarget.of(connection)
     with Interruption() as interruption:
         run = RetryRun(target, target.require(StoresFailedJobs), interruption, why)
         retried = run.retry_selection(select_failed_of_batch(run.store, id_))
@@ -113,17 +102,15 @@ def retry_one(*, id_: str, why: str, connection: str | None, as_json: bool) -> N
 @click.option("--failed", "only_failed", is_flag=True, help="Delete only failed jobs.")
 @click.option("--batches", "only_batches", is_flag=True, help="Delete only finished batches.")
 @force_option
-@connection_option
-@json_option
+@with_target
 def prune(
-    *, hours: float, only_failed: bool, only_batches: bool, force: bool, connection: str | None, as_json: bool
+    *, hours: float, only_failed: bool, only_batches: bool, force: bool, target: CommandTarget, as_json: bool
 ) -> None:
     """Delete old failed jobs and old finished batches.
 
     A batch is kept as long as one of its callbacks has not run, or one of its failed jobs may still be retried.
     A failed job that stops its partition is kept.
     """
-    target = CommandTarget.of(connection)
     age = hours * 3600
     failed = None if only_batches and not only_failed else select_failed(target.require(StoresFailedJobs), age=age)
     driver = None if only_failed and not only_batches else target.require(RunsBatches)
@@ -134,11 +121,9 @@ def prune(
     with Interruption() as interruption:
         jobs = 0 if failed is None else flush_failed(target, failed, interruption)
         finished = 0 if driver is None else _prune_batches(driver, cutoff, interruption, by=target.operator)
-    if as_json:
-        pruned = {"failed": jobs, "batches": finished}
-        show_json({"connection": target.name, "pruned": pruned, "interrupted": interruption.requested})
-    else:
-        say(f"{format_job_count(jobs, 'failed')} and {finished:,} {'batch' if finished == 1 else 'batches'} deleted.")
+    document = {"pruned": {"failed": jobs, "batches": finished}, "interrupted": interruption.requested}
+    message = f"{format_job_count(jobs, 'failed')} and {finished:,} {'batch' if finished == 1 else 'batches'} deleted."
+    target.report(document, message, as_json=as_json)
     exit_with(output.INTERRUPTED if interruption.requested else output.OK)
 
 
