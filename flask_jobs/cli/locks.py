@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import click
 
 from .. import clock
@@ -13,7 +11,6 @@ from ..operations import documents
 from ..operations.formatting import duration, relative
 from ..operations.locks import (
     LockStatus,
-    TurnStatus,
     find_locks,
     free_locks,
     lock_connection,
@@ -28,7 +25,6 @@ from .output import (
     confirm,
     exit_with,
     force_option,
-    iso,
     json_option,
     print_error,
     say,
@@ -54,19 +50,19 @@ def locks(*, limit: int, connection: str | None, as_json: bool) -> None:
     waiting = read_turns(target, limit=limit)
     lines = read_lines(target, limit=limit)
     if as_json:
-        document = {"connection": target.name, "locks": [_lock(lock) for lock in held]}
-        show_json({**document, "waiting": [_turn(turn) for turn in waiting], "lines": [*map(documents.line, lines)]})
+        document = {"connection": target.name, "locks": [*map(documents.slot, held)]}
+        show_json({**document, "waiting": [*map(documents.slot, waiting)], "lines": [*map(documents.line, lines)]})
         return
     if not (held or waiting or lines):
         say("No locks are held, and no jobs are waiting for a rate limit.")
         return
     now = clock.now()
     rows = [
-        ("lock", lock.key, lock.hold.job_id, _name(lock.job), f"ends {relative(lock.hold.until, now)}") for lock in held
+        ("lock", lock.key, lock.slot.job_id, _name(lock.job), f"ends {relative(lock.slot.until, now)}") for lock in held
     ]
     rows += [_line_row(line, now) for line in lines]
     rows += [
-        ("limit", turn.key, turn.turn.job_id, _name(turn.job), f"its turn ends {relative(turn.turn.until, now)}")
+        ("limit", turn.key, turn.slot.job_id, _name(turn.job), f"its turn ends {relative(turn.slot.until, now)}")
         for turn in waiting
     ]
     show_table(("Kind", "Key", "ID", "Job", "State"), rows)
@@ -91,8 +87,8 @@ def free(*, key: str, why: str, force: bool, connection: str | None, as_json: bo
     if not confirm(f"release the lock {key!r} of {_holders(found)}", force=force):
         found = []
     freed = free_locks(target, found, by=target.operator, why=why)
-    lines = [f"{key} is free: {lock.hold.job_id} held it." for lock in freed]
-    target.report({"key": key, "freed": [lock.hold.job_id for lock in freed]}, *lines, as_json=as_json)
+    lines = [f"{key} is free: {lock.slot.job_id} held it." for lock in freed]
+    target.report({"key": key, "freed": [lock.slot.job_id for lock in freed]}, *lines, as_json=as_json)
 
 
 def _target(connection: str | None) -> CommandTarget:
@@ -100,7 +96,7 @@ def _target(connection: str | None) -> CommandTarget:
 
 
 def _holders(found: list[LockStatus]) -> str:
-    return ", ".join(f"{lock.hold.job_id} ({_name(lock.job) or 'ended'})" for lock in found)
+    return ", ".join(f"{lock.slot.job_id} ({_name(lock.job) or 'ended'})" for lock in found)
 
 
 def _name(job: StoredJob | None) -> str | None:
@@ -110,13 +106,3 @@ def _name(job: StoredJob | None) -> str | None:
 def _line_row(line: StoredLine, now: float) -> tuple[str, str, str, str | None, str]:
     state = f"{line.waiting:,} waiting, the next for {duration(now - line.since)}"
     return "line", line.line.key, line.next_job.envelope.id, _name(line.next_job), state
-
-
-def _lock(lock: LockStatus) -> dict[str, Any]:
-    hold = lock.hold
-    return {"key": lock.key, "job": hold.job_id, "name": lock.job and lock.job.name, "until": iso(hold.until)}
-
-
-def _turn(status: TurnStatus) -> dict[str, Any]:
-    turn = status.turn
-    return {"key": status.key, "job": turn.job_id, "name": status.job and status.job.name, "until": iso(turn.until)}

@@ -52,8 +52,7 @@ def retries(
     if run_now:
         _run_now(target, Selection(store_time(driver), queue=queue, name=name, cause=cause), as_json=as_json)
         return
-    read_fields = target.state.serializer.open_fields
-    rows = scan_retries(driver, Search(queue=queue), read_fields=read_fields, limit=sys.maxsize, name=name, cause=cause)
+    rows = scan_retries(target, Search(queue=queue), limit=sys.maxsize, name=name, cause=cause)
     matching = (row["retry"] for row in rows if row["is_match"])
     found: Sequence[Retry | RetryCause] = group_retries(matching)[:limit] if by_cause else [*islice(matching, limit)]
     if as_json:

@@ -201,7 +201,7 @@ def free_lock(current: DashboardRequest) -> Response:
     if found and _needs_confirmation():
         return page("free.html", {"key": key, "locks": found}, current=current)
     if holders := _ids():  # another job may have taken the lock since the confirmation page was shown
-        named = [lock for lock in found if lock.hold.job_id in holders]
+        named = [lock for lock in found if lock.slot.job_id in holders]
         if found and not named:
             return current.finish(
                 {"key": key, "freed": []}, f"Lock not released: another job now holds {key}.", "locks"
@@ -210,7 +210,7 @@ def free_lock(current: DashboardRequest) -> Response:
     freed = free_locks(current.bound, found, by=current.access.who)
     if freed:
         _log(current, f"freed lock {key}")
-    document = {"key": key, "freed": [lock.hold.job_id for lock in freed]}
+    document = {"key": key, "freed": [lock.slot.job_id for lock in freed]}
     return current.finish(document, f"Lock {key} {'released' if freed else 'is no longer held'}.", "locks")
 
 

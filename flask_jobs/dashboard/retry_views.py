@@ -36,8 +36,7 @@ def retries(current: DashboardRequest) -> Response:
             listed[retry.cause].append((retry, current.summary(envelope)))
         return row
 
-    read_fields = current.state.serializer.open_fields
-    rows = scan_retries(driver, search, read_fields=read_fields, limit=SEARCHED_JOBS, cause=cause, after=after)
+    rows = scan_retries(current.bound, search, limit=SEARCHED_JOBS, cause=cause, after=after)
     found = first_matches(map(summarize, rows), limit=PAGE_ROWS if cause else PORTION)
     causes = group_retries(row["retry"] for row in found.rows)
     document = {
@@ -73,7 +72,7 @@ def counts(current: DashboardRequest) -> Response:
         levels = measure_queues(driver, driver.queues(), recorded)
         sizes = [driver.size(queue) if level is None else level.sizes for queue, level in levels.items()]
         numbers["jobs"] = sum(size.ready + size.delayed + size.reserved + size.waiting for size in sizes)
-        rows = scan_retries(driver, Search(), read_fields=current.state.serializer.open_fields, limit=PORTION)
+        rows = scan_retries(current.bound, Search(), limit=PORTION)
         scanned = Counter(row["is_match"] for row in rows)
         numbers["retries"], is_capped = scanned[True], scanned.total() == PORTION
     suffixes = {"retries": "+"} if is_capped else {}

@@ -12,11 +12,9 @@ from flask import Response, request
 
 from .. import clock
 from ..driver import Inspectable, KeepsNotes, Pausable, StoresFailedJobs, validation
-from ..driver.locks import BookedTurn, Hold
 from ..driver.stored import State, StoredJob
 from ..operations import documents
 from ..operations.findings import worst_first
-from ..operations.formatting import iso
 from ..operations.health.attempts import check_attempts
 from ..operations.health.checks import check_server
 from ..operations.health.metrics import metrics_of_all_hosts
@@ -173,8 +171,8 @@ def locks(current: DashboardRequest) -> Response:
     lines = read_lines(current.bound, limit=_LOCKS)
     document = {
         "lines": [documents.line(line) for line in lines],
-        "locks": [_held(lock.key, lock.hold, lock.job) for lock in held],
-        "waiting": [_held(turn.key, turn.turn, turn.job) for turn in waiting],
+        "locks": [documents.slot(lock) for lock in held],
+        "waiting": [documents.slot(turn) for turn in waiting],
     }
     return current.show("locks.html", document, locks=held, turns=waiting, lines=lines)
 
@@ -191,10 +189,6 @@ def metrics(current: DashboardRequest) -> Response:
     """Serve the Prometheus metrics of all hosts."""
     response = metrics_of_all_hosts(current.bound)
     return Response(response.text, response.status, content_type=response.content_type)
-
-
-def _held(key: str, by: Hold | BookedTurn, job: StoredJob | None) -> dict[str, str | None]:
-    return {"key": key, "job": by.job_id, "name": None if job is None else job.name, "until": iso(by.until)}
 
 
 def _late_queues(current: DashboardRequest, queues: Sequence[QueueStatus]) -> set[str]:

@@ -17,6 +17,7 @@ from ..serializer.serializer import Description
 from .findings import Finding
 from .formatting import duration, iso, relative
 from .jobs.lookup import JobReport
+from .locks import SlotStatus
 from .notes.audit_log import Action
 from .notes.finished import EndedJob
 from .notes.queue_sizes import QueueRates
@@ -255,6 +256,12 @@ def ties(held: Ties | None) -> dict[str, object]:
     partition = None if held.partition is None else {"partition": held.partition.said}
     line = None if held.line is None else {"line": held.line.key}
     return {**(key or {}), **(chain or {}), **(batch or {}), **(partition or {}), **(line or {})}
+
+
+def slot(status: SlotStatus[Any]) -> dict[str, object]:
+    """Serialize a held lock, or a job's time slot under a rate limit."""
+    held = status.slot
+    return {"key": status.key, "job": held.job_id, "name": status.job and status.job.name, "until": iso(held.until)}
 
 
 def line(stored: StoredLine) -> dict[str, object]:

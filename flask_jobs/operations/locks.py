@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from typing import Generic, TypeVar
 
 from .._internal.redaction import HIDDEN
 from ..app_state import AppState, BoundConnection
@@ -22,26 +23,22 @@ SUPERVISOR = "supervisor"
 
 _PAGE = 1_000
 
+S = TypeVar("S", Hold, BookedTurn)
+
 
 @dataclass(frozen=True, slots=True)
-class LockStatus:
-    """An occupied slot of a lock.
+class SlotStatus(Generic[S]):
+    """An occupied slot of a lock, or the time slot that a job has reserved under a rate limit.
 
-    `key` is the original, unhashed key if it can be recovered. `job` is None if the lock's holder has finished.
+    `key` is the original, unhashed key if it can be recovered. `job` is None if the job has finished.
     """
 
     key: str
-    hold: Hold
+    slot: S
     job: StoredJob | None
 
 
-@dataclass(frozen=True, slots=True)
-class TurnStatus:
-    """A job that is waiting for a rate limit. `key` is the original, unhashed key if it can be recovered."""
-
-    key: str
-    turn: BookedTurn
-    job: StoredJob | None
+LockStatus = SlotStatus[Hold]
 
 
 def lock_connection(state: AppState) -> str:
@@ -57,20 +54,17 @@ def inspectable_store(bound: BoundConnection) -> InspectableStore:
     raise CapabilityMissing(f"The connection {bound.name!r} cannot show locks and limits.")
 
 
-def read_locks(bound: BoundConnection, *, after: tuple[str, int] = ("", -1), limit: int = 50) -> list[LockStatus]:
-    """Return a page of held locks. `after` is the ``(key, place)`` of the last `hold` on the previous page."""
+def read_locks(bound: BoundConnection, *, limit: int = 50) -> list[LockStatus]:
+    """Return the locks that jobs hold."""
     # Read extra rows, because the leader election lock and the markers of blocked jobs are filtered out.
-    holds = inspectable_store(bound).holds(after=after, limit=2 * limit + 1)
+    holds = inspectable_store(bound).holds(after=("", -1), limit=2 * limit + 1)
     held_by_jobs = [hold for hold in holds if hold.job_id != SUPERVISOR and not hold.holder.endswith(NEXT)][:limit]
-    found = [(hold, _find(bound, hold.job_id)) for hold in held_by_jobs]
-    return [LockStatus(_display_key(bound.state, hold.key, job), hold, job) for hold, job in found]
+    return _with_jobs(bound, held_by_jobs)
 
 
-def read_turns(bound: BoundConnection, *, limit: int = 50) -> list[TurnStatus]:
+def read_turns(bound: BoundConnection, *, limit: int = 50) -> list[SlotStatus[BookedTurn]]:
     """Return the jobs that are waiting for a rate limit, earliest first."""
-    turns = inspectable_store(bound).turns(limit=limit)
-    found = [(turn, _find(bound, turn.job_id)) for turn in turns]
-    return [TurnStatus(_display_key(bound.state, turn.key, job), turn, job) for turn, job in found]
+    return _with_jobs(bound, inspectable_store(bound).turns(limit=limit))
 
 
 def read_lines(bound: BoundConnection, *, limit: int = 50) -> list[StoredLine]:
@@ -90,7 +84,7 @@ def find_locks(bound: BoundConnection, key: str) -> list[LockStatus]:
         holds = [hold for hold in page if hold.key == stored]
         jobs = [_find(bound, hold.job_id) for hold in holds]
         slots += [
-            LockStatus(_redact_key(bound.state, key, job), hold, job) for hold, job in zip(holds, jobs, strict=True)
+            SlotStatus(_redact_key(bound.state, key, job), hold, job) for hold, job in zip(holds, jobs, strict=True)
         ]
     return slots
 
@@ -103,11 +97,16 @@ def free_locks(
     If the job holding a slot is still running, another job may then run concurrently with it.
     """
     store = inspectable_store(bound)
-    freed = [lock for lock in locks if store.free(lock.hold)]
+    freed = [lock for lock in locks if store.free(lock.slot)]
     if by is not None and locks:
-        ids, refused = tuple(lock.hold.job_id for lock in freed), "" if freed else "The lock was already released."
+        ids, refused = tuple(lock.slot.job_id for lock in freed), "" if freed else "The lock was already released."
         record_action(bound.driver, Action(by, "free", f"lock {locks[0].key}", len(freed), ids, why, refused))
     return freed
+
+
+def _with_jobs(bound: BoundConnection, slots: Sequence[S]) -> list[SlotStatus[S]]:
+    found = [(slot, _find(bound, slot.job_id)) for slot in slots]
+    return [SlotStatus(_display_key(bound.state, slot.key, job), slot, job) for slot, job in found]
 
 
 def _find(bound: BoundConnection, job_id: str) -> StoredJob | None:
@@ -126,7 +125,7 @@ def _find_redacted(bound: BoundConnection, key: str) -> Iterator[LockStatus]:
         for hold in page:
             job = _find(bound, hold.job_id) if key.endswith(hold.job_id) else None
             if _display_key(bound.state, hold.key, job) == key:
-                yield LockStatus(key, hold, job)
+                yield SlotStatus(key, hold, job)
         after = page[-1].key, page[-1].place
 
 

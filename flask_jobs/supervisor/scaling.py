@@ -112,8 +112,7 @@ class Peers:
     @property
     def busy_threads(self) -> list[BusyThread]:
         """The other supervisors' busy threads."""
-        jobs = [(job, report.seconds_ago) for report in self.others for worker in report.workers for job in worker.jobs]
-        return [BusyThread(job.seconds + ago) for job, ago in jobs]
+        return [BusyThread(job.seconds + report.seconds_ago) for report in self.others for job in report.jobs]
 
     def share(self, total: int) -> int:
         """Return this supervisor's share of `total` processes."""

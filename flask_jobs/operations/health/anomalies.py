@@ -54,9 +54,7 @@ def read_anomalies(
 ) -> list[Finding]:
     """Compare the `RECENT` window, whose statistics are in `minutes`, with the last day. `now` is the store's time."""
     recent = sum_stats(minutes.values())
-    jobs = [
-        job.seconds + report.seconds_ago for report in supervisors for worker in report.workers for job in worker.jobs
-    ]
+    jobs = [job.seconds + report.seconds_ago for report in supervisors for job in report.jobs]
     if not recent.causes and max(jobs, default=0.0) < LONG_RUN:
         return []
     hours = read_stats(notes, since=now - _DAY, span=HOUR)
@@ -108,13 +106,8 @@ def check_failures(
 
 def check_runs(supervisors: Sequence[SupervisorReport], baseline: Baseline) -> Iterator[Finding]:
     """Yield alerts for unusually long jobs, longest first."""
-    running = [
-        (job.seconds + report.seconds_ago, job, report.host)
-        for report in supervisors
-        if not report.is_silent
-        for worker in report.workers
-        for job in worker.jobs
-    ]
+    live = [report for report in supervisors if not report.is_silent]
+    running = [(job.seconds + report.seconds_ago, job, report.host) for report in live for job in report.jobs]
     for seconds, job, host in sorted(running, key=lambda each: -each[0]):
         usual = baseline.runs_p95.get(job.name)
         if usual is not None and seconds > max(LONG_RUN, TIMES_P95 * usual):

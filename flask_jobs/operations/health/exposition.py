@@ -6,6 +6,7 @@ Labels contain no host, process or id, so deploys do not create new time series.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from itertools import accumulate
 
 from prometheus_client import CONTENT_TYPE_LATEST, generate_latest
 from prometheus_client.core import (
@@ -60,11 +61,7 @@ def _job_metrics(stats: Stats, expected: Sequence[tuple[str, str]]) -> Iterator[
 
 def _buckets(histogram: Histogram) -> list[tuple[str, float]]:
     """Return each bucket's upper bound and cumulative count."""
-    buckets, total = [], 0
-    for bound, count in zip((*map(str, BOUNDS), "+Inf"), histogram.counts, strict=True):
-        total += count
-        buckets.append((bound, float(total)))
-    return buckets
+    return list(zip((*map(str, BOUNDS), "+Inf"), map(float, accumulate(histogram.counts)), strict=True))
 
 
 def _pool_metrics(processes: Mapping[str, int]) -> Iterator[Metric]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from functools import partial
 from itertools import compress
 from typing import Any
 
@@ -69,7 +70,7 @@ def retry_selected(
 
     def step(current: Selection) -> Selection:
         if current.search.reads_jobs:
-            current, ids = _next_failed(driver, current, bound.state.serializer.open_fields)
+            current, ids = _next_failed(bound, current)
             result = retry_jobs(bound, ids)
             chunk = list(zip(result.done, result.new_ids, strict=True))
         else:
@@ -106,20 +107,16 @@ def forget_selected(
         if count or current.is_by_age:
             return replace(current, is_over=not count).after_deleting(count)
         # Flushing by age skips jobs that block a partition, so delete them individually.
-        current, ids = _next_failed(driver, current, bound.state.serializer.open_fields)
+        current, ids = _next_failed(bound, current)
         return current.after_deleting(sum(map(driver.flush_job, ids[:limit])))
 
     def forget(current: Selection) -> Selection:
-        current, ids = _next_failed(
-            driver, current, bound.state.serializer.open_fields, skip_stopping=current.is_by_age
-        )
+        current, ids = _next_failed(bound, current, skip_stopping=current.is_by_age)
         return current.after_deleting(len(forget_jobs(bound, ids[: current.chunk_size], in_bulk=True).done))
-
-    def report(count: int) -> None:
-        bound.events.of_connection.discarded(count, reason="flushed", queue=selection.queue)
 
     if selection.search.reads_jobs or selection.name is not None:
         return _run(driver, selection, forget, should_continue, action)
+    report = partial(bound.events.of_connection.discarded, reason="flushed", queue=selection.queue)
     return _run(driver, selection, flush, should_continue, action, report)
 
 
@@ -152,10 +149,8 @@ def cancel_selected(
             events.removed(job, reason="cancelled")
         return current.after_deleting(sum(cancelled))
 
-    def report(count: int) -> None:
-        bound.events.of_connection.discarded(count, reason="cleared", queue=selection.queue)
-
     if isinstance(driver, Clearable) and selection.queue is not None and not selection.text:
+        report = partial(events.of_connection.discarded, reason="cleared", queue=selection.queue)
         return _run(driver, selection, clear, should_continue, action, report)
     return _run(driver, selection, cancel, should_continue, action)
 
@@ -165,19 +160,11 @@ def promote_selected(
 ) -> Selection:
     """Make the selected retries due now, and return the remaining selection. Jobs that fail again are left alone."""
     driver, promotable = bound.require(Inspectable), bound.require(Promotable, "run delayed jobs at once")
-    search, read_fields = replace(selection.search, queue=selection.queue), bound.state.serializer.open_fields
+    scan = partial(scan_retries, bound, replace(selection.search, queue=selection.queue), limit=_MIN_SCANNED)
 
     def step(current: Selection) -> Selection:
         after, ids, read = current.after, list[str](), 0
-        for row in scan_retries(
-            driver,
-            search,
-            read_fields=read_fields,
-            limit=_MIN_SCANNED,
-            name=current.name,
-            cause=current.cause,
-            after=after or None,
-        ):
+        for row in scan(name=current.name, cause=current.cause, after=after or None):
             read += 1
             if row["is_match"] and row["retry"].failed_at <= current.asked_at:
                 ids.append(row["id"])
@@ -231,9 +218,10 @@ def _retry_chunk(driver: StoresFailedJobs, selection: Selection) -> tuple[Select
 
 
 def _next_failed(
-    driver: StoresFailedJobs, selection: Selection, read_fields: ReadFields, *, skip_stopping: bool = False
+    bound: BoundConnection, selection: Selection, *, skip_stopping: bool = False
 ) -> tuple[Selection, list[str]]:
     """Scan the next failed jobs, newest first, and return the ids that match."""
+    driver, read_fields = bound.require(StoresFailedJobs), bound.state.serializer.open_fields
     search, since = selection.search, selection.asked_at - (selection.older_than or 0.0)
     before = int(selection.after) if selection.after else selection.upto + 1
     rows = failed_jobs(

@@ -6,13 +6,14 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 from typing import Any
 
+from ...app_state import BoundConnection
 from ...driver import Inspectable
 from ...driver.causes import cause_of, place_of
 from ...driver.envelope import ErrorRecord, Event
 from ...driver.stored import State, StoredJob
 from ..formatting import iso
 from .browsing import listed_jobs
-from .search import ReadFields, Search
+from .search import Search
 
 # These history entries have no exception type.
 _ERROR_TYPES = {Event.TIMED_OUT: "Timeout", Event.WORKER_DIED: "Worker crash"}
@@ -88,10 +89,9 @@ def error_text(error: ErrorRecord) -> str:
 
 
 def scan_retries(
-    driver: Inspectable,
+    bound: BoundConnection,
     search: Search,
     *,
-    read_fields: ReadFields,
     limit: int,
     name: str | None = None,
     cause: str | None = None,
@@ -102,6 +102,7 @@ def scan_retries(
     Matching rows have "retry" and "envelope" keys. `cause` may be a prefix. No store has an index of retries, because
     maintaining one would slow down every failed attempt.
     """
+    driver, read_fields = bound.require(Inspectable), bound.state.serializer.open_fields
 
     def row(job: StoredJob) -> dict[str, Any]:
         retry = Retry.of(job) if name in (None, job.name) else None

@@ -123,10 +123,14 @@ class SupervisorReport:
         return self.seconds_ago > SILENT_AFTER
 
     @property
+    def jobs(self) -> list[RunningJob]:
+        """The jobs that the workers are running."""
+        return [job for worker in self.workers for job in worker.jobs]
+
+    @property
     def is_draining(self) -> bool:
         """Whether all workers are shutting down, and the command is waiting for jobs to finish."""
-        has_jobs = any(worker.jobs for worker in self.workers)
-        return self.is_closed or (has_jobs and all(worker.is_stopping for worker in self.workers))
+        return self.is_closed or (bool(self.jobs) and all(worker.is_stopping for worker in self.workers))
 
     @property
     def started_ago(self) -> float:
@@ -156,7 +160,7 @@ class SupervisorHeartbeat(RunsPeriodically):
         report, now = self._report(), clock.monotonic()
         states = [(worker.pid, worker.is_ready, worker.is_paused, worker.is_stopping) for worker in report.workers]
         # Report the end of a long job promptly, because `status` alerts on it.
-        long = [job.id for worker in report.workers for job in worker.jobs if job.seconds >= LONG_RUN]
+        long = [job.id for job in report.jobs if job.seconds >= LONG_RUN]
         changing = (report.is_paused, report.is_restarting, report.is_closed, len(report.deaths), states, long)
         if changing == self._written and now - self._written_at < _REPORT_INTERVAL:
             return
