@@ -15,28 +15,12 @@ from .._internal.introspection import signature_of
 from ..driver.validation import count, did_you_mean, queue_name, seconds
 from ..errors import ConfigurationError, InvalidArgument
 from ..job import Middleware, checked_middleware, find_async_middleware
-from .normalize import DriverKeys, normalize
+from .normalize import COMMON_OPTIONS, SETTINGS, DriverKeys, normalize
 from .urls import masked_repr, resolve_relative_sqlite
 
 Clock = Literal["store", "local"]
 
-KEYS = (
-    "JOBS_DEFAULT",
-    "JOBS_CONNECTIONS",
-    "JOBS_SIGN",
-    "JOBS_MAX_PAYLOAD",
-    "JOBS_BASE_URL",
-    "JOBS_STORE",
-    "JOBS_MIDDLEWARE",
-    "JOBS_RELEASES_SPEND_ATTEMPTS",
-    "JOBS_MAINTENANCE",
-    "JOBS_TIMEZONE",
-    "JOBS_LATE_AFTER",
-    "JOBS_VERSION",
-    "JOBS_TRACE",
-    "JOBS_TRACE_URL",
-    "JOBS_POOLS",
-)
+KEYS = tuple(SETTINGS)
 
 # Likely guesses by users of other libraries, without the "JOBS_" or "JOBS_DEFAULT_" prefix. Generic words are omitted,
 # because the app may use them for its own keys.
@@ -71,20 +55,7 @@ DEFAULT_CONNECTIONS: Mapping[str, Mapping[str, object]] = {
 WITHOUT_STORE = ("sync", "fake")
 """Drivers that store nothing outside of this process."""
 
-COMMON: Mapping[str, object] = {
-    "queue": "default",
-    "retry_after": 90.0,
-    "renew": True,
-    "after_commit": True,
-    "push_failed": "raise",
-    "prefetch": "auto",
-    "prefetch_rows": "auto",
-    "remember_ids": 3600.0,
-    "keep_failed": None,
-    "keep_finished": 3600.0,
-    "keep_fields": False,
-    "clock": None,
-}
+COMMON: Mapping[str, object] = {key: default for key, (default, _) in COMMON_OPTIONS.items()}
 
 
 BEHIND_BROKER: Mapping[str, object] = {"remember_ids": 86_400.0}

@@ -32,7 +32,7 @@ def normalize(
     raw = {
         key if key.upper() in source else key.upper(): value for key, value in source.items() if key.startswith("JOBS_")
     }
-    settings = _convert(raw, _SETTINGS)
+    settings = _convert(raw, SETTINGS)
     if raw.get("JOBS_TRACE", "") is None:
         settings["JOBS_TRACE"] = False
     if not isinstance(connections := settings.get("JOBS_CONNECTIONS", {}), Mapping):
@@ -78,10 +78,11 @@ def _normalize_options(
     driver, own = _find_driver(drivers[-1] if drivers else default_driver, driver_keys)
     options: dict[str, Any] = {}
     for key, value in raw.items():
-        key = _match(key, ["driver", *_COMMON_OPTIONS, *own])
+        key = _match(key, ["driver", *COMMON_OPTIONS, *own])
         if key not in options or _text(value) is not None:
             options[key] = value
-    converters = {**_COMMON_OPTIONS, **_DRIVER_OPTIONS.get(str(driver), {})}
+    converters = {key: convert for key, (_, convert) in COMMON_OPTIONS.items()}
+    converters |= _DRIVER_OPTIONS.get(str(driver), {})
     if "store" in converters:
         converters["store"] = lambda name: _match(name, connections)
     return {**_convert(options, converters), "driver": driver}
@@ -108,6 +109,10 @@ def _match(name: Any, known: Collection[Any]) -> Any:
         return None
     matches = {each for each in known if _word(each) == word}
     return matches.pop() if len(matches) == 1 else name
+
+
+def _unchanged(value: object) -> object:
+    return value
 
 
 def _text(value: Any) -> Any:
@@ -193,11 +198,13 @@ def _prefix(value: object) -> object:
     return value if isinstance(value, str) else _text(value)
 
 
-_SETTINGS: _Converters = {
+SETTINGS: _Converters = {
+    "JOBS_DEFAULT": _unchanged,
     "JOBS_CONNECTIONS": _mapping,
     "JOBS_SIGN": _boolean,
     "JOBS_MAX_PAYLOAD": _integer,
     "JOBS_BASE_URL": _url,
+    "JOBS_STORE": _unchanged,
     "JOBS_MIDDLEWARE": _text,
     "JOBS_RELEASES_SPEND_ATTEMPTS": _boolean,
     "JOBS_MAINTENANCE": _boolean,
@@ -208,21 +215,23 @@ _SETTINGS: _Converters = {
     "JOBS_TRACE_URL": _url,
     "JOBS_POOLS": _pools,
 }
+"""The name and converter of each setting. Connection names are matched later, once all connections are known."""
 
-_COMMON_OPTIONS: _Converters = {
-    "queue": _text,
-    "retry_after": _duration,
-    "renew": _boolean,
-    "after_commit": _boolean,
-    "push_failed": _word,
-    "prefetch": _integer,
-    "prefetch_rows": _boolean,
-    "remember_ids": _duration,
-    "keep_failed": lambda value: None if _word(value) == "none" else _duration(value),
-    "keep_finished": _duration,
-    "keep_fields": _boolean,
-    "clock": _word,
+COMMON_OPTIONS: Mapping[str, tuple[object, Callable[[Any], object]]] = {
+    "queue": ("default", _text),
+    "retry_after": (90.0, _duration),
+    "renew": (True, _boolean),
+    "after_commit": (True, _boolean),
+    "push_failed": ("raise", _word),
+    "prefetch": ("auto", _integer),
+    "prefetch_rows": ("auto", _boolean),
+    "remember_ids": (3600.0, _duration),
+    "keep_failed": (None, lambda value: None if _word(value) == "none" else _duration(value)),
+    "keep_finished": (3600.0, _duration),
+    "keep_fields": (False, _boolean),
+    "clock": (None, _word),
 }
+"""The default and the converter of each option that all connections have."""
 
 # Third-party drivers receive the values of their own options unchanged.
 _DRIVER_OPTIONS: Mapping[str, _Converters] = {
