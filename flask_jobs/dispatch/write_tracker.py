@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any
 
 from .commit_queue import QUEUE, CommitQueue, count_changes
 
@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from sqlalchemy.orm import InstanceState, Session
 
     from ..serializer.codec import Reference
+    from .sessions import Sessions
 
 current_tracker: ContextVar[WriteTracker | None] = ContextVar("flask_jobs.write_tracker", default=None)
 """The tracker of the running attempt."""
@@ -76,16 +77,6 @@ def rolled_back(error: BaseException | None, *, by_app: bool) -> Loss:
     return Loss(cause, _USE_A_SAVEPOINT, error, is_rollback=by_app)
 
 
-class AppSessions(Protocol):
-    """The part of `Sessions` that the tracker uses."""
-
-    def existing(self) -> Session | None:
-        """Return the current context's session, or None if there is none."""
-
-    def owns(self, session: Session) -> bool:
-        """Whether this is the app's session in the current context."""
-
-
 class WriteTracker:
     """Collects the changes and jobs that one attempt has lost in the app's `sessions`.
 
@@ -102,7 +93,7 @@ class WriteTracker:
     has_committed = False
     reject_commit: Callable[[], None] | None = None
 
-    def __init__(self, sessions: AppSessions) -> None:
+    def __init__(self, sessions: Sessions) -> None:
         self.sessions = sessions
         self.open_sessions: dict[Session, CommitQueue] = {}
         self._losses: dict[tuple[str, bool], Loss] = {}
@@ -196,7 +187,7 @@ class WriteTracker:
                 session.close()
 
 
-def start_tracking(sessions: AppSessions) -> WriteTracker:
+def start_tracking(sessions: Sessions) -> WriteTracker:
     """Start tracking writes to the app's sessions in the current `contextvars.Context`."""
     tracker = WriteTracker(sessions)
     current_tracker.set(tracker)

@@ -34,7 +34,7 @@ from .shutdown import LAST_RESCUE_SECONDS, Shutdown
 from .slots import ProcessSlot, Restart, WorkerStarter, next_restart
 from .spawn.fork_server import ForkServer
 from .system import AdoptedProcesses, OomKillCounter, SupervisorSignals, SystemdNotifier
-from .watchdog import HealthRules, KillReason, Observation, has_timed_out, reason_to_kill
+from .watchdog import HealthRules, KillReason, has_timed_out, reason_to_kill
 from .worker_process import ProcessExit, WorkerProcess, running_jobs
 
 logger = logging.getLogger(__name__)
@@ -364,15 +364,15 @@ class Supervisor:
 
     def _reason_to_kill(self, process: WorkerProcess, view: ThreadView, rules: HealthRules) -> KillReason | None:
         job = view.current_job
-        observation = Observation(
+        return reason_to_kill(
             view,
+            rules,
             now=clock.monotonic(),
             lease_began=process.lease_began(view),
             unchanged_for=process.unchanged_for(view),
             has_lost_lease=job is not None and process.has_lost_lease(job),
             is_suspended=process.is_suspended,
         )
-        return reason_to_kill(observation, rules)
 
     def _on_ready(self) -> None:
         if not self._starter.has_been_ready:

@@ -52,35 +52,31 @@ class HealthRules:
         return max(limits) + _EXTRA_SECONDS if all(limits) else math.inf
 
 
-@dataclass(frozen=True, slots=True, eq=False, repr=False)
-class Observation:
-    """What the supervisor knows about one worker thread at monotonic time `now`.
+def reason_to_kill(
+    view: ThreadView,
+    rules: HealthRules,
+    *,
+    now: float,
+    lease_began: float,
+    unchanged_for: float,
+    has_lost_lease: bool,
+    is_suspended: bool,
+) -> KillReason | None:
+    """Return the reason to kill this thread's process, or None if the thread is healthy at monotonic time `now`.
 
     `lease_began` is when its leases were last granted or renewed. `unchanged_for` is the age of its scoreboard entry in
     seconds. `has_lost_lease` means that the store reported the current job as no longer held by the worker.
     `is_suspended` means that the process was stopped by SIGSTOP.
     """
-
-    view: ThreadView
-    now: float
-    lease_began: float
-    unchanged_for: float = 0.0
-    has_lost_lease: bool = False
-    is_suspended: bool = False
-
-
-def reason_to_kill(seen: Observation, rules: HealthRules) -> KillReason | None:
-    """Return the reason to kill this thread's process, or None if the thread is healthy."""
-    view, now = seen.view, seen.now
     # Finished jobs need a lease only if the worker is suspended. Otherwise it settles them and detects expiry itself.
-    needs_lease = bool(view.unsettled) if seen.is_suspended else view.is_busy and view.current_job is not None
-    if needs_lease and (seen.has_lost_lease or now >= seen.lease_began + rules.retry_after - rules.margin):
+    needs_lease = bool(view.unsettled) if is_suspended else view.is_busy and view.current_job is not None
+    if needs_lease and (has_lost_lease or now >= lease_began + rules.retry_after - rules.margin):
         return KillReason.LEASE
     if not view.is_busy:
         return None
     if view.running is not None and view.running.limit != TIMER_STOPPED:
         return KillReason.TIMEOUT if _is_past_limit(view, rules, now) else None
-    return KillReason.HUNG if seen.unchanged_for >= rules.limit_around(view.current_job) else None
+    return KillReason.HUNG if unchanged_for >= rules.limit_around(view.current_job) else None
 
 
 def has_timed_out(view: ThreadView, rules: HealthRules, *, now: float) -> bool:

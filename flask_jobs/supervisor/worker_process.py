@@ -11,7 +11,6 @@ from collections import deque
 from collections.abc import Iterable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
-from typing import Protocol
 
 from .. import clock
 from .._internal import log
@@ -23,24 +22,17 @@ from ..worker.memory import memory_of
 from ..worker.process import VARIABLE, SupervisorHandle, stop_request
 from ..worker.stopping import StopReason
 from ..worker.subprocesses import find_process_trees, kill_processes
-from .spawn.command import initial_directory, initial_environment
+from .spawn.command import INITIAL_ENVIRONMENT, initial_directory
 from .spawn.early import start_early_worker
-from .spawn.fork_server import FORK_SERVER_VARIABLE, ForkServer
+from .spawn.fork_server import FORK_SERVER_VARIABLE, ForkedProcess, ForkServer
 from .system import SYSTEMD_VARIABLES
 from .watchdog import KillReason
 
 logger = logging.getLogger(__name__)
 
 
-class StartedProcess(Protocol):
-    """A child process. `poll` reaps it once it has exited."""
-
-    @property
-    def pid(self) -> int:
-        """The process id."""
-
-    def poll(self) -> int | None:
-        """Return the exit code, or None while the process is running."""
+StartedProcess = subprocess.Popen[bytes] | ForkedProcess
+"""A child process. `poll` reaps it once it has exited."""
 
 
 class WorkerProcess:
@@ -291,7 +283,7 @@ def _start_command(command: Sequence[str], handle: SupervisorHandle, fork_server
     """Run the command as a worker process. The worker also starts a fork server if none exists yet."""
     if (process := start_early_worker(handle)) is not None:
         return process
-    environment = {name: value for name, value in initial_environment().items() if name not in SYSTEMD_VARIABLES}
+    environment = {name: value for name, value in INITIAL_ENVIRONMENT.items() if name not in SYSTEMD_VARIABLES}
     environment[VARIABLE] = str(handle)
     with ExitStack() as stack:
         descriptors = list(handle.descriptors)

@@ -44,9 +44,5 @@ def _read_environment() -> Mapping[str, str]:
 
 
 # Read on import, because setting the process title overwrites the kernel's copy of the environment.
-_environment = _read_environment()
-
-
-def initial_environment() -> Mapping[str, str]:
-    """Return the environment in which this program was started."""
-    return _environment
+INITIAL_ENVIRONMENT = _read_environment()
+"""The environment in which this program was started."""

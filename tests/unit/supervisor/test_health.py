@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from flask_jobs.scoreboard.layout import TIMER_STOPPED, JobStage, ThreadView
-from flask_jobs.supervisor.watchdog import HealthRules, KillReason, Observation, has_timed_out, reason_to_kill
+from flask_jobs.supervisor.watchdog import HealthRules, KillReason, has_timed_out, reason_to_kill
 
 from .views import running, view
 
@@ -22,7 +22,15 @@ def kill_reason(
     has_lost_lease: bool = False,
     is_suspended: bool = False,
 ) -> KillReason | None:
-    return reason_to_kill(Observation(thread, now, lease_began, unchanged_for, has_lost_lease, is_suspended), rules)
+    return reason_to_kill(
+        thread,
+        rules,
+        now=now,
+        lease_began=lease_began,
+        unchanged_for=unchanged_for,
+        has_lost_lease=has_lost_lease,
+        is_suspended=is_suspended,
+    )
 
 
 @pytest.mark.parametrize(
