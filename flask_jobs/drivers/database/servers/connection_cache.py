@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import threading
 from collections.abc import Callable
 from typing import Any
 
@@ -34,6 +36,33 @@ class ConnectionOrigin:
     def is_outdated(self) -> bool:
         """Whether the connection is too old or its engine was disposed. Reconnecting might reach a different server."""
         return self._engine.pool is not self._pool or clock.monotonic() - self._opened_at > MAX_CONNECTION_AGE
+
+
+class ReconnectingWatch:
+    """Base class for a `Watch` with a dedicated connection, which it reopens if it is lost or outdated."""
+
+    def __init__(self, engine: sa.Engine) -> None:
+        self._engine = engine
+        self._origin = ConnectionOrigin(engine)
+        self._lock = threading.Lock()
+        self._pooled: PoolProxiedConnection | None = None
+        self._connection: Any = None
+        self._reconnect_at = 0.0
+
+    def is_current(self) -> bool:
+        """Always true, because a lost connection is reopened."""
+        return True
+
+    def close(self) -> None:
+        """Close the connection."""
+        with self._lock:
+            self._disconnect()
+
+    def _disconnect(self) -> None:
+        pooled, self._pooled, self._connection = self._pooled, None, None
+        if pooled is not None:
+            with contextlib.suppress(self._engine.dialect.loaded_dbapi.Error, sa.exc.SQLAlchemyError, OSError):
+                pooled.close()
 
 
 def check_on_checkout(engine: sa.Engine, create_check: Callable[[Any, ConnectionPoolEntry], IsUsable]) -> None:

@@ -2,19 +2,16 @@
 
 from __future__ import annotations
 
-import contextlib
 import logging
-import threading
 import time
 from collections.abc import Sequence
 from functools import cache
 from typing import Any
 
 import sqlalchemy as sa
-from sqlalchemy.pool import PoolProxiedConnection
 
 from ..... import clock
-from ..connection_cache import ConnectionOrigin
+from ..connection_cache import ConnectionOrigin, ReconnectingWatch
 
 logger = logging.getLogger(__name__)
 
@@ -38,7 +35,7 @@ _END = b"\x05\x00\x00\x05\xfe"
 _STATES = range(3)
 
 
-class PollingWatch:
+class PollingWatch(ReconnectingWatch):
     """Polls the state of the queues, and compares each response with the previous one.
 
     Most responses are byte-identical to the last. Comparing raw bytes avoids PyMySQL's parsing, which dominates the
@@ -47,19 +44,10 @@ class PollingWatch:
     """
 
     def __init__(self, engine: sa.Engine, *, marked: str) -> None:
-        self._engine = engine
+        super().__init__(engine)
         self._mark = marked
-        self._origin = ConnectionOrigin(engine)
-        self._lock = threading.Lock()
-        self._pooled: PoolProxiedConnection | None = None
-        self._connection: Any = None
         self._responses: dict[bytes, bytes] = {}
         self._changes = 0
-        self._reconnect_at = 0.0
-
-    def is_current(self) -> bool:
-        """Always true, because a lost connection is reopened."""
-        return True
 
     def count(self, queues: Sequence[str]) -> int | None:
         """Return how many polls so far have had a changed or missing response."""
@@ -71,11 +59,6 @@ class PollingWatch:
     def pause(self, limit: float) -> None:
         """Wait until `count` should be polled again, for at most `limit` seconds."""
         time.sleep(min(_FALLBACK_POLL_INTERVAL if self._connection is None else _POLL_INTERVAL, limit))
-
-    def close(self) -> None:
-        """Close the connection."""
-        with self._lock:
-            self._disconnect()
 
     def _has_changed(self, query: bytes) -> bool:
         if self._origin.is_outdated():
@@ -126,11 +109,8 @@ class PollingWatch:
         self._pooled, self._connection = pooled, connection
 
     def _disconnect(self) -> None:
-        pooled, self._pooled, self._connection = self._pooled, None, None
         self._responses.clear()
-        if pooled is not None:
-            with contextlib.suppress(self._engine.dialect.loaded_dbapi.Error, sa.exc.SQLAlchemyError, OSError):
-                pooled.close()
+        super()._disconnect()
 
 
 @cache

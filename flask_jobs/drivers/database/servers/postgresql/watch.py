@@ -5,19 +5,17 @@ from __future__ import annotations
 import contextlib
 import logging
 import math
-import threading
 import time
 from collections import Counter
 from collections.abc import Sequence
 from typing import Any
 
 import sqlalchemy as sa
-from sqlalchemy.pool import PoolProxiedConnection
 
 from ..... import clock
 from ....._internal.portability import wait_readable
 from ....interruptible_wait import InterruptibleWait
-from ..connection_cache import ConnectionOrigin
+from ..connection_cache import ConnectionOrigin, ReconnectingWatch
 
 logger = logging.getLogger(__name__)
 
@@ -34,24 +32,15 @@ _RECHECK_DELAY = 0.005
 _RECONNECT_DELAY = 2.0
 
 
-class NotificationWatch:
+class NotificationWatch(ReconnectingWatch):
     """Listens on a dedicated connection, and reconnects if it is lost."""
 
     def __init__(self, engine: sa.Engine, channel: str) -> None:
+        super().__init__(engine)
         self._channel = channel
-        self._engine = engine
-        self._origin = ConnectionOrigin(engine)
-        self._lock = threading.Lock()
-        self._pooled: PoolProxiedConnection | None = None
-        self._connection: Any = None
         self._notified: Counter[str] = Counter()
         self._missed = 0
         self._recheck_at = math.inf
-        self._reconnect_at = 0.0
-
-    def is_current(self) -> bool:
-        """Always true, because a lost connection is reopened."""
-        return True
 
     def count(self, queues: Sequence[str]) -> int | None:
         """Return a counter that increases periodically, on connection loss, and on notifications for these queues."""
@@ -77,11 +66,6 @@ class NotificationWatch:
                 waiter.wait(connection.fileno(), limit)
                 return
         time.sleep(min(_FALLBACK_POLL_INTERVAL, limit))
-
-    def close(self) -> None:
-        """Close the connection."""
-        with self._lock:
-            self._disconnect()
 
     def _listen(self) -> None:
         if self._origin.is_outdated():
@@ -116,12 +100,6 @@ class NotificationWatch:
             logger.debug("Lost the connection that listens for notifications; opening a new one: %s", error)
             self._disconnect()
             self._missed += 1
-
-    def _disconnect(self) -> None:
-        pooled, self._pooled, self._connection = self._pooled, None, None
-        if pooled is not None:
-            with contextlib.suppress(self._engine.dialect.loaded_dbapi.Error, sa.exc.SQLAlchemyError):
-                pooled.close()
 
 
 def _is_readable(raw: Any) -> bool:
