@@ -52,8 +52,7 @@ def retries(
     if run_now:
         _run_now(target, Selection(store_time(driver), queue=queue, name=name, cause=cause), as_json=as_json)
         return
-    read_fields = target.state.serializer.open_fields
-    rows = scan_retries(driver, Search(queue=queue), read_fields=read_fields, limit=sys.maxsize, name=name, cause=cause)
+    rows = scan_retries(target, Search(queue=queue), limit=sys.maxsize, name=name, cause=cause)
     matching = (row["retry"] for row in rows if row["is_match"])
     found: Sequence[Retry | RetryCause] = group_retries(matching)[:limit] if by_cause else [*islice(matching, limit)]
     if as_json:
@@ -74,8 +73,6 @@ def _run_now(target: CommandTarget, selection: Selection, *, as_json: bool) -> N
     with Interruption() as interruption:
         should_continue = interruption.with_progress("queued to run now")
         done = promote_selected(target, selection, should_continue=should_continue, by=target.operator).done
-    if as_json:
-        show_json({"connection": target.name, "promoted": done, "interrupted": interruption.requested})
-    else:
-        say(f"{format_job_count(done)} queued to run now.")
+    document = {"promoted": done, "interrupted": interruption.requested}
+    target.report(document, f"{format_job_count(done)} queued to run now.", as_json=as_json)
     exit_with(output.INTERRUPTED if interruption.requested else output.OK)
