@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any
 
 import sqlalchemy as sa
-from sqlalchemy.orm import InstanceState, Session, class_mapper
+from sqlalchemy.orm import InstanceState, Mapper, Session, class_mapper
 
 from .. import clock
 from ..app_state import AppState
@@ -110,7 +110,7 @@ class RowLoader:
     def _has_load_listeners(self, references: Collection[Reference], session: Session) -> bool:
         """Whether loading the rows runs the app's code, which must do so once, in the context of the row's job."""
         names = {reference.model for reference in references}
-        mappers = (class_mapper(self._state.registry.model_named(name).cls) for name in names)
+        mappers: list[Mapper[Any]] = [class_mapper(self._state.registry.model_named(name).cls) for name in names]
         managers = (each.class_manager for mapper in mappers for each in mapper.self_and_descendants)
         return has_listeners(session, "loaded_as_persistent") or any(has_listeners(each, "load") for each in managers)
 
