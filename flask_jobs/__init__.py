@@ -75,7 +75,7 @@ if TYPE_CHECKING:
     from .middleware.locks import ConcurrencyLimit, WithoutOverlapping
     from .middleware.rate_limited import RateLimited
     from .middleware.throttles_exceptions import ThrottlesExceptions
-    from .records.info import JobInfo, JobState
+    from .records.info import JobInfo, JobState, WorkerInfo
     from .registry.consumers import Message
     from .registry.limits import Limit
     from .registry.schedules import next_tick
@@ -134,6 +134,7 @@ __all__ = [
     "UnrebuildableJob",
     "UnserializableJob",
     "WithoutOverlapping",
+    "WorkerInfo",
     "batch_cancelled",
     "current_job",
     "finding_closed",

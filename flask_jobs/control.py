@@ -6,10 +6,10 @@ The exceptions derive from `BaseException`, so that ``except Exception`` in a jo
 from __future__ import annotations
 
 import datetime as dt
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Generic, NoReturn, ParamSpec, Protocol, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, ParamSpec, Protocol, TypeVar, cast, overload
 
 from werkzeug.local import LocalProxy
 
@@ -115,10 +115,14 @@ class MiddlewareServices(Protocol):
 
 
 class Steps(Protocol):
-    """The steps and cursors of an attempt. Implemented by `records.checkpoints.Checkpoints`."""
+    """The steps, cursors, waits and metadata of an attempt. Implemented by `records.checkpoints.Checkpoints`."""
 
     def step(self, name: str, function: object, *, args: tuple[Any, ...], kwargs: dict[str, Any]) -> object: ...
     def cursor(self, name: str, start: T) -> Cursor[T]: ...
+    def sleep(self, name: str, duration: object) -> None: ...
+    def wait_until(self, name: str, check: object, *, timeout: object, every: object) -> object: ...
+    def read_meta(self) -> Mapping[str, Any]: ...
+    def update_meta(self, meta: object) -> None: ...
 
 
 class Run(Protocol):
@@ -271,6 +275,42 @@ class JobContext:
     def cursor(self, name: str, *, start: T) -> Cursor[T]:
         """Return the named cursor, positioned where an earlier attempt last committed it, or at `start`."""
         return self.run.open_checkpoints().cursor(name, start)
+
+    def sleep(self, name: str, duration: Duration | dt.datetime) -> None:
+        """Pause the job for this long, or until an aware datetime, without holding a worker or using an attempt.
+
+        The job yields, and `handle()` later runs again from the beginning. The time is fixed by the first call.
+        """
+        self.run.open_checkpoints().sleep(name, duration)
+
+    @overload
+    def wait_until(
+        self, name: str, check: Callable[[], Awaitable[T]], *, timeout: Duration | dt.datetime, every: Duration = 600
+    ) -> Awaitable[T | None]: ...
+
+    @overload
+    def wait_until(
+        self, name: str, check: Callable[[], T], *, timeout: Duration | dt.datetime, every: Duration = 600
+    ) -> T | None: ...
+
+    def wait_until(
+        self, name: str, check: Callable[[], object], *, timeout: Duration | dt.datetime, every: Duration = 600
+    ) -> object:
+        """Pause the job until `check()` returns a truthy value, and return it. Return None after `timeout`.
+
+        The outcome is stored like a step's. Between checks the job yields, for one second at first and for up to
+        `every` seconds later on. `Jobs.run_now` triggers a check. For a coroutine function, await the call.
+        """
+        return self.run.open_checkpoints().wait_until(name, check, timeout=timeout, every=every)
+
+    @property
+    def meta(self) -> Mapping[str, Any]:
+        """The job's metadata: the `meta` of its dispatch, with the updates of all attempts."""
+        return self.run.open_checkpoints().read_meta()
+
+    def update_meta(self, meta: Mapping[str, object] | None = None, /, **values: object) -> None:
+        """Add or replace keys of the job's metadata, like `dict.update`. This does not commit the app's session."""
+        self.run.open_checkpoints().update_meta({**(meta or {}), **values})
 
     def release(self, delay: Duration = 0) -> NoReturn:
         """Stop the job and requeue it to run again in `delay` seconds. This counts as an attempt."""

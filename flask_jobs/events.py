@@ -99,8 +99,10 @@ class JobEvents:
         connection: str = "",
         *,
         trace_failure: Callable[[str, Envelope, BaseException | str], None] = lambda *_: None,
+        remember_removal: Callable[[StoredJob | FailedJob, str], None] = lambda *_: None,
     ) -> None:
         self.trace_failure = trace_failure
+        self._remember_removal = remember_removal
         self.app = app._get_current_object() if isinstance(app, LocalProxy) else app
         self.connection = connection
 
@@ -132,6 +134,7 @@ class JobEvents:
 
     def removed(self, job: StoredJob | FailedJob, *, reason: str) -> None:
         """Report a job that was ``cancelled`` or ``forgotten``."""
+        self._remember_removal(job, reason)
         details = {"reason": reason}
         self._report(job_discarded, logging.INFO, job.envelope, job.counters.attempts, details, reason)
 

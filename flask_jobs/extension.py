@@ -7,7 +7,7 @@ use local imports; the rest is imported when the first app is initialised.
 from __future__ import annotations
 
 import warnings
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from datetime import datetime, tzinfo
 from functools import cache
@@ -29,7 +29,7 @@ from .drivers import DriverFactory, checked
 from .errors import StoreError
 from .job import ConsumerOptions, Duration, Job, Task, TaskOptions
 from .migrations import exclude_tables_from_autogenerate
-from .records.info import JobInfo, Returns
+from .records.info import JobInfo, Returns, WorkerInfo
 from .registry.consumers import Message, check_consumer
 from .registry.hints import explain_foreign_options
 from .registry.limits import LimiterFunction
@@ -39,7 +39,7 @@ from .registry.registry import Registry
 if TYPE_CHECKING:
     from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
-    from .app_state import AppState
+    from .app_state import AppState, BoundConnection
     from .dispatch.results import Batch
     from .testing.fake import FakeQueue
     from .testing.run import Result
@@ -56,6 +56,8 @@ V = TypeVar("V")
 L = TypeVar("L", bound=LimiterFunction)
 U = TypeVar("U", bound=Callable[[dict[str, Any]], dict[str, Any]])
 S = TypeVar("S", bound=type[Job] | Task[..., Any])
+
+_APPLICATION = "the application"
 
 JobOf = Task[..., R] | type[Returns[R]]
 AsyncJobOf = JobOf[Coroutine[Any, Any, R]]
@@ -254,6 +256,8 @@ class Jobs:
         timeout: Duration | None = None,
         backoff: Duration | Sequence[Duration] | None = None,
         expires: Duration | datetime | None = None,
+        keep_result: Duration | None = None,
+        meta: Mapping[str, object] | None = None,
     ) -> Dispatched:
         """Store a job for a worker to run.
 
@@ -261,14 +265,15 @@ class Jobs:
         `after_commit` overrides this. `delay` is a number of seconds, a timedelta or an aware datetime. `front` puts
         the job at the head of its queue. If you pass your own `id` (a UUID), repeated calls store the job only once.
         `session` supplies the transaction if `Jobs` does not know the app's session. `max_attempts`, `timeout`,
-        `backoff` and `expires` override the job's options. With `expires`, the job is skipped unless it starts within
-        that many seconds of its due time, or by that aware datetime.
+        `backoff`, `expires` and `keep_result` override the job's options. With `expires`, the job is skipped unless it
+        starts within that many seconds of its due time, or by that aware datetime. `meta` is a small mapping, such as
+        the job's owner, that `find_job` returns.
 
         Raises `NotRegistered`, `UnserializableJob` or `InvalidArgument` before anything is sent. Raises
         `ConnectionLost` or `StoreRefused` if the job could not be stored.
         """
-        overrides = options_of_dispatch(max_attempts, timeout, backoff)
-        options = Options(queue, connection, delay, after_commit, front, id, session, overrides, expires)
+        overrides = options_of_dispatch(max_attempts, timeout, backoff, keep_result)
+        options = Options(queue, connection, delay, after_commit, front, id, session, overrides, expires, meta)
         return self.state.dispatcher.dispatch(job, options)
 
     @explain_foreign_options
@@ -286,10 +291,12 @@ class Jobs:
         timeout: Duration | None = None,
         backoff: Duration | Sequence[Duration] | None = None,
         expires: Duration | datetime | None = None,
+        keep_result: Duration | None = None,
+        meta: Mapping[str, object] | None = None,
     ) -> list[Dispatched]:
         """Store jobs in bulk, preserving their order and minimizing round trips. The options apply to every job."""
-        overrides = options_of_dispatch(max_attempts, timeout, backoff)
-        options = Options(queue, connection, delay, after_commit, front, None, session, overrides, expires)
+        overrides = options_of_dispatch(max_attempts, timeout, backoff, keep_result)
+        options = Options(queue, connection, delay, after_commit, front, None, session, overrides, expires, meta)
         return self.state.dispatcher.dispatch_many(jobs, options)
 
     def cancel(
@@ -321,18 +328,27 @@ class Jobs:
         supervisor interrupts it, or if its worker has no supervisor. Returns False if the job has finished or is
         waiting for its first attempt (use `cancel` instead). The call does not wait for a commit or for the job.
         """
-        from .app_state import BoundConnection
         from .operations.jobs.actions import stop_jobs
 
-        target_id, dispatched_on = (id.id, id.connection) if isinstance(id, Dispatched) else (job_id(id), None)
-        state, options = self.state, Options(connection=connection or dispatched_on)
-        named = state.dispatcher.builder.connection_for(None, options, target_id)
-        if named.driver.runs_inline:
-            return False
-        state.dispatcher.require_free_lock(named, state.dispatcher.session_for(options))
-        return bool(
-            stop_jobs(BoundConnection(state, named.settings, named.driver), [target_id], by="the application").done
-        )
+        bound, target_id = self._bind(id, connection)
+        return not bound.driver.runs_inline and bool(stop_jobs(bound, [target_id], by=_APPLICATION).done)
+
+    def retry(self, id: str | UUID | Dispatched, *, connection: str | None = None) -> str | None:  # noqa: A002
+        """Retry a failed job, like ``flask jobs retry``. Returns its new id, or None if no such job has failed.
+
+        The job resumes from its checkpoints. Raises `KeyHeld` if another job now holds its unique key. The call does
+        not wait for a commit.
+        """
+        from .operations.jobs.actions import retry_job
+
+        bound, target_id = self._bind(id, connection)
+        return None if bound.driver.runs_inline else retry_job(bound, target_id, by=_APPLICATION)
+
+    def workers(self, queue: str | None = None, *, connection: str | None = None) -> list[WorkerInfo]:
+        """Return the live worker processes, or only those that serve `queue`. The data is up to ten seconds old."""
+        from .operations.jobs.status import live_workers
+
+        return live_workers(self.state.connections.driver(connection), queue)
 
     def run_now(self, id: str | UUID | Dispatched, *, connection: str | None = None) -> bool:  # noqa: A002
         """Make a delayed job due now, even if it is waiting for a retry. Returns False if it was not delayed.
@@ -351,15 +367,16 @@ class Jobs:
         delay: Duration | datetime | None = None,
         after_commit: bool | None = None,
         session: Session | scoped_session[Any] | None = None,
+        meta: Mapping[str, object] | None = None,
     ) -> Dispatched:
         """Dispatch jobs that run sequentially. Each job is pushed atomically when the previous one completes.
 
         If a job fails permanently, the chain stops and `catch` runs once. Retrying the failed job resumes the chain.
         `queue` applies to jobs that do not set their own. All jobs use `connection`, which defaults to the first job's
         connection. `delay` applies to the first job. The remaining options and the errors are the same as for
-        `dispatch`. `find_chain(result.chain)` returns the chain's progress.
+        `dispatch`. `find_chain(result.chain)` returns the chain's progress, and `result.job_ids` lists its jobs.
         """
-        options = Options(queue, connection, delay, after_commit, session=session)
+        options = Options(queue, connection, delay, after_commit, session=session, meta=meta)
         return self.state.workflows.chain(jobs, catch, options)
 
     def batch(
@@ -376,6 +393,7 @@ class Jobs:
         delay: Duration | datetime | None = None,
         after_commit: bool | None = None,
         session: Session | scoped_session[Any] | None = None,
+        meta: Mapping[str, object] | None = None,
     ) -> Batch:
         """Dispatch jobs that run in any order and are tracked as a group.
 
@@ -384,7 +402,7 @@ class Jobs:
         are skipped. The remaining options and the errors are the same as for `dispatch`.
         """
         state = self.state
-        options = Options(queue, connection, delay, after_commit, session=session)
+        options = Options(queue, connection, delay, after_commit, session=session, meta=meta)
         callbacks = {Role.THEN: then, Role.CATCH: catch, Role.FINALLY: finally_}
         return state.workflows.batch(jobs, callbacks, options, name=name, allow_failures=allow_failures)
 
@@ -421,13 +439,13 @@ class Jobs:
         wait: Duration = 0,
         connection: str | None = None,
     ) -> JobInfo[Any] | None:
-        """Return a job's state, progress, error and result, or None if the id is unknown or malformed.
+        """Return a job's state, times, progress, metadata and result, or None if the id is unknown or malformed.
 
         `of` is the expected task or class, which determines the result type and the default connection. For a job of a
         different type, the call returns None. `wait` polls for up to that many seconds until the job has finished.
         Waiting raises `InvalidArgument` where it could deadlock: inside a job, or before the caller's own commit.
         """
-        from .records.lookup import JobLookup
+        from .operations.jobs.status import JobLookup
 
         return JobLookup(self.state.records, of).find(id, wait=wait, connection=connection)
 
@@ -449,7 +467,7 @@ class Jobs:
         `within` is the id of the chain or batch, and defaults to the running job's chain or batch. Jobs that have not
         succeeded are omitted. Raises `InvalidArgument` if `of` does not set `keep_result`.
         """
-        from .records.lookup import JobLookup
+        from .operations.jobs.status import JobLookup
 
         return JobLookup(self.state.records, of).results(within=within, connection=connection)
 
@@ -562,6 +580,16 @@ class Jobs:
     def state(self) -> AppState:
         """The current app's state: its settings, connections, serializer and dispatcher."""
         return _state_of()(self.registry)
+
+    def _bind(self, job: str | UUID | Dispatched, connection: str | None) -> tuple[BoundConnection, str]:
+        """Return the connection and the id for an action that writes to the store immediately."""
+        from .app_state import BoundConnection
+
+        target_id, dispatched_on = (job.id, job.connection) if isinstance(job, Dispatched) else (job_id(job), None)
+        dispatcher, options = self.state.dispatcher, Options(connection=connection or dispatched_on)
+        named = dispatcher.builder.connection_for(None, options, target_id)
+        dispatcher.require_free_lock(named, dispatcher.session_for(options))
+        return BoundConnection(self.state, named.settings, named.driver), target_id
 
     def _state_if_any(self, app: Flask | None) -> AppState | None:
         from .app_state import state_if_any

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+import re
 import threading
 import uuid
 
@@ -17,6 +18,10 @@ from .. import clock
 _MAX_CLOCK_SETBACK = 10_000
 
 _COUNTER_BITS = 12
+
+MAX_PART = 0xFFFF
+
+_VERSION_7 = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-7")
 
 _lock = threading.Lock()
 _last = 0
@@ -39,6 +44,29 @@ def derived_id(text: str, *, milliseconds: int) -> str:
     number = milliseconds << 80 | int.from_bytes(hashlib.sha256(text.encode()).digest()[:10])
     number = number & ~(0xF << 76) | 7 << 76
     return str(uuid.UUID(int=number & ~(0b11 << 62) | 0b10 << 62))
+
+
+def created_at(id_: str) -> float | None:
+    """Return when `new_id` created this id, or None if the text is not such an id."""
+    return int(id_[:8] + id_[9:13], 16) / 1000 if _VERSION_7.match(id_) else None
+
+
+def new_workflow_id() -> str:
+    """Return a new id for a chain or batch. Its last four digits are zero, to leave room for `part_id`."""
+    return part_id(new_id(), 0)
+
+
+def part_id(workflow_id: str, number: int) -> str:
+    """Return the id of a workflow's job from its number, which is at most `MAX_PART`.
+
+    A store cannot look up a job that is not queued yet, but such an id leads to the workflow that holds the job.
+    """
+    return f"{workflow_id[:-4]}{number:04x}"
+
+
+def split_part_id(job_id: str) -> tuple[str, int]:
+    """Return the workflow id and the number that `part_id` would have combined into this id."""
+    return part_id(job_id, 0), int(job_id[-4:], 16)
 
 
 def _next_sequence() -> int:

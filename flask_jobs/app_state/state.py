@@ -29,6 +29,7 @@ from ..driver import Driver, KeepsSchedules
 from ..driver.envelope import Envelope, Reservation, Settled
 from ..driver.locks import Store
 from ..driver.pushes import Push, Pushed
+from ..driver.stored import FailedJob, StoredJob
 from ..drivers import DriverFactory, Surroundings
 from ..drivers.connections import Connections
 from ..errors import ConfigurationError, InvalidArgument
@@ -40,9 +41,12 @@ from ..execution.timeouts import SignalTimer
 from ..job import Job, Middleware
 from ..middleware.rate_limited import RateLimited
 from ..middleware.services import AppServices, LocalServices
-from ..records.checkpoints import Checkpoints, Simulation
+from ..records import endings
+from ..records.checkpoints import Simulation
+from ..records.meta import meta_option
 from ..records.resumption import Resumption
 from ..records.service import AppRecords
+from ..records.waits import CheckpointsWithWaits
 from ..registry.options import read_or_default, record_options
 from ..registry.registry import Registry
 from ..registry.schedules import Schedule
@@ -103,9 +107,10 @@ class AppState:
             sessions=lambda: self.sessions,
             events=self.events,
             check=self.check_job,
+            encode_meta=lambda meta: meta_option(self.records.values, meta),
             find_rollback_fixture=self.find_rollback_fixture,
         )
-        self.records = AppRecords(self)
+        self.records: AppRecords = AppRecords(self)
         self.workflows = WorkflowDispatcher(self.dispatcher, self.events)
 
     @property
@@ -194,7 +199,9 @@ class AppState:
     def events(self, connection: str) -> JobEvents:
         """Return the reporter that emits signals and log lines for a connection's jobs."""
         if connection not in self._events:
-            self._events[connection] = JobEvents(self.app, connection, trace_failure=self._trace_failure)
+            remember = partial(self._remember_removal, connection)
+            events = JobEvents(self.app, connection, trace_failure=self._trace_failure, remember_removal=remember)
+            self._events[connection] = events
         return self._events[connection]
 
     def executor(self, connection: str) -> Executor:
@@ -245,9 +252,10 @@ class AppState:
             find_batch=partial(self.find_batch, connection),
             reload_rows=self._reload_rows,
             track_writes=lambda: start_tracking(self.sessions),
-            record_options=self.records.options_of,
-            new_checkpoints=partial(Checkpoints, self.records, connection, simulation),
+            record_options=self.records.options_for,
+            new_checkpoints=partial(CheckpointsWithWaits, self.records, connection, simulation),
             resumption=Resumption(self.records),
+            remember_skip=partial(endings.remember_skip, self.records),
         )
         return Executor(loader=loader, scope=scope, app=app, events=self.events(connection))
 
@@ -255,6 +263,9 @@ class AppState:
         self.sessions.end_snapshot()
         self.sessions.expire_rows()
         self.serializer.reload(envelope)
+
+    def _remember_removal(self, connection: str, job: StoredJob | FailedJob, reason: str) -> None:
+        endings.remember_removal(self.records, self.connections.driver(connection, job.envelope.id), job, reason)
 
     def _trace_failure(self, operation: str, envelope: Envelope, error: BaseException | str) -> None:
         with suppress(Exception):  # an error in the app's span processor must not replace the store's error

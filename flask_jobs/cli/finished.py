@@ -54,7 +54,8 @@ def show_finished(target: CommandTarget, job: EndedJob, *, as_json: bool) -> Non
 
 def explain_finished_job(target: CommandTarget, job: EndedJob, *, as_json: bool) -> None:
     """Print when, where and how a job finished."""
-    sentence, record = explain_finished(job, clock.now()), summarize_record(target, job.id)
+    record = summarize_record(target, job.id)
+    sentence = explain_finished(job, clock.now(), has_expired=record.end_reason == "expired")
     if as_json:
         show_json(
             {"connection": target.name, **documents.finished_job(job), "explanation": sentence, **record.document()}
@@ -64,7 +65,7 @@ def explain_finished_job(target: CommandTarget, job: EndedJob, *, as_json: bool)
 
 
 def show_record(target: CommandTarget, job_id: str, *, as_json: bool) -> None:
-    """Print the recorded steps and result of a job that is no longer stored."""
+    """Print the recorded steps and result of a job that is no longer stored, and why it ended."""
     record = summarize_record(target, job_id)
     if as_json:
         document = {"id": job_id, "name": record.name, "state": "ended", "explanation": record.explain_end()}

@@ -18,6 +18,7 @@ from ..operations.jobs.explain import explain_unknown
 from ..operations.jobs.lookup import find_record, find_stored_job, find_workflow, first_newer, id_of_retry, trace_job
 from ..operations.notes.finished import EndedJob, ended_at, find_finished, finished_jobs
 from ..operations.schedules import read_schedules
+from ..records.endings import find_ending
 from . import output
 from .output import print_error
 from .target import CommandTarget
@@ -49,7 +50,9 @@ def find(target: CommandTarget, raw_id: str) -> Found:
     found: Found | str | None = find_job(target, id_) or find_workflow(driver, id_) or trace_job(driver, id_)
     if isinstance(found, str):
         found = find_job(target, found) or find_finished(driver, found) or find_record(driver, found)
-    return found or find_record(driver, id_) or _exit_with_unknown(target, raw_id, id_)
+    if (found := found or find_record(driver, id_)) is None and find_ending(target.state.records, driver, id_):
+        return StoredRecord(id_, id_, None, "", "")
+    return found or _exit_with_unknown(target, raw_id, id_)
 
 
 def find_job(target: CommandTarget, job_id: str) -> AnyJob | None:
@@ -135,7 +138,7 @@ def _exit_with_unknown(target: CommandTarget, raw_id: str, id_: str | None) -> N
     else:
         ended = ended_at(target.driver, id_)
         hint = "" if ended is not None else _DROPPED_HINT.format(id_)
-        known = explain_unknown(ended, clock.now())
+        known = explain_unknown(ended, clock.now(), was_cancelled=target.require(Inspectable).was_cancelled(id_))
         print_error(f"There is no job {raw_id!r} on connection {target.name!r}: {known}.{hint}")
     raise click.exceptions.Exit(output.ERROR)
 

@@ -252,8 +252,8 @@ def _finished_job(current: DashboardRequest, job: EndedJob) -> Response:
     body = finished_body(current.driver, job.id)
     description = current.state.serializer.describe(Envelope(job.id, job.name, job.queue, body)) if body else None
     fields = {} if description is None else {"tags": description["tags"], "fields": description["fields"]}
-    sentence = explain_finished(job, clock.now())
     record = summarize_record(current.bound, job.id, hide_values=not current.access.may_act)
+    sentence = explain_finished(job, clock.now(), has_expired=record.end_reason == "expired")
     document = current.redact({**documents.finished_job(job), "explanation": sentence, **fields, **record.document()})
     return current.show(
         "finished_job.html", document, job=job, sentence=sentence, fields=document.get("fields"), record=record

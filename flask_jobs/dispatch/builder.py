@@ -5,13 +5,14 @@ from __future__ import annotations
 import uuid
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 
 from .. import clock
-from .._internal.ids import derived_id, new_id
+from .._internal.ids import MAX_PART, derived_id, new_id, new_workflow_id, part_id
 from ..config import ConnectionSettings
-from ..driver import Driver, HoldsKeys, RunsLines, RunsPartitions
+from ..driver import Driver, HoldsKeys, KeepsRecords, RunsLines, RunsPartitions
 from ..driver.envelope import NOW, After, At, Envelope, Ties, When, fast_dataclass, instant
-from ..driver.pushes import BatchPush, ChainPush, Push, Role
+from ..driver.pushes import BATCH_PARTS, FIRST_MEMBER_PART, BatchPush, ChainPush, Push, Role
 from ..driver.validation import job_id, queue_name, when
 from ..drivers.connections import Connections, Subject
 from ..drivers.fake import FakeDriver
@@ -60,7 +61,7 @@ class EnvelopeBuilder:
     """Builds the envelopes for an app's jobs without sending them.
 
     `serializer` returns the serializer to use with a driver. `check` raises if the app cannot run a given job, and
-    returns the job's middleware.
+    returns the job's middleware. `encode_meta` returns the option that stores a dispatch's `meta`.
     """
 
     def __init__(
@@ -68,7 +69,9 @@ class EnvelopeBuilder:
         connections: Connections,
         serializer: Callable[[Driver], Serializer],
         check: Callable[[Job, NamedConnection], Sequence[Middleware]],
+        encode_meta: Callable[[object], Metadata],
     ) -> None:
+        self._encode_meta = encode_meta
         self._check = check
         self._check_options = Checker()
         self._config = connections.config
@@ -92,6 +95,9 @@ class EnvelopeBuilder:
         is_named = options.id is not None
         id_ = job_id(options.id) if is_named else new_id()
         due, overrides = _due(options), options.overrides
+        is_tracked = options.meta is not None or bool(overrides and "keep_result" in overrides)
+        if is_tracked:
+            overrides = self._status_options(connection, options)
         if expires := _own_expiry(job) if options.expires is None else expiry(options.expires):
             overrides = {**(overrides or {}), **_expiry_option(expires, due, connection)}
         if options.front and type(job).middleware is not Job.middleware:  # a lock puts the job in a separate line
@@ -99,7 +105,7 @@ class EnvelopeBuilder:
         envelope, layers = self._envelope(job, connection, queue, None, id_, overrides)
         # Pass the arguments positionally, because keyword arguments would allocate a dictionary for every job.
         push = Push(envelope, due, options.front, deadline(job), False, not is_named, is_named)
-        if (recorded := record_options(type(job))) is not None and recorded.keep_result:
+        if is_tracked or ((recorded := record_options(type(job))) is not None and recorded.keep_result):
             push = replace(push, is_named=True)  # bypass the broker, because `find_job` cannot see jobs in it
         if layers:
             push = self._with_line(push, job, layers, connection)
@@ -124,12 +130,13 @@ class EnvelopeBuilder:
         self, jobs: Sequence[Job], catch: Job | None, connection: NamedConnection, options: Options
     ) -> ChainPush:
         """Build a chain. A job's own queue overrides the queue in `options`. Only the first job is delayed."""
-        id_ = new_id()
+        id_, part = new_workflow_id(), partial(self._part, connection=connection, options=options)
         links = [
-            self._part(job, connection, options, Ties(chain=id_, link=link)) for link, job in enumerate(jobs, start=1)
+            part(job, Ties(chain=id_, link=link), part_id(id_, link) if link < MAX_PART else new_id())
+            for link, job in enumerate(jobs, start=1)
         ]
         links[0] = _require_order(replace(links[0], due=_due(options)))
-        last = None if catch is None else self._part(catch, connection, options, Ties(chain=id_, is_callback=True))
+        last = None if catch is None else part(catch, Ties(chain=id_, is_callback=True), part_id(id_, MAX_PART))
         return ChainPush(id_, tuple(links), last)
 
     def build_batch(
@@ -143,23 +150,35 @@ class EnvelopeBuilder:
         allow_failures: bool,
     ) -> BatchPush:
         """Build a batch. A member's own queue overrides the queue in `options`. The delay applies to all members."""
-        id_ = new_id()
+        id_, part = new_workflow_id(), partial(self._part, connection=connection, options=options)
         callback_pushes = {
-            role: self._part(job, connection, options, Ties(batch=id_, is_callback=True))
+            role: part(job, Ties(batch=id_, is_callback=True), part_id(id_, BATCH_PARTS[role]))
             for role, job in callbacks.items()
             if job is not None
         }
-        members = self.build_members(jobs, id_, connection, options)
+        first_ids = [] if options.meta is None else [part_id(id_, FIRST_MEMBER_PART)]
+        members = self.build_members(jobs, id_, connection, options, first_ids)
         return BatchPush(id_, members, name, callback_pushes, allow_failures)
 
     def build_members(
-        self, jobs: Iterable[Job], batch_id: str, connection: NamedConnection, options: Options
+        self, jobs: Iterable[Job], batch_id: str, connection: NamedConnection, options: Options, ids: Iterable[str] = ()
     ) -> tuple[Push, ...]:
-        """Build the pushes that add the given jobs to a batch."""
-        due = _due(options)
-        return tuple(self._part(job, connection, options, Ties(batch=batch_id), due) for job in jobs)
+        """Build the pushes that add the given jobs to a batch. The first jobs get the `ids`."""
+        part, ids = partial(self._part, connection=connection, options=options, due=_due(options)), iter(ids)
+        return tuple(part(job, Ties(batch=batch_id), next(ids, None) or new_id()) for job in jobs)
 
-    def _part(self, job: Job, connection: NamedConnection, options: Options, ties: Ties, due: When = NOW) -> Push:
+    def _status_options(self, connection: NamedConnection, options: Options) -> Metadata:
+        """Return the overrides of a dispatch that has `meta` or `keep_result`."""
+        if not isinstance(connection.driver, KeepsRecords) and not connection.driver.runs_inline:
+            raise CapabilityMissing(
+                f"The driver of the connection {connection.settings.name!r} does not implement KeepsRecords, which "
+                "meta and keep_result require."
+            )
+        return {**(options.overrides or {}), **({} if options.meta is None else self._encode_meta(options.meta))}
+
+    def _part(
+        self, job: Job, ties: Ties, id_: str, *, connection: NamedConnection, options: Options, due: When = NOW
+    ) -> Push:
         """Build the `Push` for a job that belongs to a chain or batch."""
         require_job(job)
         if (own := read_option(job, "connection")) is not None and own != connection.settings.name:
@@ -175,9 +194,10 @@ class EnvelopeBuilder:
                 "would continue without it. Remove expires, or check the deadline in the job."
             )
         queue = read_option(job, "queue") or (None if options.queue is None else queue_name(options.queue))
-        envelope, layers = self._envelope(
-            job, connection, queue, ties, new_id(), _expiry_option(expires, due, connection)
-        )
+        overrides = _expiry_option(expires, due, connection)
+        if options.meta is not None:
+            overrides = {**overrides, **self._status_options(connection, options)}
+        envelope, layers = self._envelope(job, connection, queue, ties, id_, overrides)
         push = _require_order(Push(envelope, due, retry_until=deadline(job), has_new_id=True))
         is_member = ties.batch is not None and not ties.is_callback
         return self._with_line(push, job, layers, connection) if layers and is_member else push

@@ -79,11 +79,12 @@ class Dispatcher:
         sessions: Callable[[], Sessions],
         events: Callable[[str], JobEvents],
         check: Callable[[Job, NamedConnection], Sequence[Middleware]],
+        encode_meta: Callable[[object], Mapping[str, object]],
         find_rollback_fixture: Callable[[], RollbackFixture | None],
     ) -> None:
         self._sessions = sessions
         self._events = events
-        self.builder = EnvelopeBuilder(connections, serializer, check)
+        self.builder = EnvelopeBuilder(connections, serializer, check, encode_meta)
         self.pusher = Pusher(events, find_rollback_fixture)
 
     def dispatch(self, job: Job, options: Options) -> Dispatched:
@@ -156,6 +157,8 @@ class Dispatcher:
             job = job.id
         job_id = checked_id(job)
         connection = self.builder.connection_for(None, options, job_id)
+        if connection.driver.runs_inline:
+            return False
         if not isinstance(connection.driver, Promotable):
             raise CapabilityMissing(f"The connection {connection.settings.name!r} cannot run delayed jobs immediately.")
         self.require_free_lock(connection, self.session_for(options))

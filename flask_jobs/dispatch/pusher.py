@@ -219,8 +219,14 @@ def leading_pushes(package: Package) -> Sequence[Push]:
 
 def new_result(connection: NamedConnection, package: Package) -> Dispatched:
     """Create the dispatch result for a package that is about to be pushed."""
-    chain = package.id if isinstance(package, ChainPush) else None
-    return Dispatched(id_of(package), Status.PUSHED, chain=chain, connection=connection.settings.name)
+    result = Dispatched(id_of(package), Status.PUSHED, connection=connection.settings.name)
+    if isinstance(package, ChainPush):
+        result.chain, result.job_ids = package.id, [push.envelope.id for push in package.links]
+        result.callback_ids = {} if package.catch is None else {"catch": package.catch.envelope.id}
+    elif isinstance(package, BatchPush):
+        result.job_ids = [push.envelope.id for push in package.members]
+        result.callback_ids = {role.value: push.envelope.id for role, push in package.callbacks.items()}
+    return result
 
 
 def id_of(package: Package) -> str:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
 from enum import Enum
 from typing import TYPE_CHECKING, Any
 
@@ -44,7 +44,8 @@ class Dispatched:
     `DEFERRED` means that the job is waiting for the commit. It then gets one of the statuses above, or `FAILED` if it
     could not be stored. After a rollback or a cancellation, the status is `DISCARDED`.
 
-    For a chain, `id` is the first job's id and `chain` is the chain's id. `connection` is the name of the connection.
+    For a chain, `id` is the first job's id and `chain` is the chain's id. `job_ids` has the id of each link, and
+    `callback_ids` that of "catch". `connection` is the name of the connection.
     """
 
     id: str
@@ -52,6 +53,8 @@ class Dispatched:
     holder: str | None = None
     chain: str | None = None
     connection: str | None = None
+    job_ids: Sequence[str] = field(default=(), repr=False, compare=False)
+    callback_ids: Mapping[str, str] = field(default_factory=dict, repr=False, compare=False)
 
     def __bool__(self) -> bool:
         """False if the job is a duplicate, reuses a cancelled job's id, or was dropped by the `sync` driver."""
@@ -105,6 +108,7 @@ class Options:
     session: Session | scoped_session[Any] | None = None
     overrides: Mapping[str, Any] | None = None
     expires: object = None
+    meta: object = None
 
 
 class Batch:
@@ -137,6 +141,16 @@ class Batch:
     def connection(self) -> str | None:
         """The name of the batch's connection."""
         return self._result.connection
+
+    @property
+    def job_ids(self) -> Sequence[str]:
+        """The ids of the members, in order. Like `callback_ids`, it is only set on the result of `Jobs.batch`."""
+        return self._result.job_ids
+
+    @property
+    def callback_ids(self) -> Mapping[str, str]:
+        """The ids of the callbacks, under "then", "catch" and "finally"."""
+        return self._result.callback_ids
 
     @property
     def status(self) -> Status:

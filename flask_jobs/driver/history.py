@@ -7,10 +7,12 @@ import re
 import traceback
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from itertools import takewhile
 
 from .._internal.log import application_frames, needs_traceback
 from .._internal.redaction import redact, redact_error
-from .envelope import Entry, ErrorRecord, Event
+from .envelope import Entry, ErrorRecord, Event, Reservation
+from .stored import FailedJob, StoredJob
 
 ENTRIES = 20
 """The maximum number of entries in a history. The oldest are dropped."""
@@ -23,6 +25,9 @@ LATEST_TRACEBACK = 8_000
 
 CAUSES = 20
 """The maximum number of chained causes stored with an error."""
+
+YIELDED = "yielded at a checkpoint"
+"""The reason recorded in a job's history when it yields. If the job waits, a comma and a description follow."""
 
 _EVENTS = {event.value for event in Event}
 
@@ -98,8 +103,29 @@ def summary(error: BaseException) -> str:
 
 
 def latest_failure(history: Sequence[Entry]) -> str | None:
-    """Return the reason for the most recent failed attempt, or None."""
-    return next((entry.reason for entry in reversed(history) if entry.event in _FAILURES), None)
+    """Return the reason for the most recent failed attempt, or None if the job has reached a wait since."""
+    return next((entry.reason for entry in reversed(since_wait(history)) if entry.event in _FAILURES), None)
+
+
+def first_start(job: Reservation | StoredJob | FailedJob) -> float | None:
+    """Return when the job's earliest recorded attempt started. Ignores attempts before a manual retry."""
+    latest = takewhile(lambda entry: entry.event is not Event.RETRIED, reversed(job.history))
+    return min((entry.at - entry.seconds for entry in latest if entry.seconds is not None), default=None)
+
+
+def since_wait(history: Sequence[Entry]) -> Sequence[Entry]:
+    """Return the entries that follow the job's latest wait. The job has recovered from any earlier failure."""
+    return history[max((index + 1 for index, entry in enumerate(history) if _wait_of(entry)), default=0) :]
+
+
+def current_wait(history: Sequence[Entry]) -> str:
+    """Describe the wait that ended the latest attempt, as in "waiting for 'paid' until …". Empty if there is none."""
+    return _wait_of(history[-1]) if history else ""
+
+
+def _wait_of(entry: Entry) -> str:
+    is_wait = entry.event is Event.RELEASED and entry.reason.startswith(f"{YIELDED}, ")
+    return entry.reason.partition(", ")[2] if is_wait else ""
 
 
 def latest_traceback(error: BaseException) -> str:

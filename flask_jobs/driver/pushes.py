@@ -36,6 +36,13 @@ class Role(Enum):
     FINALLY = "finally"
 
 
+BATCH_PARTS = {Role.THEN: 1, Role.CATCH: 2, Role.FINALLY: 3}
+"""The numbers from which the ids of a batch's callbacks are derived."""
+
+FIRST_MEMBER_PART = 4
+"""The number of a batch's first member if the batch has metadata. Callbacks that are not queued yet show its meta."""
+
+
 @fast_dataclass
 class ChainPush:
     """A chain of sequential jobs. The first is pushed immediately, and each later job when its predecessor succeeds.

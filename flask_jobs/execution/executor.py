@@ -87,7 +87,7 @@ class Executor:
         """
         began, defaults = clock.monotonic(), worker.defaults
         # Pass the arguments positionally, because keyword arguments would allocate a dictionary for every job.
-        run = JobRun(reservation, worker, self._app, report)
+        run = JobRun(reservation, worker, self._app, report, now)
         attempt: AttemptCall = partial(self._attempt, run, defaults, now)
         if self._scope.run_in_span is not None:
             attempt = partial(self._scope.run_in_span, run, attempt)
@@ -101,6 +101,8 @@ class Executor:
             run.end(Raised(error))
         options = run.options or resolve_retries(self._loader.retry_options(reservation.envelope), defaults)
         assert run.outcome is not None
+        if isinstance(run.outcome, Skipped):
+            self._app.remember_skip(run, run.outcome)
         seconds, undo = clock.monotonic() - began, run.undo_calls()
         return Attempt(
             run.outcome, options, run.job, seconds, undo, now, run.redactor, run.checkpoints, scope, run.line_limit
@@ -111,7 +113,7 @@ class Executor:
         reservation = run.reservation
         run.writes = self._app.track_writes()
         # Check the record first, because a finished job may have deleted its rows or used its last attempt.
-        if self._app.record_options(reservation.envelope.name) and (outcome := run.open_checkpoints().start()):
+        if self._app.record_options(reservation.envelope) and (outcome := run.open_checkpoints().start()):
             run.end(outcome)
             return getattr(outcome, "error", None)
         overrides = options_of(reservation.envelope)

@@ -5,6 +5,8 @@ from __future__ import annotations
 from ..driver.envelope import WaitingLine, fast_dataclass
 from ..errors import MaxAttemptsExceeded, WorkerDied
 
+EXPIRED = "it expired before it started"
+
 
 @fast_dataclass
 class Done:
@@ -16,6 +18,11 @@ class Skipped:
     """The job was skipped without an error, by middleware, by the job itself or because a row was deleted."""
 
     reason: str
+
+    @property
+    def has_expired(self) -> bool:
+        """Whether the job was skipped because of `expires`."""
+        return self.reason == EXPIRED
 
 
 @fast_dataclass
@@ -35,7 +42,10 @@ class Released:
 
 @fast_dataclass
 class Yielded:
-    """The job stopped at a checkpoint, and resumes in a new attempt."""
+    """The job stopped at a checkpoint, and resumes after `delay` seconds. `wait` describes what it is waiting for."""
+
+    delay: float = 0.0
+    wait: str = ""
 
 
 @fast_dataclass

@@ -99,7 +99,8 @@ class AppRuntime:
     """The resources that the app provides to each attempt.
 
     `middleware` wraps every job, and gets its limiters and stores from `services`. `record_options` looks up
-    `keep_result` and `atomic` by job name, and `new_checkpoints` opens the record of an attempt.
+    `keep_result` and `atomic` for a job, and `new_checkpoints` opens the record of an attempt. `remember_skip` stores
+    why a job was skipped.
     """
 
     middleware: Sequence[Middleware]
@@ -107,15 +108,16 @@ class AppRuntime:
     find_batch: Callable[[str | None], Batch | None]
     reload_rows: Callable[[Envelope], None]
     track_writes: Callable[[], WriteTracker | None]
-    record_options: Callable[[str], RecordOptions | None]
+    record_options: Callable[[Envelope], RecordOptions | None]
     new_checkpoints: Callable[[JobRun], AttemptRecord]
     resumption: Resumer
+    remember_skip: Callable[[JobRun, Skipped], None]
 
 
 class JobRun:
     """A single attempt of a job. `run` calls the middleware and `handle()`, and sets `outcome`.
 
-    Middleware accesses this object through `current_job.run`.
+    Middleware accesses this object through `current_job.run`. `started_at` is on the store's clock.
     """
 
     has_started = False
@@ -134,8 +136,15 @@ class JobRun:
     _interruption: JobTimeout | JobInterrupted | None = None
 
     def __init__(
-        self, reservation: Reservation, worker: WorkerRuntime, app: AppRuntime, report: Callable[[Progress], None]
+        self,
+        reservation: Reservation,
+        worker: WorkerRuntime,
+        app: AppRuntime,
+        report: Callable[[Progress], None],
+        started_at: float,
     ) -> None:
+        self.started_at = started_at
+        self._clock_offset = started_at - clock.now()
         self.reservation = reservation
         self.driver = worker.driver
         self.services = app.services
@@ -188,6 +197,10 @@ class JobRun:
                 self._worker.scoreboard.job_done()
             case Skipped():
                 self._worker.scoreboard.job_done(skipped=True)
+
+    def store_time(self) -> float:
+        """Estimate the store's current time."""
+        return clock.now() + self._clock_offset
 
     def has_checkpoint(self, *, surely: bool = False) -> bool:
         """Whether an earlier attempt reached a checkpoint. See `Resumption.has_checkpoint` for `surely`."""

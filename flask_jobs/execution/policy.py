@@ -56,9 +56,6 @@ UNKNOWN_JOB_DELAYS = (1.0, 5.0, 30.0, 90.0)
 NEWER_VERSION_DELAYS = (5.0, 10.0, 20.0, 40.0, 80.0, 160.0, 320.0, 600.0, 600.0, 600.0)
 """Retry delays for a job that was stored by newer code than this worker's, or signed with a newer key."""
 
-YIELDED = "yielded at a checkpoint"
-"""The reason recorded in a job's history when it yields."""
-
 FIRST_LINE_DELAY = 0.05
 """How soon a blocked job tries again if it is at the front of its line, in seconds. It doubles with each try."""
 
@@ -94,8 +91,9 @@ def decide(
             return _after_error(case, error, Event.ERROR, history.summary(error))
         case Released():
             return _after_release(case, outcome)
-        case Yielded():
-            return case.release(NOW, replace(reservation.counters, attempts=0), Event.RELEASED, YIELDED)
+        case Yielded(pause, wait):
+            reason = f"{history.YIELDED}, {wait}" if wait else history.YIELDED
+            return case.release(After(pause), replace(reservation.counters, attempts=0), Event.RELEASED, reason)
         case TimedOut(limit, error, was_killed):
             reason = f"reached its limit of {limit:g} s" + (", and its worker process was killed" if was_killed else "")
             if options.fail_on_timeout:
@@ -158,14 +156,14 @@ def has_started_before(reservation: Reservation) -> bool:
 
 
 def has_yielded(reservation: Reservation) -> bool | None:
-    """Whether the last attempt to start `handle()` yielded, or None if it is no longer in the history."""
+    """Whether the last attempt to start `handle()` yielded without a wait, or None if the history no longer says."""
     entries = reservation.history
     latest = next(
         (each for each in reversed(entries) if not _is_blocked(each) and each.event not in _NOT_REBUILT), None
     )
     if latest is None:
         return None if len(entries) >= history.ENTRIES and reservation.attempt == 1 else False
-    return latest.reason == YIELDED
+    return latest.reason == history.YIELDED
 
 
 def _is_blocked(entry: Entry) -> bool:

@@ -11,6 +11,7 @@ from ..driver.envelope import Envelope, Reservation
 from ..errors import CheckpointError, ConnectionLost, ModelNotFound, StoreRefused
 from ..job import Job
 from . import policy
+from .outcome import EXPIRED
 
 
 class Resumer(Protocol):
@@ -35,7 +36,7 @@ class SkipRules:
     def find_reason(self, expires_at: object, now: float) -> str | None:
         """Return a skip reason if the job has expired or its batch was cancelled. Called before rebuilding the job."""
         if isinstance(expires_at, int | float) and now > expires_at and self._is_new() and not self.has_checkpoint():
-            return "it expired before it started"
+            return EXPIRED
         ties = self._reservation.envelope.ties
         if ties is None or ties.batch is None or ties.is_callback or not isinstance(self._driver, RunsBatches):
             return None

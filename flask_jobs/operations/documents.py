@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import asdict
 from typing import Any
 
+from ..driver import history
 from ..driver.causes import place_of
 from ..driver.envelope import Entry, Envelope, Event, Ties
 from ..driver.stored import FailedJob, FailureCause, State, StoredBatch, StoredChain, StoredJob, StoredLine
@@ -300,6 +301,8 @@ def state_text(job: StoredJob | FailedJob, now: float, stop: StopRequest | None 
     if job.state in (State.RESERVED, State.WAITING):
         return STATES[job.state]
     if job.due is not None and job.due > now:
+        if wait := history.current_wait(job.history):
+            return wait
         is_retry = bool(job.history) and job.history[-1].event is Event.ERROR
         return f"{'next attempt' if is_retry else 'due'} {relative(job.due, now)}"
     return f"ready for {duration(now - (job.pushed_at if job.due is None else job.due))}"

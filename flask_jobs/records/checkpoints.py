@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 import logging
-from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
@@ -22,7 +22,7 @@ from ..errors import (
 )
 from ..events import log_fields
 from ..execution.coroutines import close_coroutine
-from ..execution.outcome import Done, Interrupted, Outcome, Raised, TimedOut, Unretryable
+from ..execution.outcome import Done, Interrupted, Outcome, Raised, TimedOut, Unretryable, Yielded
 from ..execution.pipeline import JobRun
 from ..job import Job, Task, body_of
 from ..serializer.codec import JSON
@@ -138,6 +138,14 @@ class Checkpoints:
         stored = self._data.cursors
         return Cursor(self._decode(stored[name], source, what) if name in stored else start, commit)
 
+    def read_meta(self) -> Mapping[str, Any]:
+        """Return the job's metadata."""
+        return self._records.decode_meta(self._record.read_meta(), self._records.load_rows)
+
+    def update_meta(self, meta: object) -> None:
+        """Add or replace keys of the job's metadata."""
+        self._record.update_meta(meta)
+
     def call_body(self, body: Callable[[], object]) -> object:
         """Call `handle()`. For an atomic job, also commit its work together with its result."""
         if not self._options.atomic:
@@ -174,7 +182,7 @@ class Checkpoints:
         if self._data.finished:
             self._log_late_error(error)
             return Done()
-        with suppress(FailJob, JobInterrupted, ReleaseJob):
+        with suppress(DiscardJob, FailJob, JobInterrupted, ReleaseJob):
             self._store_final_state(outcome)
         for coroutine in chain.from_iterable(self._unawaited.values()):
             close_coroutine(coroutine)
@@ -199,6 +207,8 @@ class Checkpoints:
     def _store_final_state(self, outcome: Outcome) -> None:
         record = self._record
         if record.ending is not None:
+            if isinstance(record.ending[0], Yielded):
+                record.save_meta()
             return
         if isinstance(outcome, Done) and self._returned is not _NOT_RETURNED:
             self._reject_unawaited()
@@ -210,6 +220,8 @@ class Checkpoints:
         elif self._has_unrecorded_commit():
             roll_back(self._context.sessions.existing())  # an uncommitted write may hold SQLite's lock
             record.write_after_time_limit(replace(self._data, has_committed=True))
+        else:
+            record.save_meta()
 
     def _has_unrecorded_commit(self) -> bool:
         """Whether the job has called `commit()` before any checkpoint, and this is not yet noted in its record."""
@@ -267,9 +279,7 @@ class Checkpoints:
         self._used_names.add(name)
         if session is not None and not self._options.atomic:
             self._end_read_transaction(session, is_first=is_first)
-        self._record.acquire()
-        if self._data.name is None and self._options.keep_result is not None and not self._options.atomic:
-            self._record.write(self._data)  # tells the next attempt that a step may have committed
+        self._record.begin_checkpoints()
         if self._open_step is None:
             self._has_committed |= self._writes.has_committed
             self._writes.reset()
@@ -378,14 +388,17 @@ class Checkpoints:
         try:
             yield
         except BaseException as error:
-            self._has_committed |= self._writes.has_committed
-            for session in {self._context.sessions.existing(), *self._writes.open_sessions}:
-                roll_back(session)
+            self._roll_back_sessions()
             # A job may skip a failed step, but not a failed cursor page: the next checkpoint would skip the lost work.
             has_lost_page = is_page and isinstance(error, Exception) and self._writes.find_losses(None)
             self._page_error = error if has_lost_page else None
             self._writes.reset()
             raise
+
+    def _roll_back_sessions(self) -> None:
+        self._has_committed |= self._writes.has_committed
+        for session in {self._context.sessions.existing(), *self._writes.open_sessions}:
+            roll_back(session)
 
     def _reject_lost_page(self) -> None:
         if self._page_error is not None:

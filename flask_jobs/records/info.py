@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
+from datetime import datetime
 from enum import StrEnum
-from typing import Generic, Protocol, TypeVar
+from typing import Any, Generic, Literal, Protocol, TypeVar
 
 from ..driver.envelope import Progress
 from ..errors import NoResult
 
 R_co = TypeVar("R_co", covariant=True)
+
+EndReason = Literal["cancelled", "expired", "forgotten", "skipped"]
 
 
 class Returns(Protocol[R_co]):
@@ -23,7 +26,7 @@ class Returns(Protocol[R_co]):
 class JobState(StrEnum):
     """The state of a job.
 
-    - `WAITING`: ready, delayed, between attempts, queued in its partition, or waiting for the caller's commit.
+    - `WAITING`: ready, delayed, between attempts, in a wait, behind other jobs, or waiting for the caller's commit.
     - `RUNNING`: reserved by a worker.
     - `FAILED`: failed permanently.
     - `DONE`: succeeded, with a stored result.
@@ -43,6 +46,8 @@ class JobInfo(Generic[R_co]):
 
     `id` is the current id, which changes on a retry. `name` is None if the store has kept only the ended job's id.
     `attempt` counts the attempts since the job last yielded. `error` is a one-line summary of the latest failure.
+    `reason` says why a job ended without running to completion. The times are in UTC, and `started_at` refers to the
+    first attempt. What the store does not know is None.
     """
 
     id: str
@@ -52,6 +57,17 @@ class JobInfo(Generic[R_co]):
     progress: Progress | None = None
     error: str | None = None
     _decode: Callable[[], R_co] | None = field(default=None, repr=False, compare=False)
+    queue: str | None = None
+    dispatched_at: datetime | None = None
+    started_at: datetime | None = None
+    ended_at: datetime | None = None
+    reason: EndReason | None = None
+    _decode_meta: Callable[[], Mapping[str, Any]] = field(default=dict, repr=False, compare=False)
+
+    @property
+    def meta(self) -> Mapping[str, Any]:
+        """The job's metadata, decoded on each access. It is empty if the job has none, or if it is no longer kept."""
+        return self._decode_meta()
 
     @property
     def has_ended(self) -> bool:
@@ -65,3 +81,16 @@ class JobInfo(Generic[R_co]):
             advice = "See .error for the cause." if self.state is JobState.FAILED else "Check for 'done' first."
             raise NoResult(f"Job {self.id} has no result: its state is '{self.state}'. {advice}")
         return self._decode()
+
+
+@dataclass(frozen=True)
+class WorkerInfo:
+    """A worker process, as of its supervisor's latest heartbeat. `job_ids` are the jobs that it was running."""
+
+    host: str
+    pid: int
+    queues: tuple[str, ...]
+    pool: str | None
+    job_ids: tuple[str, ...]
+    is_paused: bool
+    is_stopping: bool

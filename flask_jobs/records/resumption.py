@@ -33,8 +33,8 @@ class Resumption:
             data = records.load(record)
         except (MalformedEnvelope, NewerVersion):  # reported later, when the record is claimed
             return True
-        # Without `keep_result` and `atomic`, only a step or cursor creates the record.
-        has_begun = data.name is not None or records.options_of(envelope.name) is None
+        # A job without record options claims its record only when it needs it.
+        has_begun = not data.is_status_only and (data.name is not None or records.options_for(envelope) is None)
         has_crashed = has_begun and any(entry.event in _CRASHES for entry in reservation.history)
         may_have_committed = (has_crashed or data.has_committed) and (not surely or envelope.retried_from is not None)
         return data.belongs_to(reservation) and bool(data.steps or data.cursors or data.finished or may_have_committed)

@@ -5,23 +5,27 @@ from __future__ import annotations
 import itertools
 from collections.abc import Collection, Mapping
 from contextlib import suppress
-from functools import cached_property
+from dataclasses import replace
+from functools import cached_property, partial
 
 from ..config import ConnectionSettings
 from ..dispatch.results import Batch
 from ..dispatch.write_tracker import current_tracker
 from ..driver import Driver, KeepsRecords
+from ..driver.envelope import Envelope
 from ..driver.stored import StoredRecord
 from ..drivers.sync import SyncDriver
 from ..errors import CapabilityMissing, NoResult, StoreError, UnknownJob
 from ..job import Job, body_of
 from ..registry.options import RecordOptions, record_options
 from ..registry.registry import ValueCodec
-from ..serializer.codec import Reference
+from ..serializer import metadata
+from ..serializer.codec import JSON, LoadRows, Reference
 from ..serializer.records import RECORD_SALT, RecordData, ValueSerializer, dump_record, load_record
 from ..serializer.signing import Signing
 from .atomic import AtomicRequirements, keep_transaction_open
 from .context import RecordContext
+from .meta import dispatched_meta, tracks_status
 
 _CLAIMS_PER_SWEEP, _SWEEP_LIMIT = 100, 200
 
@@ -64,6 +68,24 @@ class AppRecords:
         except UnknownJob:
             return None
 
+    def options_for(self, envelope: Envelope) -> RecordOptions | None:
+        """Like `options_of`, with the options of the job's dispatch. Metadata requires a record as well."""
+        options, dispatched = self.options_of(envelope.name), metadata.options_of(envelope)
+        if not dispatched or not tracks_status(dispatched := self._signed_options(envelope)):
+            return options
+        options = options or RecordOptions()
+        return replace(options, keep_result=dispatched.get("keep_result", options.keep_result))
+
+    def meta_of(self, envelope: Envelope) -> dict[str, JSON]:
+        """Return the encoded metadata of the job's dispatch. It is empty if the job's signature is invalid."""
+        meta = dispatched_meta(envelope)
+        return meta if meta and self._signed_options(envelope) else {}
+
+    def decode_meta(self, meta: Mapping[str, JSON], load: LoadRows | None = None) -> dict[str, object]:
+        """Decode metadata. By default, its rows are loaded like those of a result."""
+        decode = partial(self.values.decode, source=object, what="a value of meta", load=load or self._reload_rows)
+        return {key: decode(value) for key, value in meta.items()}
+
     def result_of(self, name: str | None, data: RecordData) -> object:
         """Decode the result of a job that has ended, or raise `NoResult`."""
         if name is not None and data.has_value:
@@ -100,6 +122,9 @@ class AppRecords:
         if next(self._claims) % _CLAIMS_PER_SWEEP == 0:
             with suppress(StoreError):  # the next sweep catches up
                 driver.delete_old_records(_SWEEP_LIMIT)
+
+    def _signed_options(self, envelope: Envelope) -> metadata.Metadata:
+        return metadata.options_of(envelope) if self.context.serializer.metadata(envelope) else {}
 
     def _signer(self) -> Signing:
         has_key = bool(self.context.app.secret_key)  # the key may be configured after the first use

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, NoReturn
 
 from ..control import DiscardJob, FailJob, JobInterrupted, ReleaseJob
 from ..dispatch import transactions
-from ..driver import UNFINISHED_RECORD
+from ..driver import UNFINISHED_RECORD, history
 from ..errors import (
     CapabilityMissing,
     CheckpointError,
@@ -22,11 +22,12 @@ from ..errors import (
 from ..execution.executor import outcome_of_rebuilding
 from ..execution.outcome import Done, Interrupted, NewerThanWorker, Outcome, Raised, Unretryable, Yielded
 from ..execution.pipeline import JobRun
-from ..execution.policy import YIELDED
 from ..registry.options import RecordOptions
+from ..serializer.codec import JSON
 from ..serializer.records import RecordData
 from . import claim as claims
 from .claim import Claim, RecordUnavailable, Sleep
+from .meta import STATUS_RETENTION, encode_meta
 from .service import AppRecords, require_records
 
 if TYPE_CHECKING:
@@ -46,13 +47,16 @@ class RecordWriter:
     unsaved: RecordData | None = None
     is_committing = False
     _claim: Claim | None = None
+    _has_checkpoints = False
 
     def __init__(self, records: AppRecords, connection: str, run: JobRun) -> None:
         self._records = records
         self._run = run
         self._name = run.reservation.envelope.name
         self.settings = records.context.config.connection(connection)
-        self.options = records.options_of(self._name) or RecordOptions()
+        self.options = records.options_for(run.reservation.envelope) or RecordOptions()
+        self._meta = records.meta_of(run.reservation.envelope)
+        self._meta_updates: dict[str, JSON] = {}
 
     @property
     def data(self) -> RecordData:
@@ -79,6 +83,34 @@ class RecordWriter:
         if self.data.finished:
             self.end(Done(), DiscardJob("an earlier attempt finished the job"))
         return self._claim
+
+    def begin_checkpoints(self) -> None:
+        """Claim the record for a step or cursor, and let the next attempt know that a step may have committed."""
+        data, self._has_checkpoints = self.acquire().data, True
+        looks_unused = data.name is None and self._records.options_for(self._run.reservation.envelope) is not None
+        if (looks_unused or data.is_status_only) and not self.options.atomic:
+            self.write(replace(data, is_status_only=False))
+
+    def read_meta(self) -> dict[str, JSON]:
+        """Return the encoded metadata. Does not claim the record, which would wait for the job's own lock on SQLite."""
+        data, reservation = self.data, self._run.reservation
+        if self._claim is None and reservation.history:
+            record = require_records(self._run.driver, self.settings.name).find_record(reservation.envelope.id)
+            if record is not None and (stored := self._records.load(record)).belongs_to(reservation):
+                data = stored
+        return {**self._meta, **data.meta_updates, **self._meta_updates}
+
+    def update_meta(self, meta: object) -> None:
+        """Update the metadata. If a write now would conflict with the job's transaction, the next write stores it."""
+        self._meta_updates |= encode_meta(self._records.values, meta, besides=self.read_meta())
+        if not self.options.atomic and not self._records.context.sessions.holds_sqlite_lock():
+            self.write(self._status())
+
+    def save_meta(self) -> None:
+        """Store any remaining updates of the metadata once the job's code has finished."""
+        if not self._meta_updates.items() <= self.data.meta_updates.items():
+            claims.roll_back(self._records.context.sessions.existing())  # it may hold SQLite's lock
+            self.write_after_time_limit(self._status())
 
     def commit(self, data: RecordData, *, advances: bool = False) -> None:
         """Commit the session, then store `data`. For an atomic job, both happen in one transaction."""
@@ -128,7 +160,7 @@ class RecordWriter:
     def yield_job(self) -> None:
         """End the attempt at its latest checkpoint. Does nothing with the `sync` driver, which cannot resume jobs."""
         if not self.acquire().driver.runs_inline:
-            self.end(Yielded(), ReleaseJob(0, YIELDED))
+            self.end(Yielded(), ReleaseJob(0, history.YIELDED))
 
     def fail(self, error: Exception) -> NoReturn:
         """Fail the job permanently."""
@@ -151,9 +183,22 @@ class RecordWriter:
         if not is_clean and not data.finished:  # the job's instances are stale, so yield to reload them
             self.yield_job()
 
+    def _status(self) -> RecordData:
+        """Return the content for a write that must not make the job look as if it had begun a step."""
+        data = self.acquire().data
+        return replace(data, is_status_only=data.is_status_only or (data.name is None and not self._has_checkpoints))
+
     def _next_revision(self, data: RecordData) -> RecordData:
+        run = self._run
+        # After a manual retry, the record still has the start of the failed job.
+        started_at = data.started_at if data.pushed_at == run.reservation.pushed_at else None
         return replace(
             data,
+            queue=run.reservation.envelope.queue,
+            started_at=started_at or history.first_start(run.reservation) or run.started_at,
+            ended_at=run.store_time() if data.finished else None,
+            meta=self._meta,
+            meta_updates={**self.data.meta_updates, **self._meta_updates},
             name=self._name,
             pushed_at=self._run.reservation.pushed_at,
             is_sensitive=data.is_sensitive or bool(self._run.job is not None and self._run.job.sensitive),
@@ -163,8 +208,14 @@ class RecordWriter:
         )
 
     def _retention(self, data: RecordData) -> float:
+        if not data.finished:
+            deadline = max((deadline for _, deadline in data.waits.values()), default=0.0)
+            return UNFINISHED_RECORD + max(0.0, deadline - self._run.store_time())
+        keep = self.options.keep_result or (
+            STATUS_RETENTION if self._meta or self._meta_updates or data.meta_updates else 0
+        )
         # Add one lease period, because the result is only visible after the ack, which a crash can delay that long.
-        return (self.options.keep_result or 0) + self.settings.retry_after if data.finished else UNFINISHED_RECORD
+        return keep + self.settings.retry_after
 
     @contextmanager
     def _using_store(self) -> Iterator[None]:

@@ -86,7 +86,7 @@ class JobOptions:
 
 @dataclass(frozen=True, slots=True)
 class RecordOptions:
-    """The options that apply before a job is decoded, and can therefore only be set on its class."""
+    """The options that apply before a job is decoded, and can therefore not be set on an instance."""
 
     keep_result: float | None = None
     atomic: bool = False
@@ -244,13 +244,14 @@ def options_of_dispatch(
     max_attempts: int | None = None,
     timeout: Duration | None = None,
     backoff: Duration | Sequence[Duration] | None = None,
+    keep_result: Duration | None = None,
 ) -> dict[str, Any]:
     """Return the job options that a dispatch overrides, in their stored form."""
-    if max_attempts is None and timeout is None and backoff is None:
+    if max_attempts is None and timeout is None and backoff is None and keep_result is None:
         return {}
     if callable(backoff):
         raise InvalidArgument("backoff of a dispatch must be seconds, or a list of them: a function cannot be stored.")
-    overrides = {"max_attempts": max_attempts, "timeout": timeout, "backoff": backoff}
+    overrides = {"max_attempts": max_attempts, "timeout": timeout, "backoff": backoff, "keep_result": keep_result}
     return {name: _CHECKS[name](value, what=name) for name, value in overrides.items() if value is not None}
 
 

@@ -5,9 +5,10 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import astuple, dataclass, field
+from typing import cast
 
 from ..driver.envelope import Progress, Reservation
-from ..driver.stored import StoredJob, StoredRecord
+from ..driver.stored import FailedJob, StoredJob, StoredRecord
 from ..driver.validation import known_fields
 from ..errors import MalformedEnvelope, NewerVersion, UnrebuildableJob, UnserializableJob
 from ..registry.registry import Registry, ValueCodec
@@ -23,6 +24,9 @@ RECORD_FORMAT = 1
 
 RECORD_SALT = b"flask_jobs.record"
 
+WAIT_PREFIX = "$wait:"
+"""The name prefix of a wait's cursor. A wait is not a field, because earlier releases drop unknown fields."""
+
 _dumps = json.JSONEncoder(separators=(",", ":")).encode
 
 
@@ -33,6 +37,9 @@ class RecordData:
     `is_sensitive` is true if the job has `sensitive` fields, so operators must not see the values. `blocking` lists the
     steps that wrap a coroutine function but returned a plain value. `has_committed` is true if an attempt called
     `commit()` itself and then ended without reaching a checkpoint.
+
+    `meta` is the dispatch's metadata, and `meta_updates` holds the job's changes to it. `is_status_only` is true if the
+    record was written before any step began. `end_reason` says why a job ended without running to completion.
     """
 
     name: str | None = None
@@ -48,8 +55,21 @@ class RecordData:
     value: JSON = None
     blocking: Sequence[str] = ()
     has_committed: bool = False
+    queue: str | None = None
+    started_at: float | None = None
+    ended_at: float | None = None
+    meta: Mapping[str, JSON] = field(default_factory=dict)
+    meta_updates: Mapping[str, JSON] = field(default_factory=dict)
+    is_status_only: bool = False
+    end_reason: str | None = None
 
-    def belongs_to(self, job: Reservation | StoredJob) -> bool:
+    @property
+    def waits(self) -> dict[str, tuple[float, float]]:
+        """The start and the deadline of each wait that has made the job yield, by name."""
+        stored = {name: value for name, value in self.cursors.items() if name.startswith(WAIT_PREFIX)}
+        return {name.removeprefix(WAIT_PREFIX): cast("tuple[float, float]", value) for name, value in stored.items()}
+
+    def belongs_to(self, job: Reservation | StoredJob | FailedJob) -> bool:
         """Whether the record belongs to this job rather than to an earlier job with the same id."""
         if self.pushed_at is None or job.envelope.retried_from is not None:
             return True

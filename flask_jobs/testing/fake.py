@@ -24,6 +24,7 @@ from ..driver.validation import seconds as as_seconds
 from ..drivers.connections import Replacement, Subject
 from ..drivers.fake import FakeDriver, Recorded, Recording
 from ..errors import ConfigurationError, InvalidArgument, UnknownJob
+from ..execution.outcome import Yielded
 from ..execution.runner import HeldJob
 from ..job import Job, Task
 from ..registry.registry import Registry
@@ -268,21 +269,23 @@ class FakeQueue:
 
         The test's clock decides which jobs are due. With `travel`, the fake's own clock jumps to the next due time when
         no job is due. To catch jobs that are released endlessly, the test fails if jobs are still due after `limit`
-        attempts.
+        attempts. Attempts that end in `sleep` or `wait_until` do not count.
         """
         results: list[Result] = []
+        waits = 0
         connections, replacement = self._state.connections, self._replacement
         # Follow-up dispatches must not reach a real store, even after the `jobs.fake()` block has exited.
         with nullcontext() if replacement is None else connections.diverted(replacement):
             while (reserved := self._reserve_next(token := new_id(), travel)) is not None:
                 connection, job = reserved
                 driver = self._drivers[connection]
-                if len(results) >= limit:
+                if len(results) - waits >= limit:
                     driver.recover(token)
                     raise AssertionError(
                         f"drain() has run {limit} attempts, and there are still jobs due:\n{self._waiting()}"
                     )
                 results.append(run_attempt(self._state, driver, job, connection))
+                waits += isinstance(outcome := results[-1].outcome, Yielded) and bool(outcome.wait)
         return results
 
     def travel(self, to: float | timedelta | datetime) -> None:

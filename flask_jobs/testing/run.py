@@ -249,7 +249,7 @@ def run_once(
             pending_crash = simulation.crash_at
             result = run_attempt(state, driver, HeldJob(reservation), settings.name, executor=executor)
             steps += result.steps
-            resumes = isinstance(result.outcome, Yielded) or simulation.crash_at != pending_crash
+            resumes = result.outcome == Yielded() or simulation.crash_at != pending_crash
             if not resumes or not isinstance(result.settlement, Release):
                 break
             (reservation,) = driver.pop([envelope.queue], new_id(), Room()).reservations

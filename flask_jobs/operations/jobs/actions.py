@@ -11,8 +11,8 @@ from dataclasses import dataclass, field, replace
 
 from ..._internal.ids import new_id
 from ...app_state import BoundConnection
-from ...dispatch.cancellation import find_latest
-from ...driver import Driver, Inspectable, KeepsNotes, Pausable, RunsBatches, StoresFailedJobs, validation
+from ...dispatch.cancellation import find_latest, latest_id
+from ...driver import Driver, Inspectable, KeepsNotes, Pausable, RunsBatches, StoresFailedJobs, history, validation
 from ...driver.operator_capabilities import Promotable
 from ...driver.stored import State, StoredJob
 from ...errors import InvalidArgument, KeyHeld
@@ -41,6 +41,7 @@ class ActionResult:
     unknown: list[str] = field(default_factory=list)
     kept: list[str] = field(default_factory=list)
     reasons: dict[str, str] = field(default_factory=dict)
+    key_held: KeyHeld | None = None
 
     def keep(self, job_id: str, reason: str) -> None:
         """Record that a job was left unchanged."""
@@ -65,6 +66,7 @@ def retry_jobs(
                 is_retried = driver.retry(job_id, new)
             except KeyHeld as error:
                 report.keep(job_id, str(error))
+                report.key_held = error
                 continue
             if is_retried:
                 events.retried(new, retried_from=job_id)
@@ -73,6 +75,14 @@ def retry_jobs(
             else:
                 report.unknown.append(job_id)
     return report
+
+
+def retry_job(bound: BoundConnection, job_id: str, *, by: str) -> str | None:
+    """Retry one failed job, following its earlier retries. Return the new id or None, or raise `KeyHeld`."""
+    result = retry_jobs(bound, [latest_id(bound.driver, job_id)], by=by)
+    if result.key_held is not None:
+        raise result.key_held
+    return next(iter(result.new_ids), None)
 
 
 def forget_jobs(
@@ -139,6 +149,10 @@ def stop_jobs(bound: BoundConnection, ids: Iterable[str], *, by: str, why: str =
         else:
             report.keep(job_id, "The job is not running.")
     request_stops(notes, running, by=by)
+    for job in running:  # a job in a wait would see the request only days later
+        current = driver.find(job.envelope.id) if job.state is State.RESERVED else job
+        if current is not None and history.current_wait(current.history) and isinstance(driver, Promotable):
+            driver.promote(job.envelope.id)
     with _audited(driver, "stop", by, why, report):
         report.done += [job.envelope.id for job in running]
     return report

@@ -4,25 +4,33 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from ..._internal.redaction import HIDDEN
 from ...app_state import BoundConnection
-from ...driver import UNFINISHED_RECORD, Driver, KeepsRecords, StoresFailedJobs
+from ...driver import UNFINISHED_RECORD, Driver, Inspectable, KeepsRecords, StoresFailedJobs
 from ...driver.envelope import Envelope
-from ...driver.stored import StoredJob, StoredRecord
+from ...driver.stored import StoredRecord
 from ...errors import MalformedEnvelope, NewerVersion, UnknownJob
+from ...serializer.codec import JSON
 from ...serializer.describing import readable
-from ...serializer.records import RecordData
+from ...serializer.records import WAIT_PREFIX, RecordData
 from ..notes.finished import finished_body
 from .browsing import AnyJob
-from .lookup import find_record
+from .lookup import find_record, read_ending
+
+_ENDINGS = {
+    "cancelled": "was cancelled",
+    "expired": "expired before it started",
+    "forgotten": "failed and was deleted",
+    "skipped": "was skipped",
+}
 
 
 @dataclass(frozen=True, slots=True)
 class RecordSummary:
-    """A job's completed steps, cursors and result, as text. If the record is unreadable, `problem` says why."""
+    """A job's steps, cursors, metadata and result, as text. If the record is unreadable, `problem` says why."""
 
     name: str | None = None
     steps: Sequence[str] = ()
@@ -30,12 +38,15 @@ class RecordSummary:
     result: str | None = None
     finished: bool = False
     problem: str | None = None
+    meta: Mapping[str, str] = field(default_factory=dict)
+    end_reason: str | None = None
 
     def facts(self) -> list[tuple[str, str]]:
         """Return labels and values for display, or nothing if the job has no record."""
         facts = [
             ("completed steps", ", ".join(self.steps)),
             *((f"cursor {name}", value) for name, value in self.cursors.items()),
+            *((f"meta {name}", value) for name, value in self.meta.items()),
             ("result", self.result),
             ("problem", self.problem),
         ]
@@ -47,13 +58,17 @@ class RecordSummary:
 
     def document(self) -> dict[str, Any]:
         """Return the "record" entry of the job's JSON document, or an empty dict if there is no record."""
+        status = {key: value for key, value in (("meta", self.meta), ("reason", self.end_reason)) if value}
         if self.name is None and self.problem is None:
-            return {}
+            return status
         checkpoints = {"steps": list(self.steps), "cursors": dict(self.cursors)}
-        return {"record": {**checkpoints, "finished": self.finished, "result": self.result, "problem": self.problem}}
+        ending = {"finished": self.finished, "result": self.result, "problem": self.problem}
+        return {**status, "record": {**checkpoints, **ending}}
 
     def explain_end(self) -> str:
         """Describe the outcome of a job when only its record remains."""
+        if self.end_reason in _ENDINGS:
+            return f"The job {_ENDINGS[self.end_reason]}."
         return "The job succeeded." if self.finished else "The job has ended, and no success was recorded."
 
 
@@ -64,17 +79,31 @@ def summarize_record(bound: BoundConnection, job: AnyJob | str, *, hide_values: 
         data = RecordData() if record is None else bound.state.records.load(record)
     except (MalformedEnvelope, NewerVersion) as error:
         return RecordSummary(problem=str(error))
-    if record is None or data.name is None or (isinstance(job, StoredJob) and not data.belongs_to(job)):
-        return RecordSummary()
-    is_sensitive = data.is_sensitive or _may_be_sensitive(bound, data.name)
-    redact = _name_redactor(bound, job, record=record, name=data.name) if is_sensitive else str
-    hide_values = hide_values or is_sensitive
-    cursors: dict[str, str] = {}
-    for number, (name, value) in enumerate(data.cursors.items(), start=1):
-        label = redact(name)
-        cursors[f"{label} ({number})" if label in cursors else label] = HIDDEN if hide_values else readable(value)
-    steps, result = list(map(redact, data.steps)), HIDDEN if hide_values else readable(data.value)
-    return RecordSummary(data.name, steps, cursors, result if data.has_value else None, data.finished)
+    if isinstance(job, str):
+        data = read_ending(bound.state.records, bound.require(Inspectable), job, data)
+    else:
+        data = replace(data if data.belongs_to(job) else RecordData(), meta=bound.state.records.meta_of(job.envelope))
+    if (name := data.name if isinstance(job, str) else job.name) is None:
+        return RecordSummary(end_reason=data.end_reason)
+    is_sensitive = data.is_sensitive or _may_be_sensitive(bound, name)
+    redact = _name_redactor(bound, job, record=record, name=name) if is_sensitive else str
+    show: Callable[[JSON], str] = (lambda _: HIDDEN) if hide_values or is_sensitive else readable
+
+    def as_text(values: Mapping[str, JSON]) -> dict[str, str]:
+        texts: dict[str, str] = {}
+        for number, (key, value) in enumerate(values.items(), start=1):
+            texts[f"{label} ({number})" if (label := redact(key)) in texts else label] = show(value)
+        return texts
+
+    return RecordSummary(
+        name=data.name if data.revision or data.end_reason else None,
+        steps=list(map(redact, data.steps)),
+        cursors=as_text({key: value for key, value in data.cursors.items() if not key.startswith(WAIT_PREFIX)}),
+        result=show(data.value) if data.has_value else None,
+        finished=data.finished,
+        meta=as_text({**data.meta, **data.meta_updates}),
+        end_reason=data.end_reason,
+    )
 
 
 @contextmanager
@@ -101,14 +130,14 @@ def _own_record(driver: Driver, job_id: str) -> StoredRecord | None:
 
 
 def _name_redactor(
-    bound: BoundConnection, job: AnyJob | str, *, record: StoredRecord, name: str
+    bound: BoundConnection, job: AnyJob | str, *, record: StoredRecord | None, name: str
 ) -> Callable[[str], str]:
     """Return a function that redacts step and cursor names, entirely if the job's arguments are unknown."""
     body = finished_body(bound.driver, job) if isinstance(job, str) else job.envelope.body
     # A retry may have edited the arguments that the names were derived from.
-    if body is None or record.first_id != record.job_id:
+    if body is None or (record is not None and record.first_id != record.job_id):
         return lambda _: HIDDEN
-    envelope, serializer = Envelope(record.job_id, name, "", body), bound.state.serializer
+    envelope, serializer = Envelope("", name, "", body), bound.state.serializer
     return serializer.redactor(envelope) or (str if serializer.open_fields(envelope) else lambda _: HIDDEN)
 
 

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import assert_never
 
+from ...driver import history
 from ...driver.envelope import Counters, Entry, Event, Hook
 from ...driver.stored import FailedJob, State, StoredBatch, StoredJob
 from ...errors import MalformedEnvelope
@@ -55,11 +56,13 @@ def explain(
 def _error(job: StoredJob | FailedJob) -> str:
     if isinstance(job, FailedJob):
         return job.error.traceback or f"{job.error.type}: {job.error.message}"
-    return next((entry.traceback for entry in job.history if entry.traceback), "")
+    return next((entry.traceback for entry in history.since_wait(job.history) if entry.traceback), "")
 
 
-def explain_finished(job: EndedJob, now: float) -> str:
+def explain_finished(job: EndedJob, now: float, *, has_expired: bool = False) -> str:
     """Describe when, where and how a job finished."""
+    if has_expired:
+        return f"It expired before it started, and was skipped {relative(job.ended_at, now)} on {job.host}."
     ended = "succeeded" if job.outcome == DONE else "was skipped"
     waited = "" if job.waited is None else f" after waiting {short(job.waited)}"
     return (
@@ -68,11 +71,11 @@ def explain_finished(job: EndedJob, now: float) -> str:
     )
 
 
-def explain_unknown(ended_at: float | None, now: float) -> str:
+def explain_unknown(ended_at: float | None, now: float, *, was_cancelled: bool = False) -> str:
     """Describe a job that is not stored, by saying when it finished or that it may never have existed."""
     if ended_at is None:
         return "it has ended, or never existed"
-    return f"it ended {relative(ended_at, now)}, and no details were kept"
+    return f"it {'was cancelled' if was_cancelled else 'ended'} {relative(ended_at, now)}, and no details were kept"
 
 
 def transition(entry: Entry, now: float) -> str:
@@ -126,6 +129,9 @@ def _stored(job: StoredJob, now: float, pause: Pause | None, unserved: str, stop
             return _sentence(_reserved(job, now), stopping)
         case State.READY:
             return _sentence(_origin(job, now), _ready(job, pause, now), unserved, _deadline(job, now))
+        case State.DELAYED if job.due is not None and job.due > now and (wait := history.current_wait(job.history)):
+            paused = "" if pause is None else _paused(job, pause, now)
+            return _sentence(f"it is {wait}", f"it wakes {relative(job.due, now)}", paused, unserved)
         case State.DELAYED:
             return _sentence(_origin(job, now), _delayed(job, pause, now), unserved, _deadline(job, now))
         case State.WAITING:

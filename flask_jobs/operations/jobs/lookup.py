@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from ... import clock
@@ -14,10 +14,14 @@ from ...driver import PORTION, Driver, Inspectable, KeepsLocks, KeepsRecords, Ru
 from ...driver.envelope import Event
 from ...driver.stored import State, StoredBatch, StoredChain, StoredJob, StoredRecord
 from ...errors import ConnectionLost, StoreRefused
+from ...execution.attempt_log import DONE
 from ...execution.stop_requests import StopRequest
+from ...records.endings import find_ending
+from ...records.service import AppRecords
+from ...serializer.records import RecordData
 from ..notes.audit_log import Action, actions_on
 from ..notes.control_commands import read_commands
-from ..notes.finished import EndedJob, find_finished
+from ..notes.finished import EndedJob, ended_at, find_finished
 from ..notes.heartbeats import is_served, read_heartbeats
 from ..notes.kinds import RETRIED_IDS, NoteStore
 from ..queues import read_pauses, served_queues, similar_queue
@@ -83,6 +87,22 @@ def trace_job(driver: Inspectable, job_id: str) -> EndedJob | str | None:
 def find_record(driver: Driver, job_id: str) -> StoredRecord | None:
     """Return the record with the steps and result of this job, or of its latest retry."""
     return driver.find_record(job_id) if isinstance(driver, KeepsRecords) else None
+
+
+def read_ending(records: AppRecords, driver: Inspectable, job_id: str, data: RecordData) -> RecordData:
+    """Complete the record of a job that is no longer stored with whatever else is known about its end."""
+    if data.finished:
+        return data if data.ended_at else replace(data, ended_at=ended_at(driver, job_id))
+    if (ending := find_ending(records, driver, job_id)) is not None:
+        known = ("name", "pushed_at", "queue", "ended_at", "meta", "end_reason")
+        return replace(data, **{field: getattr(ending, field) for field in known})
+    if (at := ended_at(driver, job_id)) is None or driver.was_cancelled(job_id):
+        return data if at is None else replace(data, ended_at=at, end_reason="cancelled")
+    if (job := find_finished(driver, job_id, ended_at=at)) is None:
+        return replace(data, ended_at=at)
+    started_at = data.started_at or (job.started_at if job.attempts == 1 else None)
+    data = replace(data, name=job.name, queue=job.queue, attempt=job.attempts, started_at=started_at, ended_at=at)
+    return data if job.outcome == DONE else replace(data, end_reason="skipped")
 
 
 def chain_of(driver: Driver, job: AnyJob) -> StoredChain | None:

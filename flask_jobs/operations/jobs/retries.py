@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from ...app_state import BoundConnection
-from ...driver import Inspectable
+from ...driver import Inspectable, history
 from ...driver.causes import cause_of, place_of
 from ...driver.envelope import ErrorRecord, Event
 from ...driver.stored import State, StoredJob
@@ -128,7 +128,7 @@ def group_retries(retries: Iterable[Retry]) -> list[RetryCause]:
 
 
 def _latest_failure(job: StoredJob) -> tuple[float, ErrorRecord] | None:
-    for entry in reversed(job.history):
+    for entry in reversed(history.since_wait(job.history)):
         if entry.event is Event.RETRIED:  # earlier entries belong to the original failed job
             return None
         if entry.event is Event.ERROR:

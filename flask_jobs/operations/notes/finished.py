@@ -7,6 +7,7 @@ import json
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from itertools import takewhile
 from operator import attrgetter
 
 from ... import clock
@@ -177,9 +178,12 @@ def _order(job: EndedJob) -> tuple[float, str]:
     return -job.ended_at, job.id
 
 
-def find_finished(driver: Driver, job_id: str) -> EndedJob | None:
-    """Return the finished job with this id, if it is retained."""
-    notes = NoteStore(driver).scan(FINISHED_JOBS, page_size=_PAGE_SIZE)
+def find_finished(driver: Driver, job_id: str, *, ended_at: float | None = None) -> EndedJob | None:
+    """Return the finished job with this id, if it is retained. `ended_at` limits the search to nearby notes."""
+    before = None if ended_at is None else (ended_at + _SECONDS_PER_NOTE + 1.0, "")
+    notes: Iterable[StoredNote] = NoteStore(driver).scan(FINISHED_JOBS, page_size=_PAGE_SIZE, before=before)
+    if ended_at is not None:
+        notes = takewhile(lambda note: note.at > ended_at - _SECONDS_PER_NOTE, notes)
     found = (job for note in notes if job_id in note.text for job in _parse(note) if job.id == job_id)
     return next(found, None)
 

@@ -2,7 +2,7 @@
 
 Most kinds are declared below, each with a comment naming the module that parses it. The kinds ``schedule``
 (`scheduling.scheduler`) and ``sent-and-stored`` (`drivers.brokers`) affect delivery guarantees, so those modules call
-the driver directly.
+the driver directly. So does `records.endings`, for ``ended-jobs``.
 """
 
 from __future__ import annotations

@@ -79,7 +79,7 @@ def travel():
 def use_half_the_timeout(monkeypatch):
     """Moves the attempt's clock past half of a 60-second time limit."""
     real, calls = clock.monotonic, []
-    monkeypatch.setattr(pipeline, "clock", SimpleNamespace(monotonic=lambda: real() + 31 * len(calls)))
+    monkeypatch.setattr(pipeline, "clock", SimpleNamespace(now=clock.now, monotonic=lambda: real() + 31 * len(calls)))
     return lambda: calls.append(None)
 
 

@@ -60,9 +60,10 @@ class App:
             find_batch=lambda batch_id: None,
             reload_rows=lambda envelope: None,
             track_writes=lambda: None,
-            record_options=lambda name: None,
+            record_options=lambda envelope: None,
             new_checkpoints=unavailable,
             resumption=NoResumption(),
+            remember_skip=lambda run, skipped: None,
         )
         self.executor = Executor(loader=loader, scope=scope, app=runtime, events=self.events)
 

@@ -1,0 +1,286 @@
+"""Implements `Jobs.find_job`, `Jobs.results` and `Jobs.workers`, which report on jobs and workers to the app."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from dataclasses import replace
+from datetime import datetime
+from functools import partial
+from itertools import takewhile
+from typing import Any, cast
+
+from ... import clock
+from ..._internal.ids import MAX_PART, created_at, part_id, split_part_id
+from ...control import running
+from ...dispatch import transactions
+from ...dispatch.pusher import PendingPush
+from ...dispatch.results import Dispatched, Status
+from ...driver import Driver, Inspectable, KeepsRecords, StoresFailedJobs, history, validation
+from ...driver.envelope import Envelope
+from ...driver.pushes import BATCH_PARTS, FIRST_MEMBER_PART, Role, pushes_in
+from ...driver.stored import FailedJob, State, StoredBatch, StoredChain, StoredJob, StoredRecord
+from ...drivers.fake import FakeDriver
+from ...errors import CapabilityMissing, InvalidArgument, MalformedEnvelope, NewerVersion, UnknownJob
+from ...execution.pipeline import JobRun
+from ...job import Job
+from ...records.info import EndReason, JobInfo, JobState, WorkerInfo
+from ...records.service import AppRecords, require_records, store_of
+from ...registry.options import read_or_default
+from ...serializer.codec import JSON
+from ...serializer.records import RecordData
+from ..notes.heartbeats import read_heartbeats
+from .lookup import find_record, find_workflow, read_ending
+
+_FIRST_POLL_INTERVAL, _MAX_POLL_INTERVAL = 0.02, 0.5
+
+_PAGE_SIZE = 100
+
+_SEARCHED_LINKS = 100
+
+
+class JobLookup:
+    """Looks up jobs of the class or task given as `of`, or all jobs if `of` is None."""
+
+    def __init__(self, records: AppRecords, of: Any) -> None:
+        self._records = records
+        self._context = context = records.context
+        self._name = None if of is None else context.registry.name_of(of)
+        cls = Job if self._name is None else context.registry.job_class(self._name)
+        self._connection = read_or_default(cls, "connection")
+
+    def find(self, job: object, *, wait: object, connection: str | None) -> JobInfo[Any] | None:
+        """Return the status of a job, waiting up to `wait` seconds for it to finish."""
+        seconds = validation.seconds(wait, what="wait")
+        is_deferred = isinstance(job, Dispatched) and job.status is Status.DEFERRED
+        if isinstance(job, Dispatched):
+            connection = connection or job.connection
+            job = job.holder or job.id
+        try:
+            job_id = validation.job_id(job)
+        except InvalidArgument:
+            return None
+        deferred = self._find_deferred(job_id)
+        is_deferred |= deferred is not None
+        if seconds:
+            self._check_deadlock(is_deferred)
+        if is_deferred:
+            info = JobInfo(job_id, None, JobState.WAITING) if deferred is None else self._describe_envelope(deferred)
+            return info if self._matches(info.name) else None
+        driver = self._driver(connection, job_id)
+        if not isinstance(driver, Inspectable):
+            raise CapabilityMissing("find_job() requires a connection whose driver implements Inspectable.")
+        return self._poll(driver, job_id, 0 if isinstance(driver, FakeDriver) else seconds)
+
+    def results(self, *, within: object, connection: str | None) -> Iterator[Any]:
+        """Validate the arguments eagerly, and return a lazy iterator over the results of a chain or batch."""
+        options = self._records.options_of(self._name or "")
+        if options is None or options.keep_result is None:
+            raise InvalidArgument(f"{self._name} stores no results. Add keep_result=3600 (seconds) to its options.")
+        run = running.get(None)
+        own = None if run is None else run.reservation.envelope.owner
+        owner = own if within is None else validation.job_id(within)
+        if owner is None:
+            raise InvalidArgument("No job of a chain or batch is running. Pass the id of one as within=.")
+        driver = run.driver if isinstance(run, JobRun) and owner == own and connection is None else None
+        name = connection or self._connection or self._context.config.default
+        return self._values(require_records(driver or self._driver(connection, owner), name), owner)
+
+    def _values(self, driver: KeepsRecords, owner: str) -> Iterator[Any]:
+        after = None
+        while page := driver.records(owner, after=after, limit=_PAGE_SIZE):
+            for data in map(self._records.load, page):
+                if data.has_value and self._matches(data.name):
+                    yield self._records.result_of(data.name, data)
+            after = page[-1].first_id
+
+    def _driver(self, connection: str | None, subject: str) -> Driver:
+        driver = store_of(self._context.connections.driver(connection or self._connection, subject))
+        if not driver.durable and isinstance(driver, KeepsRecords):  # no worker sweeps in-memory records
+            driver.delete_old_records()
+        return driver
+
+    def _matches(self, name: str | None) -> bool:
+        if self._name is None or name is None:
+            return True
+        registry = self._context.registry
+        with suppress(UnknownJob):
+            return registry.job_class(name) is registry.job_class(self._name)
+        return False
+
+    def _find_deferred(self, job_id: str) -> Envelope | None:
+        queued = transactions.queued_for(self._context.sessions.existing(), self._context.dispatcher)
+        pushes = (push for item in queued if isinstance(item, PendingPush) for push in pushes_in(item.package))
+        return next((push.envelope for push in pushes if push.envelope.id == job_id), None)
+
+    def _check_deadlock(self, is_deferred: bool) -> None:
+        if running.get(None) is not None:
+            raise InvalidArgument("A job cannot wait for another job, which may need its worker. Use a chain or batch.")
+        if is_deferred:
+            raise InvalidArgument("Cannot wait for a job that is stored only when the session commits. Commit first.")
+        if self._context.sessions.holds_sqlite_lock():
+            raise InvalidArgument("Cannot wait for a job while the session holds SQLite's write lock. Commit first.")
+
+    def _poll(self, driver: Inspectable, job_id: str, seconds: float) -> JobInfo[Any] | None:
+        deadline, pause = clock.monotonic() + seconds, _FIRST_POLL_INTERVAL
+        while (info := self._read_or_predict(driver, job_id)) is not None and self._matches(info.name):
+            if info.has_ended or (left := deadline - clock.monotonic()) <= 0:
+                return info
+            time.sleep(min(pause, left))
+            pause = min(1.5 * pause, _MAX_POLL_INTERVAL)
+        return None
+
+    def _read(self, driver: Inspectable, job_id: str) -> JobInfo[Any] | None:
+        record = find_record(driver, job_id)
+        while True:
+            current = job_id if record is None else record.job_id
+            # After a manual retry, the record has a new id, and a new job may have reused the original id.
+            job = _find(driver, current) or (None if current == job_id else _find(driver, job_id))
+            if job is not None:
+                # Read the record again if the job may have yielded meanwhile, which moves its progress into the record.
+                is_released = isinstance(job, StoredJob) and job.progress is None and job.history
+                return self._describe(driver, job, find_record(driver, job.envelope.id) if is_released else record)
+            # The job may have finished or been retried since the record was read.
+            record = find_record(driver, job_id) or (record and find_record(driver, record.first_id))
+            if record is None or record.job_id == current:
+                return self._describe_ended(driver, current, record)
+
+    def _read_or_predict(self, driver: Inspectable, job_id: str) -> JobInfo[Any] | None:
+        if (info := self._read(driver, job_id)) is not None or (part := self._describe_part(driver, job_id)) is None:
+            return info
+        return self._read(driver, job_id) or part  # the job may have been queued meanwhile
+
+    def _describe(self, driver: Inspectable, job: StoredJob | FailedJob, record: StoredRecord | None) -> JobInfo[Any]:
+        data, is_own = RecordData(), record is not None and record.job_id == job.envelope.id
+        if record is not None and is_own:
+            with suppress(MalformedEnvelope, NewerVersion):  # the job's worker reports this
+                data = self._records.load(record)
+        data = data if data.belongs_to(job) else RecordData()
+        started_at = (data.started_at if data.pushed_at == job.pushed_at else None) or history.first_start(job)
+        info = self._describe_envelope(job.envelope, data.meta_updates)
+        info = replace(info, attempt=job.counters.attempts, progress=data.progress, dispatched_at=_time(job.pushed_at))
+        if isinstance(job, FailedJob):
+            error = f"{job.error.type}: {job.error.message}".splitlines()[0][:500]
+            return replace(
+                info, state=JobState.FAILED, error=error, started_at=_time(started_at), ended_at=_time(job.failed_at)
+            )
+        if job.state is State.RESERVED:
+            started_at = started_at or _running_since(driver, job, record if is_own else None)
+        return replace(
+            info,
+            state=JobState.RUNNING if job.state is State.RESERVED else JobState.WAITING,
+            progress=job.progress or data.progress,
+            error=history.latest_failure(job.history),
+            started_at=_time(started_at),
+        )
+
+    def _describe_envelope(self, envelope: Envelope, meta_updates: Mapping[str, JSON] | None = None) -> JobInfo[Any]:
+        meta = partial(self._records.decode_meta, {**self._records.meta_of(envelope), **(meta_updates or {})})
+        return JobInfo(envelope.id, envelope.name, JobState.WAITING, queue=envelope.queue, _decode_meta=meta)
+
+    def _describe_ended(self, driver: Inspectable, job_id: str, record: StoredRecord | None) -> JobInfo[Any] | None:
+        data = read_ending(
+            self._records, driver, job_id, RecordData() if record is None else self._records.load(record)
+        )
+        if record is None and data.ended_at is None:
+            return None
+        return JobInfo(
+            job_id,
+            data.name,
+            JobState.DONE if data.has_value else JobState.ENDED,
+            data.attempt,
+            data.progress,
+            queue=data.queue,
+            dispatched_at=_time(data.pushed_at),
+            started_at=_time(data.started_at),
+            ended_at=_time(data.ended_at),
+            reason=cast("EndReason | None", data.end_reason),
+            _decode=partial(self._records.result_of, data.name or self._name, data),
+            _decode_meta=partial(self._records.decode_meta, {**data.meta, **data.meta_updates}),
+        )
+
+    def _describe_part(self, driver: Inspectable, job_id: str) -> JobInfo[Any] | None:
+        """Describe a link or callback that has not been queued, from the workflow that its id refers to."""
+        workflow_id, number = split_part_id(job_id)
+        match find_workflow(driver, workflow_id) if number else None:
+            case StoredChain() as chain:
+                envelope = next((one for one in (*chain.waiting, chain.catch) if one and one.id == job_id), None)
+                info = None if envelope is None else self._describe_envelope(envelope)
+                return info and replace(info, dispatched_at=_time(chain.created_at))
+            case StoredBatch() as batch:
+                if number not in BATCH_PARTS.values() or (batch.finished_at and not _is_left_out(batch, number)):
+                    return None
+                info = self._describe_unqueued(driver, job_id, part_id(workflow_id, FIRST_MEMBER_PART))
+                info = replace(info, dispatched_at=_time(batch.created_at), ended_at=_time(batch.finished_at))
+                return info if batch.finished_at is None else replace(info, state=JobState.ENDED, reason="skipped")
+        return self._describe_dropped_link(driver, job_id)
+
+    def _describe_dropped_link(self, driver: Inspectable, job_id: str) -> JobInfo[Any] | None:
+        """Describe a job whose chain has ended before reaching it."""
+        chain_id, number = split_part_id(job_id)
+        first_id = part_id(chain_id, 1)
+        if number < 2 or (first := self._read(driver, first_id)) is None or not first.has_ended:
+            return None
+        links = (self._read(driver, part_id(chain_id, link)) for link in range(2, min(number, _SEARCHED_LINKS)))
+        last = [first, *takewhile(bool, links)][-1] or first
+        # A catch job is skipped if its chain succeeds. Any other job may have run, and been forgotten since.
+        reason = last.reason if last.reason in ("cancelled", "forgotten") else "skipped" if number == MAX_PART else None
+        info = self._describe_unqueued(driver, job_id, first_id)
+        return reason and replace(info, state=JobState.ENDED, reason=reason, ended_at=last.ended_at)
+
+    def _describe_unqueued(self, driver: Inspectable, job_id: str, sibling_id: str) -> JobInfo[Any]:
+        """Describe a job that cannot be read, with the dispatch metadata of another job of its workflow."""
+        record = find_record(driver, sibling_id)
+        if (sibling := _find(driver, sibling_id if record is None else record.job_id)) is not None:
+            meta: Mapping[str, JSON] = self._records.meta_of(sibling.envelope)
+        else:
+            record = find_record(driver, sibling_id)
+            data = RecordData() if record is None else self._records.load(record)
+            meta = read_ending(self._records, driver, sibling_id, data).meta
+        return JobInfo(job_id, None, JobState.WAITING, _decode_meta=partial(self._records.decode_meta, meta))
+
+
+def live_workers(driver: Driver, queue: str | None) -> list[WorkerInfo]:
+    """Return the started workers of all supervisors that are reporting, optionally only those of one queue."""
+    return [
+        WorkerInfo(
+            host=report.host,
+            pid=worker.pid,
+            queues=report.queues,
+            pool=report.name,
+            job_ids=tuple(job.id for job in worker.jobs),
+            is_paused=report.is_paused or worker.is_paused,
+            is_stopping=worker.is_stopping,
+        )
+        for report in read_heartbeats(driver)
+        if not report.is_silent and queue in (None, *report.queues)
+        for worker in report.workers
+        if worker.is_ready
+    ]
+
+
+def _is_left_out(batch: StoredBatch, number: int) -> bool:
+    """Whether the finished batch had no reason to run the callback with this number."""
+    if number == BATCH_PARTS[Role.THEN]:
+        return bool(batch.failed or batch.cancelled_at)
+    return number == BATCH_PARTS[Role.CATCH] and not batch.failed
+
+
+def _running_since(driver: Driver, job: StoredJob, record: StoredRecord | None) -> float | None:
+    """Return the start of a job's first attempt, which is still running."""
+    if record is not None and (claimed_at := created_at(record.stamp)) is not None:
+        return claimed_at
+    reports = read_heartbeats(driver)
+    ages = (one.seconds + each.seconds_ago for each in reports for one in each.jobs if one.id == job.envelope.id)
+    return next((clock.now() - age for age in ages), None)
+
+
+def _time(timestamp: float | None) -> datetime | None:
+    return None if timestamp is None else clock.as_datetime(timestamp)
+
+
+def _find(driver: Inspectable, job_id: str) -> StoredJob | FailedJob | None:
+    # Check the failed jobs last, so that a job that fails between the two reads is still found.
+    job = driver.find_in_store(job_id)
+    return driver.find_failed(job_id) if job is None and isinstance(driver, StoresFailedJobs) else job

@@ -1,0 +1,52 @@
+"""The metadata of a job: a small mapping that a dispatch sets and the job can update."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+
+from ..driver.envelope import Envelope
+from ..errors import InvalidArgument, UnserializableJob
+from ..serializer.codec import JSON
+from ..serializer.metadata import Metadata, options_of
+from ..serializer.records import ValueSerializer, size_of
+
+MAX_META = 4_096
+"""The size limit of a job's metadata, in bytes."""
+
+STATUS_RETENTION = 3_600.0
+"""How long the metadata and status of an ended job are kept unless it sets `keep_result`, in seconds."""
+
+# The dispatch option that holds the metadata. It is JSON text, so that its keys cannot be mistaken for the body's.
+_OPTION = "data"
+
+
+def encode_meta(values: ValueSerializer, meta: object, *, besides: Mapping[str, JSON]) -> dict[str, JSON]:
+    """Encode metadata that will be merged into `besides`. Raises `InvalidArgument` or `UnserializableJob`."""
+    if not isinstance(meta, Mapping) or not all(type(key) is str for key in meta):
+        raise InvalidArgument("meta must be a mapping with string keys, such as {'owner': 7}.")
+    encoded = {key: values.encode(value, object, "a value of meta") for key, value in meta.items()}
+    if size_of({**besides, **encoded}) > MAX_META:
+        raise UnserializableJob(
+            f"Cannot store meta: it exceeds {MAX_META // 1024} KiB. Keep the data in a table, and store its key."
+        )
+    return encoded
+
+
+def meta_option(values: ValueSerializer, meta: object) -> Metadata:
+    """Return the dispatch option that stores this metadata."""
+    return {_OPTION: json.dumps(encode_meta(values, meta, besides={}))}
+
+
+def tracks_status(options: Metadata) -> bool:
+    """Whether a dispatch with these options asked for the job's status to outlive the job."""
+    return _OPTION in options or "keep_result" in options
+
+
+def dispatched_meta(envelope: Envelope) -> dict[str, JSON]:
+    """Return the encoded metadata of the job's dispatch, without verifying the signature."""
+    try:
+        meta = json.loads(options_of(envelope).get(_OPTION, "{}"))
+    except (ValueError, TypeError, RecursionError):
+        return {}
+    return meta if type(meta) is dict else {}

@@ -1,0 +1,112 @@
+"""Durable waits: steps that make the job yield until a time has come or a condition is met."""
+
+from __future__ import annotations
+
+import datetime as dt
+import inspect
+import time
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+from .._internal.redaction import redact
+from ..control import ReleaseJob
+from ..driver import validation
+from ..driver.envelope import instant
+from ..errors import InvalidArgument
+from ..execution.outcome import Yielded
+from ..middleware.base import utc_text
+from ..serializer.records import WAIT_PREFIX
+from .checkpoints import Checkpoints
+
+# A webhook may call `run_now` before the job has yielded, so the first checks follow each other closely.
+_FIRST_INTERVAL = 1.0
+
+# A job only estimates the store's time. If it wakes up to this many seconds early, it does not yield again.
+_CLOCK_MARGIN = 0.05
+
+
+class CheckpointsWithWaits(Checkpoints):
+    """Adds `sleep` and `wait_until` to the checkpoints of an attempt."""
+
+    def sleep(self, name: str, duration: object) -> None:
+        """Return once the sleep is over, and yield until then. Does not pause with the `sync` driver."""
+        self._reject_unawaited()
+        if self._has_completed(name):
+            return
+        start, deadline = self._begin_wait(name, duration, what="duration")
+        if not self._record.acquire().driver.runs_inline:
+            self._yield_until(name, start, deadline, every=None)
+        self._complete_wait(name, None, None)
+
+    def wait_until(self, name: str, check: object, *, timeout: object, every: object) -> Any:
+        """Return the wait's stored value, or call `check`. Yields if its value is falsy and there is time left."""
+        if not callable(check):
+            self._reject(
+                f"The wait {name!r} needs a function, not {type(check).__name__}. Write wait_until({name!r}, lambda: "
+                "order.paid, ...)."
+            )
+        call, interval = partial(check), self._interval(every)
+
+        def conclude(start: float, deadline: float, value: object) -> object:
+            if not (value := value or None):
+                self._roll_back_sessions()
+                self._writes.reset()
+                self._yield_until(name, start, deadline, every=interval)
+            self._complete_wait(name, call.func, value)
+            return value
+
+        async def await_check() -> object:
+            self._unawaited.pop(name, None)
+            if self._has_completed(name):
+                return self._decode(self._data.steps[name], call.func, f"the wait {name!r}")
+            with self._inside_step(name):
+                return conclude(*self._begin_wait(name, timeout, what="timeout"), await call())
+
+        if inspect.iscoroutinefunction(call):
+            return self._expect_await(name, await_check())
+        self._reject_unawaited()
+        if self._has_completed(name):
+            return self._decode(self._data.steps[name], call.func, f"the wait {name!r}")
+        with self._inside_step(name):
+            return conclude(*self._begin_wait(name, timeout, what="timeout"), call())
+
+    def _interval(self, every: object) -> float:
+        try:
+            seconds = validation.seconds(every, what="every")
+        except InvalidArgument as error:
+            self._record.fail(error)
+        return seconds or self._record.fail(InvalidArgument("every must be more than 0 seconds."))
+
+    def _begin_wait(self, name: str, length: object, *, what: str) -> tuple[float, float]:
+        """Return the start and the deadline of the wait, on the store's clock. A negative `length` has passed."""
+        self._yield_if_due()
+        if (stored := self._data.waits.get(name)) is not None:
+            return stored
+        now, seconds = self._run.store_time(), length.total_seconds() if isinstance(length, dt.timedelta) else length
+        if isinstance(seconds, int | float) and seconds < 0:
+            return now, now
+        try:
+            return now, instant(validation.when(length, what=what), now)
+        except InvalidArgument as error:
+            self._record.fail(error)
+
+    def _yield_until(self, name: str, start: float, deadline: float, *, every: float | None) -> None:
+        """Store the wait and end the attempt. Returns only if the deadline has passed."""
+        data, is_stored = self._data, name in self._data.waits
+        if (left := deadline - self._run.store_time()) <= (_CLOCK_MARGIN if is_stored else 0):
+            time.sleep(max(0.0, left))
+            return
+        if not is_stored or self._run.progress not in (None, data.progress):
+            cursors = {**data.cursors, WAIT_PREFIX + name: [start, deadline]}
+            self._checkpoint(name, replace(data, cursors=cursors), advances=False)
+        now = self._run.store_time()
+        delay = max(0.0, deadline - now)
+        if every is not None:
+            delay = min(delay, every, max(_FIRST_INTERVAL, now - start))
+        description = f"waiting for {redact(name)!r} until {utc_text(deadline)}"
+        self._record.end(Yielded(delay, description), ReleaseJob(delay, description))
+
+    def _complete_wait(self, name: str, function: object, value: object) -> None:
+        self.steps_run.append(name)
+        self._complete_step(name, function, value)
