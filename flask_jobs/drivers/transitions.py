@@ -10,7 +10,7 @@ from enum import Enum
 from itertools import chain, count
 from typing import Protocol, TypeVar
 
-from ..driver import history
+from ..driver import PORTION, history
 from ..driver.envelope import Ack, Counters, Entry, Envelope, ErrorRecord, Event, Fail, Progress
 from ..driver.pushes import Push, Pushed, Role
 from ..driver.stored import StoredBatch
@@ -177,6 +177,11 @@ def callbacks_due(batch: StoredBatch) -> tuple[Role, ...]:
             roles.append(Role.THEN)
         roles.append(Role.FINALLY)
     return tuple(roles)
+
+
+def chunked(items: Sequence[T], size: int = PORTION) -> list[Sequence[T]]:
+    """Split the items into chunks of at most `size`."""
+    return [items[start : start + size] for start in range(0, len(items), size)]
 
 
 def first_of_each(items: Iterable[T], limit: int, group: Callable[[T], object]) -> list[T]:

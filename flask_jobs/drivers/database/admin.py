@@ -13,13 +13,15 @@ from ...driver import PORTION, Clearable, Pausable, validation
 from ...driver.operator_capabilities import ListsAllJobs, MeasuresQueues, Promotable, RemembersEnds
 from ...driver.stored import Levels, Sizes, State, StoredJob
 from ...driver.validation import is_queue_name, queue_name
+from ..transitions import chunked
 from .chains import ends_of_removed
+from .compiler import Compiler, constant, limited, lowest, padded, parameter, placeholders
 from .listing import Listing
 from .receipts import EndedJobs
 from .rows import JOB_COLUMNS, job_row
 from .schema import DELAYED, READY, RESERVED, WAITING, ended, jobs, paused
 from .servers.errors import retry_on_conflict
-from .statements import Compiler, Transaction, constant, limited, lowest, padded, parameter, placeholders
+from .statements import Transaction
 from .workflows import Workflows
 
 _ID = parameter("job_id", sa.String)
@@ -62,8 +64,7 @@ class AdminQueries(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promota
         """Like `levels` for several queues, in as few round trips as possible."""
         names = [*map(queue_name, queues)]
         if len(names) > 1:
-            chunks = [names[start : start + _QUEUE_CHUNK_SIZE] for start in range(0, len(names), _QUEUE_CHUNK_SIZE)]
-            param_sets = [padded("queue", chunk, step=_PADDING_STEP) for chunk in chunks]
+            param_sets = [padded("queue", chunk, step=_PADDING_STEP) for chunk in chunked(names, _QUEUE_CHUNK_SIZE)]
             steps = [(self._queue_statements.levels_of(len(each)), {**each, "limit": upto}) for each in param_sets]
         else:
             steps = [(self._queue_statements.levels, {"queue": name, "limit": upto}) for name in names]

@@ -18,6 +18,7 @@ from ...driver import Driver
 from ...driver.validation import seconds
 from ...errors import ConfigurationError, ConnectionLost, JobsError, SchemaMissing, Stored, StoreRefused
 from . import schema
+from .compiler import Compiler
 from .direct_url import DirectUrl
 from .notifier import QueueNotifier
 from .partitions import Partitions
@@ -26,7 +27,7 @@ from .servers.connection_cache import ConnectionCache
 from .servers.dialect import Dialect, Parameters, SingleStatement, Statement, StatementResult
 from .servers.engines import dialect_of, engine_beside
 from .servers.errors import POOLER_WARNING, NotAllowed, ReadOnly, describe_lagging_sequence
-from .statements import AppTransaction, Compiler, OwnTransaction, PipelinedTransaction, Row, Transaction
+from .statements import AppTransaction, OwnTransaction, PipelinedTransaction, Row, Transaction
 
 logger = logging.getLogger(__name__)
 

@@ -13,10 +13,11 @@ from ...driver.pushes import BatchPush, Push, Pushed, Role
 from ...driver.stored import StoredBatch
 from ..transitions import End, callbacks_due, counted, with_members
 from .chains import JobEnd, PlannedJobs
+from .compiler import Compiler, constant, limited, parameter, update_columns
 from .push import JobInserter
 from .schema import batches
 from .servers.charsets import Charsets
-from .statements import Compiler, Transaction, constant, limited, parameter, update_columns
+from .statements import Transaction
 
 _BATCH = batches.c.id == parameter("batch", sa.String)
 

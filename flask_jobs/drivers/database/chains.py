@@ -14,10 +14,11 @@ from ...driver.envelope import Ack, Fail, Followed, Ties
 from ...driver.pushes import ChainPush, Push, Pushed, Role
 from ...driver.stored import StoredChain
 from ..transitions import End, has_failed_before
+from .compiler import Compiler, column_parameters, constant, parameter, update_columns
 from .push import JobInserter, join_partitions
 from .rows import dump_push, load_push, load_ties
 from .schema import chains, planned
-from .statements import Compiler, Transaction, column_parameters, constant, parameter, update_columns
+from .statements import Transaction
 
 logger = logging.getLogger(__name__)
 

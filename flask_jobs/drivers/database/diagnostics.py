@@ -12,8 +12,8 @@ from ...driver.envelope import Envelope
 from ...driver.operator_capabilities import FindsStoppedPartitions, JobState, ReportsJobStates
 from ...driver.stored import StoppedPartition
 from .base import DatabaseBase
+from .compiler import Compiler, constant, in_chunks, parameter, placeholders
 from .schema import RESERVED, WAITING, failed, jobs, partitions
-from .statements import Compiler, constant, padded, parameter, placeholders
 
 _STATES: tuple[JobState, ...] = ("waiting", "running", "failed")
 
@@ -28,9 +28,8 @@ class Diagnostics(DatabaseBase, FindsStoppedPartitions, ReportsJobStates):
 
     def job_states(self, job_ids: Collection[str]) -> Mapping[str, JobState]:
         """Return the state of each stored or failed job."""
-        ids, states = list(job_ids), dict[str, JobState]()
-        for start in range(0, len(ids), _ID_CHUNK_SIZE):
-            params = padded("job_id", ids[start : start + _ID_CHUNK_SIZE])
+        states: dict[str, JobState] = {}
+        for params in in_chunks("job_id", list(job_ids), _ID_CHUNK_SIZE):
             rows = self.read_autocommit(self._diagnostic_statements.states(len(params)), params)
             states |= {job_id: _STATES[state] for job_id, state in rows}
         return states

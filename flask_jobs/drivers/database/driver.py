@@ -31,6 +31,7 @@ from ...driver.validation import checked_queues, seconds
 from ...errors import JobsError, StoreRefused
 from ..transitions import check_names
 from .admin import AdminQueries
+from .compiler import parameter
 from .failed import FailedJobs
 from .notes import Notes
 from .partitions import Partitions
@@ -51,7 +52,7 @@ from .servers.postgresql.push import PostgresqlJobInserter
 from .servers.postgresql.store import PostgresqlStore
 from .servers.sqlite import Sqlite
 from .settle import Leases, SettlementWriter
-from .statements import PARAMETER_STYLES, parameter
+from .statements import PARAMETER_STYLES
 from .store import DatabaseStore
 from .workflows import WorkflowOperations, Workflows, partitions_of
 

@@ -17,6 +17,7 @@ from ...driver.stored import FailedJob, FailureCause
 from ...driver.validation import queue_name, seconds
 from ..transitions import key_held, moved_deadline, retried
 from .chains import ends_of_forgotten
+from .compiler import Compiler, constant, limited, padded, parameter, placeholders, update_columns
 from .diagnostics import Diagnostics
 from .push import MAX_KEY_ATTEMPTS, UniqueKeys, conflict_error, holds_key, key_until_parameters
 from .records import Records
@@ -24,7 +25,7 @@ from .rows import FAILED_COLUMNS, FailedRow, load_ties
 from .schema import DELAYED, READY, failed, jobs
 from .servers.dialect import Parameters, Statement, Values, select_row
 from .servers.errors import retry_on_conflict
-from .statements import Compiler, OwnTransaction, constant, limited, padded, parameter, placeholders, update_columns
+from .statements import OwnTransaction
 from .workflows import Workflows
 
 _ID = parameter("job_id", sa.String)

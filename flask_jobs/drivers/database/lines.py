@@ -15,10 +15,11 @@ import sqlalchemy as sa
 
 from ...driver.envelope import LINE_NUMBERS, Ack, Fail, Release, Ties, WaitingLine, instant
 from ...driver.stored import StoredLine
+from .compiler import Compiler, constant, limited, parameter
 from .notifier import QueueNotifier
 from .rows import JOB_COLUMNS, dump_waiting_ties, job_row, load_not_before, load_ties
 from .schema import DELAYED, WAITING, jobs, partitions
-from .statements import Compiler, Transaction, constant, limited, parameter, run_for_each
+from .statements import Transaction, run_for_each
 
 _NUMBER = parameter("partition", sa.Double)
 _QUEUE = parameter("queue", sa.String)

@@ -12,9 +12,9 @@ from ...driver.stored import State, StoredJob
 from ...driver.validation import queue_name
 from ...errors import InvalidArgument
 from .base import DatabaseBase
+from .compiler import Compiler, limited, parameter
 from .rows import JOB_COLUMNS, JobRow, job_row
 from .schema import DELAYED, READY, RESERVED, WAITING, jobs
-from .statements import Compiler, limited, parameter
 
 # Larger than any timestamp or partition number.
 _INFINITY = 1e18

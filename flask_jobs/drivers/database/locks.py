@@ -13,9 +13,10 @@ from ...driver.locks import Held, Hold, Holder, InspectableStore, Taken, stored_
 from ...driver.validation import seconds as length
 from ...errors import StoreRefused
 from .base import DatabaseBase
+from .compiler import Compiler, constant, limited, parameter
 from .schema import RESERVED, jobs, locks
 from .servers.errors import retry_on_conflict
-from .statements import Compiler, OwnTransaction, constant, limited, parameter, select_expired
+from .statements import OwnTransaction
 
 _KEY = parameter("lock_key", sa.String)
 _PLACE = parameter("lock_place", sa.Integer)
@@ -50,7 +51,7 @@ class Locks(InspectableStore):
         is_next = (locks.c.key >= _KEY, sa.or_(locks.c.key > _KEY, locks.c.place > _PLACE))
         page = _select_held(compile_, locks.c.key).where(*is_next)
         self._page = compile_(limited(page.order_by(locks.c.key, locks.c.place)))
-        self._old = compile_(select_expired(compile_, locks))
+        self._old = compile_(compile_.select_expired(locks))
         self._is_live = compile_(sa.select(locks.c.place).where(*_ROW, _is_live(compile_)))
         self._remove = compile_(sa.delete(locks).where(*_ROW))
         self._postpone_check = compile_(sa.update(locks).where(*_ROW).values(until=_in_seconds(compile_)))

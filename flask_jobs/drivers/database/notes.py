@@ -19,10 +19,11 @@ from ...driver.pushes import Pushed
 from ...driver.stored import StoredNote
 from ..transitions import check_names
 from .base import DatabaseBase
+from .compiler import Compiler, constant, in_chunks, limited, parameter, placeholders
 from .push import JobInserter
 from .schema import notes as table
 from .servers.errors import retry_on_conflict
-from .statements import Compiler, OwnTransaction, chunked, constant, limited, padded, parameter, placeholders
+from .statements import OwnTransaction
 
 _KIND = parameter("note_kind", sa.String)
 _KEY = parameter("note_key", sa.String)
@@ -97,7 +98,7 @@ class Notes(DatabaseBase, KeepsSchedules):
         with self.writing(durable=False) as transaction:
             return sum(
                 transaction.run(self._note_statements.delete(len(values)), {"note_kind": kind, **values})
-                for values in (padded("note_key", chunk) for chunk in chunked(sorted(keys)))
+                for values in in_chunks("note_key", sorted(keys))
             )
 
     @retry_on_conflict

@@ -7,9 +7,10 @@ from collections.abc import Collection
 from math import inf
 
 from ... import clock
+from .compiler import Compiler
 from .servers.dialect import Parameters, Statement
 from .servers.postgresql.dialect import CHANNEL, Postgresql, text_statement
-from .statements import Compiler, OwnTransaction, Transaction
+from .statements import OwnTransaction, Transaction
 
 NOTIFY_INTERVAL = 0.003
 """Minimum seconds between notifications for a queue. A woken worker polls again after this interval."""

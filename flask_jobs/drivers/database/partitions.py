@@ -16,27 +16,15 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from ...driver import PORTION
 from ...driver.envelope import Partition, Ties, is_line_number
 from ...driver.stored import PlaceInLine
+from ..transitions import chunked
+from .compiler import Compiler, constant, in_chunks, limited, lowest, parameter, placeholders, update_columns
 from .lines import Lines
 from .notifier import QueueNotifier
 from .rows import dump_waiting_ties, load_not_before, load_ties
 from .schema import DELAYED, WAITING, failed, jobs, partitions
-from .statements import (
-    Compiler,
-    OwnTransaction,
-    Transaction,
-    chunked,
-    constant,
-    limited,
-    lowest,
-    padded,
-    parameter,
-    placeholders,
-    run_for_each,
-    update_columns,
-)
+from .statements import OwnTransaction, Transaction, run_for_each
 
 _NUMBER = partitions.c.number == parameter("partition", sa.Double)
 _OF_PARTITION = (
@@ -88,8 +76,8 @@ class Partitions:
         self._is_used = True
         self.lines.advance(transaction, {number: queue for number, queue in noted.items() if is_line_number(number)})
         changed = sorted((number, queue) for number, queue in noted.items() if not is_line_number(number))
-        for start in range(0, len(changed), PORTION):
-            self._advance(transaction, dict(changed[start : start + PORTION]))
+        for chunk in chunked(changed):
+            self._advance(transaction, dict(chunk))
 
     def job_removed(self, transaction: Transaction, partition: Partition) -> None:
         """Schedule the partition to advance if the deleted job was its first job."""
@@ -137,7 +125,8 @@ class Partitions:
         run_for_each(transaction, self._lock, rows)
         remaining = list(map(float, changed))
         while remaining:
-            found = [row for chunk in chunked(remaining) for row in self._find_vacant(transaction, chunk)]
+            chunks = in_chunks("number", remaining)
+            found = [row for numbers in chunks for row in transaction.rows(self._vacant(len(numbers)), numbers)]
             if ended := [{"partition": number} for number, seq, *_ in found if seq is None]:
                 run_for_each(transaction, self._remove, ended)
             following = [_first_parameters(*row) for row in found if row[1] is not None]
@@ -145,10 +134,6 @@ class Partitions:
             all_exist = self._enqueue(transaction, following)
             remaining = [] if all_exist else [float(number) for number in changed]
             self._notifier.wake_after_commit(transaction, {changed[int(row["partition"])] for row in following})
-
-    def _find_vacant(self, transaction: Transaction, numbers: Sequence[float]) -> Sequence[tuple[Any, ...]]:
-        params = padded("number", numbers)
-        return transaction.rows(self._vacant(len(params)), params)
 
     def _enqueue(self, transaction: Transaction, rows: Sequence[dict[str, Any]]) -> bool:
         """Move the waiting jobs into their queues. Return whether all of them still existed."""

@@ -12,10 +12,11 @@ import sqlalchemy as sa
 from ...driver import history
 from ...driver.envelope import Popped, Reclaimed, Room
 from ..transitions import RECLAIMED_AT_ONCE, in_turn, taken_in
+from .compiler import Compiler, column_parameters, constant, limited, lowest, parameter
 from .rows import JOB_COLUMNS, JobRow, job_row
 from .schema import DELAYED, READY, RESERVED, jobs, paused
 from .servers.dialect import Parameters, Statement
-from .statements import Compiler, OwnTransaction, Row, column_parameters, constant, limited, lowest, parameter
+from .statements import OwnTransaction, Row
 
 # Lease expiry times encode the pop order. Each lease expires this much later than the previous one.
 LEASE_STEP = 1e-6

@@ -10,29 +10,17 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from ...driver import PORTION
 from ...driver.envelope import After, Envelope, Key, Ties
 from ...driver.pushes import Push, Pushed
+from ..transitions import chunked
 from .base import DatabaseBase
+from .compiler import Compiler, column_parameters, constant, in_chunks, lowest, padded, parameter, placeholders
 from .receipts import EndedJobs
-from .rows import dump_ties
+from .rows import dump_ties, timestamp_parameters
 from .schema import DELAYED, READY, WAITING, ended, failed, jobs
 from .servers.dialect import Parameters, Statement
 from .servers.errors import TransactionConflict
-from .statements import (
-    Compiler,
-    OwnTransaction,
-    Row,
-    Transaction,
-    chunked,
-    column_parameters,
-    constant,
-    lowest,
-    padded,
-    parameter,
-    placeholders,
-    timestamp_parameters,
-)
+from .statements import OwnTransaction, Row, Transaction
 
 
 class JobInserter:
@@ -76,8 +64,8 @@ class JobInserter:
         if isinstance(transaction, OwnTransaction):
             self.lock_keys(transaction, pushes)
         pushed: list[Pushed] = []
-        for start in range(0, len(pushes), PORTION):
-            pushed += self.store_chunk(transaction, pushes[start : start + PORTION])
+        for chunk in chunked(pushes):
+            pushed += self.store_chunk(transaction, chunk)
         join_partitions(transaction, pushes)
         if self._has_one_writer or isinstance(transaction, OwnTransaction):
             return pushed
@@ -105,8 +93,7 @@ class JobInserter:
     def find_used_ids(self, transaction: Transaction, ids: Sequence[str]) -> set[str]:
         """Return the ids that belong to failed jobs or are still within the deduplication window."""
         found: set[str] = set()
-        for chunk in chunked(ids):
-            rows = padded("id", chunk)
+        for rows in in_chunks("id", ids):
             found |= {row[0] for row in transaction.rows(self._find_used_ids(len(rows)), rows)}
         return found
 

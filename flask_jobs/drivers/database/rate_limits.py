@@ -12,22 +12,9 @@ import sqlalchemy as sa
 from ... import clock
 from ...driver.locks import BookedTurn, Granted, Place, Turn
 from ...driver.rate_limits import Line, Quota, earliest, is_now, reopens, turn_begins
+from .compiler import Compiler, column_parameters, constant, in_chunks, limited, parameter, placeholders, update_columns
 from .schema import bookings, limits, slices
-from .statements import (
-    Compiler,
-    OwnTransaction,
-    Row,
-    Transaction,
-    chunked,
-    column_parameters,
-    constant,
-    limited,
-    padded,
-    parameter,
-    placeholders,
-    select_expired,
-    update_columns,
-)
+from .statements import OwnTransaction, Row, Transaction
 
 _QUOTA = parameter("quota_key", sa.String)
 _NUMBER = parameter("slice_number", sa.BigInteger)
@@ -77,8 +64,8 @@ class RateLimits:
         self._remove_booking = compile_(sa.delete(bookings).where(*_BOOKING))
         turns = sa.select(bookings.c.key, bookings.c.owner, bookings.c.until).where(bookings.c.until > compile_.now)
         self._turns = compile_(limited(turns.order_by(bookings.c.until)))
-        self._old_bookings = compile_(select_expired(compile_, bookings))
-        self._old_limits = compile_(select_expired(compile_, limits))
+        self._old_bookings = compile_(compile_.select_expired(bookings))
+        self._old_limits = compile_(compile_.select_expired(limits))
         old_slices = sa.select(slices.c.number).where(slices.c.key == _QUOTA, slices.c.number < _END)
         self._old_slices = compile_(limited(old_slices.order_by(slices.c.number)))
         self._remove_slices = compile_(sa.delete(slices).where(slices.c.key == _QUOTA, slices.c.number < _END))
@@ -214,8 +201,7 @@ class RateLimits:
 
     def _booked_by(self, transaction: Transaction, *owners: str) -> list[_Booking]:
         booked: list[_Booking] = []
-        for chunk in chunked(owners):
-            rows = padded("owner", chunk)
+        for rows in in_chunks("owner", owners):
             booked += [_Booking(*row) for row in transaction.rows(self._find_bookings(len(rows)), rows)]
         return booked
 

@@ -14,19 +14,10 @@ import sqlalchemy as sa
 
 from ...driver.envelope import Reservation
 from .base import DatabaseBase
+from .compiler import Compiler, constant, in_chunks, limited, parameter, placeholders
 from .schema import RESERVED, ended, jobs
 from .servers.dialect import Statement
-from .statements import (
-    Compiler,
-    OwnTransaction,
-    Transaction,
-    chunked,
-    constant,
-    limited,
-    padded,
-    parameter,
-    placeholders,
-)
+from .statements import OwnTransaction, Transaction
 
 # A reservation is live as long as no other pop has reserved the job.
 IS_LIVE = (
@@ -46,15 +37,13 @@ class RowLocks:
     def lock_live(self, transaction: OwnTransaction, holder: str, numbers: Sequence[int]) -> set[int]:
         """Lock the rows still reserved under the token `holder`, and return their `seq` values."""
         live: set[int] = set()
-        for chunk in chunked(sorted(numbers)):
-            rows = {"holder": holder, **padded("seq", chunk)}
-            live |= {seq for seq, _ in transaction.rows(self._lock_live(len(rows) - 1), rows)}
+        for rows in in_chunks("seq", sorted(numbers)):
+            live |= {seq for seq, _ in transaction.rows(self._lock_live(len(rows)), {"holder": holder, **rows})}
         return live
 
     def lock_in_order(self, transaction: OwnTransaction, numbers: Sequence[int]) -> None:
         """Lock these rows in `seq` order, before changing them with several statements."""
-        for chunk in chunked(sorted(numbers)):
-            rows = padded("seq", chunk)
+        for rows in in_chunks("seq", sorted(numbers)):
             transaction.run_later(self._lock_all(len(rows)), rows)
 
 
@@ -155,8 +144,7 @@ class EndedJobs:
     def _forget_oldest(self, transaction: Transaction, chunk: int) -> None:
         # Delete by key. On InnoDB, a range delete would wait for any cancellation that the app has not committed.
         expired = [seq for (seq,) in transaction.rows(self._expired, {"keep": self._keep, "limit": chunk})]
-        for numbers in chunked(sorted(expired)):
-            rows = padded("seq", numbers)
+        for rows in in_chunks("seq", sorted(expired)):
             transaction.run(self._forget(len(rows)), {"keep": self._keep, **rows})
 
     def _prune_limit(self, added: int, *, always: bool) -> int | None:

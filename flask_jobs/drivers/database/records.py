@@ -16,23 +16,14 @@ from ...driver.envelope import Reservation
 from ...driver.stored import StoredRecord
 from ...errors import SchemaMissing
 from .base import DatabaseBase
+from .compiler import Compiler, constant, in_chunks, limited, parameter, placeholders
 from .receipts import IS_LIVE, receipt_parameters
 from .schema import RESERVED, batches, chains, failed, jobs
 from .schema import records as table
 from .servers.errors import NotAllowed, retry_on_conflict
 from .servers.postgresql.dialect import Postgresql, text_statement
 from .servers.postgresql.sql import WRITE_RECORD
-from .statements import (
-    Compiler,
-    OwnTransaction,
-    Transaction,
-    chunked,
-    constant,
-    limited,
-    padded,
-    parameter,
-    placeholders,
-)
+from .statements import OwnTransaction, Transaction
 
 
 class _StaleClaim(Exception):
@@ -130,8 +121,7 @@ class Records(DatabaseBase, WritesRecordsWithin):
         """Move the records of retried jobs from their old ids to their new ones."""
         statements = self._record_statements
         existing: set[str] = set()
-        for chunk in chunked([*new_ids, *new_ids.values()]):
-            ids = padded("record_id", chunk)
+        for ids in in_chunks("record_id", [*new_ids, *new_ids.values()]):
             existing.update(job_id for (job_id,) in transaction.rows(statements.existing(len(ids)), ids))
         for old_id, new_id in sorted(new_ids.items()):
             if old_id in existing and new_id not in existing:

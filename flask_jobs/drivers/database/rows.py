@@ -198,6 +198,17 @@ def counter_parameters(counters: Counters) -> dict[str, object]:
     }
 
 
+def timestamp_parameters(name: str, when: When | None) -> dict[str, object]:
+    """Convert `when` to bind parameters. A duration is relative to the server's time, and None becomes NULL."""
+    match when:
+        case None:
+            return {f"{name}_amount": None, f"{name}_relative": 0}
+        case After(seconds):
+            return {f"{name}_amount": seconds, f"{name}_relative": 1}
+        case At(at):
+            return {f"{name}_amount": at, f"{name}_relative": 0}
+
+
 def history_after(reservation: Reservation, entry: Entry | None) -> str | None:
     """Return the serialized history with `entry` appended."""
     entries = () if entry is None else (entry,)

@@ -17,26 +17,17 @@ from ...driver.envelope import Ack, Fail, Hook, Progress, Release, Reservation, 
 from ..transitions import dump_progress
 from .base import DatabaseBase
 from .chains import JobEnd
+from .compiler import Compiler, column_parameters, constant, in_chunks, parameter, update_columns
 from .notifier import QueueNotifier
 from .pop import LEASE_STEP, OF_ROW, requeue_jobs
 from .push import digest_of, select_head
 from .rate_limits import RateLimits
 from .receipts import IS_LIVE, EndedJobs, RowLocks, all_live, receipt_parameters, row_number
-from .rows import JOB_COLUMNS, counter_parameters, error_parameters, history_after, job_row
+from .rows import JOB_COLUMNS, counter_parameters, error_parameters, history_after, job_row, timestamp_parameters
 from .schema import COUNTERS, DELAYED, READY, RESERVED, failed, jobs
 from .servers.charsets import Charsets
 from .servers.errors import retry_on_conflict
-from .statements import (
-    Compiler,
-    OwnTransaction,
-    chunked,
-    column_parameters,
-    constant,
-    padded,
-    parameter,
-    timestamp_parameters,
-    update_columns,
-)
+from .statements import OwnTransaction
 from .workflows import Workflows
 
 
@@ -119,10 +110,10 @@ class SettlementWriter:
         """Acknowledge the jobs in `rows` that are still reserved. Return callables that report the row counts."""
         counts: list[Callable[[], int]] = []
         for holder, numbers in rows.items():
-            for chunk in chunked(sorted(numbers)):
-                parameters = {"holder": holder, **padded("seq", chunk)}
-                counts.append(transaction.run_later(self._record_ends(len(parameters) - 1), parameters))
-                transaction.run_later(self._remove_all(len(parameters) - 1), parameters)
+            for chunk in in_chunks("seq", sorted(numbers)):
+                parameters = {"holder": holder, **chunk}
+                counts.append(transaction.run_later(self._record_ends(len(chunk)), parameters))
+                transaction.run_later(self._remove_all(len(chunk)), parameters)
         return counts
 
     def end_with_ties(self, transaction: OwnTransaction, acks: Sequence[Ack]) -> Sequence[Ack]:

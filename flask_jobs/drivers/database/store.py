@@ -15,19 +15,10 @@ from ...driver.rate_limits import Quota
 from ...driver.validation import seconds as length
 from ...errors import StoreRefused
 from .base import DatabaseBase
+from .compiler import Compiler, constant, in_chunks, parameter, placeholders, update_columns
 from .locks import Locks
 from .schema import tallies
 from .servers.errors import retry_on_conflict
-from .statements import (
-    Compiler,
-    chunked,
-    constant,
-    padded,
-    parameter,
-    placeholders,
-    select_expired,
-    update_columns,
-)
 
 # The number of rate limit reservations or counter updates between sweeps of expired rows.
 _SWEEP_THRESHOLD = 50
@@ -84,8 +75,7 @@ class DatabaseStore(Locks):
         """Read several counters. An expired counter reads as 0."""
         stored_keys, found = [stored_key(key) for key in keys], dict[str, int]()
         with self._database.reading() as transaction:
-            for chunk in chunked(stored_keys):
-                params = padded("tally_key", chunk)
+            for params in in_chunks("tally_key", stored_keys):
                 found.update(transaction.rows(self._counts.read_many(len(params)), params))
         return {key: found.get(stored_key(key), 0) for key in keys}
 
@@ -149,7 +139,7 @@ class _CountStatements:
         self.add = compile_(compile_.dialect.insert_new(tallies, new))
         self.write = compile_(update_columns(tallies, "count", "until").where(of_key))
         self.remove = compile_(sa.delete(tallies).where(of_key))
-        self.old = compile_(select_expired(compile_, tallies))
+        self.old = compile_(compile_.select_expired(tallies))
 
 
 def _live_counts(compile_: Compiler, size: int) -> sa.Select[Any]:

@@ -14,11 +14,12 @@ from ..transitions import End, check_names
 from .base import DatabaseBase
 from .batches import Batches
 from .chains import Chains, JobEnd, PlannedJobs
+from .compiler import Compiler
 from .partitions import Partitions
 from .push import JobInserter, UniqueKeys
 from .schema import partitions
 from .servers.errors import retry_on_conflict
-from .statements import Compiler, Transaction
+from .statements import Transaction
 
 
 class WorkflowOperations(DatabaseBase, HoldsKeys, RunsChains, RunsBatches, RunsPartitions, RunsLines):

@@ -6,7 +6,8 @@ import re
 from functools import cache
 
 from ....driver import history
-from ..statements import Compiler, OwnTransaction, Transaction
+from ..compiler import Compiler
+from ..statements import OwnTransaction, Transaction
 
 # Maps the servers' character set names to Python codecs. PostgreSQL's WIN1252 and the like map to code pages.
 _CODECS = {"latin1": "cp1252", **dict.fromkeys(("KOI8R", "koi8r"), "koi8-r"), "KOI8U": "koi8-u"}

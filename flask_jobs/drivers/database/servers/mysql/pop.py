@@ -10,10 +10,11 @@ from typing import Any, ClassVar
 import sqlalchemy as sa
 
 from .....driver.envelope import Room
+from ...compiler import Compiler, constant, padded, parameter, placeholders
 from ...pop import LEASE_STEP, QUEUE, JobReserver, QueueState, paused_until, reserve_jobs
 from ...rows import JobRow
 from ...schema import COUNTERS, DELAYED, RESERVED, jobs
-from ...statements import Compiler, OwnTransaction, Row, constant, padded, parameter, placeholders
+from ...statements import OwnTransaction, Row
 
 _NUMBERS = ("seq", "state", "alone", *COUNTERS, "at", "pushed_at")
 _NONE = "-"

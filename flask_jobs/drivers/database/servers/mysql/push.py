@@ -11,6 +11,7 @@ from .....driver.envelope import Envelope
 from .....driver.pushes import Push, Pushed
 from .....errors import StoreRefused
 from ...base import DatabaseBase
+from ...compiler import parameter
 from ...push import (
     JobInserter,
     have_ties,
@@ -24,7 +25,7 @@ from ...push import (
 )
 from ...receipts import EndedJobs
 from ...schema import bookings, jobs, schema
-from ...statements import OwnTransaction, Transaction, multi_row_insert, parameter
+from ...statements import OwnTransaction, Transaction, multi_row_insert
 from ..dialect import Parameters, Statement
 from .dialect import SEE_ALL, Mysql
 

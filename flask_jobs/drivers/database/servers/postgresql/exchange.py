@@ -8,12 +8,13 @@ from typing import cast
 
 from .....driver.envelope import Ack, Popped, Room, Settled, Settlement
 from ...base import DatabaseBase
+from ...compiler import Compiler
 from ...notifier import QueueNotifier
 from ...pop import MANY_QUEUES, JobReserver
 from ...receipts import EndedJobs
 from ...rows import JobRow
 from ...settle import SettlementWriter, rows_by_token, settlement_parameters
-from ...statements import Compiler, OwnTransaction, Row
+from ...statements import OwnTransaction, Row
 from ...workflows import Workflows
 from ..dialect import Parameters, Statement
 from . import sql

@@ -5,9 +5,10 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 
+from ...compiler import Compiler
 from ...notifier import QueueNotifier
 from ...partitions import Partitions
-from ...statements import Compiler, Transaction
+from ...statements import Transaction
 from .dialect import text_statement
 
 _LOCK = """

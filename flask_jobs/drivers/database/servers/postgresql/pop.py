@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from ...compiler import Compiler
 from ...pop import MANY_QUEUES, JobReserver, QueueState, ReadEach, queue_state
-from ...statements import Compiler
 from . import sql
 from .dialect import text_statement
 
