@@ -239,16 +239,18 @@ class DatabaseBase(Driver):
         durable: bool,
         before: Sequence[Statement] = (),
         wakes: Collection[str] = (),
-    ) -> Sequence[Row]:
-        """Run `before` and then `statement` in a single transaction, and return the statement's rows.
+    ) -> StatementResult:
+        """Run `before` and then `statement` in a single transaction, and return the statement's result.
 
         After the commit, wake the workers waiting on the queues in `wakes`.
         """
         with self.translating() as translation, self.checkout() as connection:
             translation.stored = Stored.UNKNOWN
-            rows = self._run_autocommit(connection, statement, parameters, durable=durable, before=before).rows
-            self._wake(connection, wakes)
-            return rows
+            single = SingleStatement(statement, statement.bind(parameters, clocks.now()), before, durable=durable)
+            result = self.dialect.run_autocommit(connection, single, self.engine.dialect.loaded_dbapi)
+            if wakes:
+                self._wake(connection, wakes)
+            return result
 
     def read_each(self, steps: Sequence[tuple[Statement, Parameters]]) -> list[Sequence[Row]]:
         """Run read-only statements in as few round trips as possible, and return the rows of each."""
@@ -261,31 +263,10 @@ class DatabaseBase(Driver):
         """Run one read-only statement, and return its rows."""
         return self.read_each([(statement, parameters)])[0]
 
-    def write_autocommit(
-        self, statement: Statement, parameters: Parameters, *, durable: bool, before: Sequence[Statement] = ()
-    ) -> int:
-        """Like `run_autocommit`, but return the number of affected rows."""
-        with self.translating() as translation, self.checkout() as connection:
-            translation.stored = Stored.UNKNOWN
-            return self._run_autocommit(connection, statement, parameters, durable=durable, before=before).row_count
-
     def _transaction(self, connection: PoolProxiedConnection) -> OwnTransaction:
         if (send := self.dialect.pipeline(connection)) is not None:
             return PipelinedTransaction(connection, self.dialect, send)
         return OwnTransaction(connection, self.dialect)
-
-    def _run_autocommit(
-        self,
-        connection: PoolProxiedConnection,
-        statement: Statement,
-        parameters: Parameters,
-        *,
-        durable: bool,
-        before: Sequence[Statement],
-    ) -> StatementResult:
-        bound = statement.bind(parameters, clocks.now())
-        single = SingleStatement(statement, bound, before, durable=durable)
-        return self.dialect.run_autocommit(connection, single, self.engine.dialect.loaded_dbapi)
 
     @contextmanager
     def reading(self) -> Iterator[OwnTransaction]:

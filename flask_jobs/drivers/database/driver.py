@@ -14,17 +14,7 @@ import sqlalchemy as sa
 from ... import clock as clocks
 from ..._internal.threads import start_with_signals_blocked
 from ...driver import PORTION, CancelsWithin, KeepsLocks, KeepsTables
-from ...driver.envelope import (
-    Exchange,
-    Partition,
-    Popped,
-    Release,
-    Room,
-    Settled,
-    Settlement,
-    WaitingLine,
-    is_line_number,
-)
+from ...driver.envelope import Exchange, Popped, Release, Room, Settled, Settlement, WaitingLine, is_line_number
 from ...driver.pushes import Package, Push, Pushed, pushes_in
 from ...driver.stored import StoredJob
 from ...driver.validation import checked_queues, seconds
@@ -271,7 +261,7 @@ class TableDriver(Leases, WorkflowOperations, AdminQueries, FailedJobs, Notes, K
             return
         self._check_writable_at = clocks.monotonic() + WRITABLE_CHECK_INTERVAL
         with suppress(StoreRefused):  # if the server is read-only, error handling has already closed the connections
-            self.write_autocommit(self._write_nothing, {"queue": ""}, durable=True)
+            self.run_autocommit(self._write_nothing, {"queue": ""}, durable=True)
 
     def _wait(self, queues: Sequence[str], deadline: float, stopping: Callable[[], bool]) -> None:
         watch, seen, single = self._current_watch(), None, self._single_round_trip
@@ -343,15 +333,14 @@ class DatabaseDriver(TableDriver, CancelsWithin):
             envelopes = [push.envelope for package in packages for push in pushes_in(package)]
             # For the other jobs, workers are woken when the partition or line advances.
             self.wake({envelope.queue for envelope in envelopes if envelope.partition_or_line is None})
-        self._advance_committed(partitions_of(packages))
+        self._advance_committed({group.number: group.queue for group in partitions_of(packages)})
 
     def cancellation_committed(self, job: StoredJob) -> None:
         """Advance a job's partition or line after the app's transaction has committed the job's deletion."""
         if (group := job.envelope.partition_or_line) is not None:
-            self._advance_committed([group])
+            self._advance_committed({group.number: group.queue})
 
-    def _advance_committed(self, changed: Sequence[Partition | WaitingLine]) -> None:
-        joined = {one.number: one.queue for one in changed}
+    def _advance_committed(self, joined: Mapping[int, str]) -> None:
         if not joined or self.has_one_writer:
             return
         if self._owns_engine:

@@ -224,10 +224,9 @@ def _select_jobs(compile_: Compiler, columns: Sequence[sa.ColumnElement[Any]], s
 
 
 def _select_state(compile_: Compiler) -> sa.Select[Any]:
-    def earliest(state: int) -> sa.ScalarSelect[Any]:
-        return lowest(jobs.c.at, jobs.c.state == constant(state), jobs.c.queue == QUEUE)
-
-    return sa.select(compile_.now, earliest(READY), earliest(DELAYED), earliest(RESERVED), paused_until())
+    states = (READY, DELAYED, RESERVED)
+    earliest = [lowest(jobs.c.at, jobs.c.state == constant(state), jobs.c.queue == QUEUE) for state in states]
+    return sa.select(compile_.now, *earliest, paused_until())
 
 
 def _select_next_queue() -> sa.Select[Any]:

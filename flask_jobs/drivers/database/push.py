@@ -52,15 +52,16 @@ class JobInserter:
         if len(pushes) > 1 or pushes[0].front or pushes[0].envelope.ties is not None:
             return None
         self._ended_jobs.prune_in_own_transaction(self._database, 1)
-        stored = self._database.write_autocommit(self._insert, push_row(pushes[0], "", {}), durable=True)
-        return [Pushed(pushes[0].envelope.id, stored=bool(stored))]
+        result = self._database.run_autocommit(self._insert, push_row(pushes[0], "", {}), durable=True)
+        return [Pushed(pushes[0].envelope.id, stored=bool(result.row_count))]
 
     def store(self, transaction: Transaction, pushes: Sequence[Push]) -> list[Pushed]:
         """Store the new jobs in chunks, and return whether each push was stored."""
         if not self._database.has_lines:
             pushes = [*map(_without_line, pushes)]
         # Write first, because on SQLite a transaction that starts with a read fails if another transaction then writes.
-        self._prune(transaction, pushes)
+        if self._has_one_writer or isinstance(transaction, OwnTransaction):
+            self._ended_jobs.prune(transaction, len(pushes), always=any(push.front for push in pushes))
         if isinstance(transaction, OwnTransaction):
             self.lock_keys(transaction, pushes)
         pushed: list[Pushed] = []
@@ -113,10 +114,6 @@ class JobInserter:
             rows = padded("digest", digests)
             for (job_id,) in transaction.rows(self._expired_keys(len(rows)), rows):
                 self.keys.free_expired(transaction, job_id)
-
-    def _prune(self, transaction: Transaction, pushes: Sequence[Push]) -> None:
-        if self._has_one_writer or isinstance(transaction, OwnTransaction):
-            self._ended_jobs.prune(transaction, len(pushes), always=any(push.front for push in pushes))
 
     def store_chunk(self, transaction: Transaction, pushes: Sequence[Push]) -> list[Pushed]:
         """Store up to `PORTION` jobs, skipping duplicates."""

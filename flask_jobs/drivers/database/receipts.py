@@ -125,7 +125,7 @@ class EndedJobs:
         if (chunk := self._prune_limit(added, always=False)) is None:
             return
         if self._compile.dialect.knows_subquery_bounds:
-            database.write_autocommit(self._delete_oldest, {"keep": self._keep, "limit": chunk}, durable=False)
+            database.run_autocommit(self._delete_oldest, {"keep": self._keep, "limit": chunk}, durable=False)
             return
         with database.writing(durable=False) as transaction:
             self._forget_oldest(transaction, chunk)

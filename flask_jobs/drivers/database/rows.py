@@ -269,13 +269,8 @@ def load_push(text: object) -> Push | None:
     try:
         row = _load_object(text)
         ties = None if row["ties"] is None else _read_ties(row["ties"])
-        envelope = Envelope(
-            _require_text(row["id"]),
-            _require_text(row["name"]),
-            _require_text(row["queue"]),
-            _require_text(row["body"]),
-            ties=ties,
-        )
+        job_id, name, queue, body = (_require_text(row[field]) for field in ("id", "name", "queue", "body"))
+        envelope = Envelope(job_id, name, queue, body, ties=ties)
         retry_until = None if row["retry_until"] is None else _read_when(row["retry_until"])
         return Push(envelope, _read_when(row["due"]), bool(row["front"]), retry_until)
     except (ValueError, TypeError, KeyError, RecursionError):

@@ -77,19 +77,12 @@ class SettlementWriter:
             stale += self.unapplied(transaction, _without(tied, ended))
         released: list[Release] = []
         for settlement in settlements:
-            match settlement:
-                case Release():
-                    if self._release(transaction, settlement):
-                        released.append(settlement)
-                    elif not self._was_applied(transaction, settlement):
-                        stale.append(settlement)
-                case Fail():
-                    if self._fail(transaction, settlement):
-                        ended.append(settlement)
-                    elif not self._was_applied(transaction, settlement):
-                        stale.append(settlement)
-                case _:
-                    pass
+            if isinstance(settlement, Release) and self._release(transaction, settlement):
+                released.append(settlement)
+            elif isinstance(settlement, Fail) and self._fail(transaction, settlement):
+                ended.append(settlement)
+            elif not isinstance(settlement, Ack) and not self._was_applied(transaction, settlement):
+                stale.append(settlement)
         followed = self._workflows.handle_ends(
             transaction, [one for one in map(JobEnd.of_settlement, ended) if one is not None]
         )

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 
 from ...driver import PORTION, HoldsKeys, RunsBatches, RunsChains, RunsLines, RunsPartitions
 from ...driver.envelope import Followed, Partition, WaitingLine
@@ -182,16 +182,14 @@ def _pushed_now(packages: Sequence[Package]) -> list[Push]:
     return stored
 
 
-def _grouped(packages: Sequence[Package]) -> Iterator[Sequence[Push] | ChainPush | BatchPush]:
+def _grouped(packages: Sequence[Package]) -> list[list[Push] | ChainPush | BatchPush]:
     """Group consecutive single jobs. Each chain or batch is its own group."""
-    pushes: list[Push] = []
+    groups: list[list[Push] | ChainPush | BatchPush] = []
     for package in packages:
-        if isinstance(package, Push):
-            pushes.append(package)
-            continue
-        if pushes:
-            yield pushes
-            pushes = []
-        yield package
-    if pushes:
-        yield pushes
+        if not isinstance(package, Push):
+            groups.append(package)
+        elif groups and isinstance(groups[-1], list):
+            groups[-1].append(package)
+        else:
+            groups.append([package])
+    return groups

@@ -66,7 +66,7 @@ class MysqlJobInserter(JobInserter):
     def _store_autocommit(self, row: Parameters) -> bool:
         try:
             before = [self._insert_row[False]]
-            return not self._database.write_autocommit(self._remove_if_used, row, durable=True, before=before)
+            return not self._database.run_autocommit(self._remove_if_used, row, durable=True, before=before).row_count
         except Exception as error:  # only the dialect knows the DBAPI's exception class
             if not self._dialect.is_duplicate(error):
                 raise

@@ -18,16 +18,9 @@ from .....errors import JobsError, Stored
 from ...schema import ended, failed, jobs, schema
 from ..dialect import NO_OP, IntervalWatch, OnConflictDialect, SingleStatement, Statement, StatementResult, Watch
 from ..errors import NotAllowed, describe_lagging_sequence
-from . import protocol
+from . import protocol, sessions
 from .protocol import PreparedStatements
-from .sessions import (
-    QUERY_SETTINGS,
-    STATEMENT_SECONDS,
-    ResponseTimeout,
-    configure_session,
-    session_of,
-    transaction_settings,
-)
+from .sessions import QUERY_SETTINGS, STATEMENT_SECONDS, ResponseTimeout
 from .watch import NotificationWatch
 
 CHANNEL = "flask_jobs"
@@ -115,7 +108,7 @@ class Postgresql(OnConflictDialect):
 
     def begin(self, connection: PoolProxiedConnection, *, durable: bool = True) -> None:
         session = self._prepared.session(connection)
-        connection.cursor().execute(f"BEGIN; {transaction_settings(session, durable=durable)}")
+        connection.cursor().execute(f"BEGIN; {sessions.transaction_settings(session, durable=durable)}")
 
     def commit(self, connection: PoolProxiedConnection) -> None:
         connection.cursor().execute("COMMIT")
@@ -140,14 +133,14 @@ class Postgresql(OnConflictDialect):
     @contextmanager
     def on_checkout(self, connection: PoolProxiedConnection) -> Iterator[None]:
         raw: Any = connection.driver_connection
-        session = session_of(connection)
+        session = sessions.session_of(connection)
         with self._response_timeout.enforce(raw, session), NO_OP if raw.autocommit else _autocommit(raw):
-            configure_session(connection, session)
+            sessions.configure_session(connection, session)
             yield
 
     @contextmanager
     def reading(self, connection: PoolProxiedConnection) -> Iterator[None]:
-        if not transaction_settings(self._prepared.session(connection), durable=True):
+        if not sessions.transaction_settings(self._prepared.session(connection), durable=True):
             yield
             return
         # The session may be shared, so the settings must be scoped to a transaction.
@@ -215,7 +208,7 @@ class Postgresql(OnConflictDialect):
         # An advisory lock distinguishes a database from its replicas and restored copies, which share its name and ids.
         try_lock = f"SELECT pg_try_advisory_xact_lock({secrets.randbits(62)})"
         with engine.connect().execution_options(isolation_level="READ COMMITTED") as own:
-            with self._response_timeout.enforce(own.connection.driver_connection, session_of(own.connection)):
+            with self._response_timeout.enforce(own.connection.driver_connection, sessions.session_of(own.connection)):
                 own.exec_driver_sql(try_lock).close()
             return not _query(connection, try_lock)[0][0]
 

@@ -58,7 +58,7 @@ class SingleRoundTrip:
     def settle(self, settlements: Sequence[Settlement]) -> Settled:
         """Acknowledge the jobs, and return the stale settlements."""
         acks = cast("Sequence[Ack]", settlements)
-        ack_count = self._database.run_autocommit(self._ack, self._ack_parameters(acks), durable=True)[0][0]
+        ack_count = self._database.run_autocommit(self._ack, self._ack_parameters(acks), durable=True).rows[0][0]
         return self._settled(acks, ack_count)
 
     def exchange(
@@ -82,7 +82,7 @@ class SingleRoundTrip:
         many = "queue_names" in parameters
         if self.can_settle(acks):
             statement = self._exchange_one if room.limit == 1 and not many else self._exchange[False, many]
-            rows = self._database.run_autocommit(statement, parameters, durable=True)
+            rows = self._database.run_autocommit(statement, parameters, durable=True).rows
         else:
             rows = self._exchange_tied(acks, self._exchange[True, many], parameters)
         now, has_expired, ack_count, _, nth = rows[0][:5]
@@ -100,10 +100,8 @@ class SingleRoundTrip:
         The commit skips the disk flush. If a crash undoes the commit, workers later find the stalled partitions.
         """
         partitions = self._partitions
-        params = partitions.prepare_advance(changed)
-        rows = self._database.run_autocommit(
-            partitions.advance_all, params, durable=False, before=[partitions.lock_all]
-        )
+        params, before = partitions.prepare_advance(changed), [partitions.lock_all]
+        rows = self._database.run_autocommit(partitions.advance_all, params, durable=False, before=before).rows
         self._database.wake({queue for (queue,) in rows})
 
     def _exchange_tied(self, acks: Sequence[Ack], pop: Statement, parameters: Parameters) -> Sequence[Row]:
@@ -115,7 +113,7 @@ class SingleRoundTrip:
         if changed := {one.number: one.queue for one in partitions if one is not None}:
             params |= self._partitions.prepare_advance(changed)
             before += [self._partitions.lock_all, self._partitions.advance_all]
-        return self._database.run_autocommit(pop, params, durable=True, before=before, wakes=set(changed.values()))
+        return self._database.run_autocommit(pop, params, durable=True, before=before, wakes=set(changed.values())).rows
 
     def _queue_parameters(self, queues: Sequence[str], cursors: Cursors) -> dict[str, object]:
         due_first = self._reserver.due_first

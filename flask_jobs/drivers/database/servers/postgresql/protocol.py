@@ -15,16 +15,8 @@ from sqlalchemy.pool import PoolProxiedConnection
 
 from .....config.urls import mask_password
 from .....errors import ConnectionLost, JobsError, Stored, StoreRefused
+from .. import errors
 from ..dialect import Parameters, SingleStatement, StatementResult
-from ..errors import (
-    POOL_EXHAUSTED,
-    ErrorCodes,
-    access_denied,
-    driver_error,
-    lost_connection,
-    pool_timeout,
-    refused_statement,
-)
 from .sessions import Session, session_of, transaction_settings
 
 # Error classes and codes for a terminated or rejected session.
@@ -48,7 +40,7 @@ NAME_TAKEN = "42P05"
 PREPARED_INVALID = {"26000", "0A000"}
 """The SQLSTATEs for a prepared statement that is unknown, or whose table has changed since it was prepared."""
 
-_ERROR_CODES = ErrorCodes(
+_ERROR_CODES = errors.ErrorCodes(
     conflicts={"40001", "40P01"},
     no_tables={"42P01", "42703", "3F000"},
     bad_login={"28000", "28P01", "3D000"},
@@ -66,20 +58,22 @@ def translate(error: BaseException, engine: sa.Engine, stored: Stored) -> JobsEr
     """Translate a database error into a library error. Return None if the statement itself is invalid."""
     where = mask_password(engine.url)
     if isinstance(error, sa.exc.TimeoutError):
-        return pool_timeout(where)
-    cause = driver_error(error)
+        return errors.pool_timeout(where)
+    cause = errors.driver_error(error)
     module = engine.dialect.loaded_dbapi
     if not isinstance(cause, module.Error):
         return None
     code = _code_of(cause)
     if not code and (denial := _denial(cause, engine.url)) is not None:
-        return access_denied(denial, where)
-    if POOL_EXHAUSTED in getattr(cause, "__notes__", ()):
-        return ConnectionLost(f"The connection to {where} failed: no answer in time. {POOL_EXHAUSTED}", stored=stored)
+        return errors.access_denied(denial, where)
+    if errors.POOL_EXHAUSTED in getattr(cause, "__notes__", ()):
+        return ConnectionLost(
+            f"The connection to {where} failed: no answer in time. {errors.POOL_EXHAUSTED}", stored=stored
+        )
     if code.startswith(_CONNECTION_LOST) or (
         not code and isinstance(cause, module.OperationalError | module.InterfaceError)
     ):
-        return lost_connection(_message(cause), where, stored)
+        return errors.lost_connection(_message(cause), where, stored)
     return _refused(code, cause, where)
 
 
@@ -100,7 +94,7 @@ def _refused(code: str, cause: BaseException, where: str) -> JobsError | None:
     # Insufficient resources (53), operator intervention (57), internal errors (58, XX), and limit, data, constraint and
     # transaction state errors. Any other code indicates a bug in this driver.
     if code[:2] in ("53", "57", "58", "XX", "54", "22", "23", "25"):
-        return refused_statement(_message(cause), where)
+        return errors.refused_statement(_message(cause), where)
     return None
 
 

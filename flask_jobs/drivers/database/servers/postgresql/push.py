@@ -47,11 +47,11 @@ class PostgresqlJobInserter(JobInserter):
         if len(pushes) == 1:
             params = {**rows[0], **keys}
             store, before = self._store_one[bool(keys)], [self._free_keys] if keys else []
-            stored = self._database.run_autocommit(store, params, durable=True, before=before, wakes=queues)
+            stored = self._database.run_autocommit(store, params, durable=True, before=before, wakes=queues).rows
             results = [Pushed(pushes[0].envelope.id, stored=bool(stored))]
         else:
             params = _row_parameters(rows, within=False)
-            found = self._database.run_autocommit(self._store[False], params, durable=True, wakes=queues)
+            found = self._database.run_autocommit(self._store[False], params, durable=True, wakes=queues).rows
             results = results_of(pushes, {id_ for (id_,) in found})
         if not keys or results[0].stored:
             return results

@@ -102,11 +102,11 @@ class PostgresqlStore(DatabaseStore):
     @retry_on_conflict
     def _release_slot(self, key: str, holder_id: str) -> bool:
         row = {"lock_key": key, "lock_holder": holder_id}
-        return bool(self._database.run_autocommit(self._release, row, durable=True))
+        return bool(self._database.run_autocommit(self._release, row, durable=True).rows)
 
     @retry_on_conflict
     def _insert(self, row: Mapping[str, object]) -> bool:
-        return bool(self._database.run_autocommit(self._take_unused, row, durable=True))
+        return bool(self._database.run_autocommit(self._take_unused, row, durable=True).rows)
 
     def _book(self, quotas: Sequence[Quota], owner: str, name: str, ahead: bool) -> Granted | Turn:
         return self._grant(quotas, owner, name) or super()._book(quotas, owner, name, ahead)
@@ -118,6 +118,6 @@ class PostgresqlStore(DatabaseStore):
         ordered = sorted(quotas, key=lambda quota: quota.key)
         rows = [{"key": one.key, "amount": one.amount, "length": one.length, "span": one.span} for one in ordered]
         params = {"quotas": json.dumps(rows), "owner": owner, "limiter": name}
-        found = self._database.run_autocommit(self._charge, params, durable=True, before=[self._lock_limits])
+        found = self._database.run_autocommit(self._charge, params, durable=True, before=[self._lock_limits]).rows
         numbers = {key: number for key, number, _ in found if key is not None}
         return Granted(tuple([Place(quota, numbers[quota.key]) for quota in quotas])) if numbers else None
