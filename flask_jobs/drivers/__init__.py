@@ -30,10 +30,6 @@ def _no_connection(name: str) -> tuple[ConnectionSettings, Surroundings]:
 Consumer = Callable[[Message, str], Push]
 
 
-def _no_consumer(queue: str) -> Consumer | None:
-    return None
-
-
 @dataclass(frozen=True, slots=True)
 class Surroundings:
     """Parts of the application that a driver may use.
@@ -58,7 +54,7 @@ class Surroundings:
     context: Callable[[], AbstractContextManager[object]] = nullcontext
     connection: Callable[[str], tuple[ConnectionSettings, Surroundings]] = _no_connection
     queues: Callable[[], Collection[str]] = tuple
-    consumer: Callable[[str], Consumer | None] = _no_consumer
+    consumer: Callable[[str], Consumer | None] = lambda queue: None
     answer_within: float | None = None
     used_queues: set[str] = field(default_factory=set)
     app_connection: Callable[[sa.Engine], sa.Connection | None] = lambda engine: None
@@ -139,3 +135,16 @@ def checked(driver: str, found: DriverFactory) -> DriverFactory:
         f"The factory of driver {driver!r} is {found!r}: it must be callable and have an attribute `keys`, a set of "
         "the names of its own settings, which may be empty (see DriverFactory)."
     )
+
+
+def text_option(settings: ConnectionSettings, key: str) -> str | None:
+    """Return a driver-specific setting, or None if it is not set. Raises `ConfigurationError` unless it is text."""
+    value = settings.options.get(key)
+    if value is None or isinstance(value, str):
+        return value
+    raise ConfigurationError(f"JOBS_CONNECTIONS[{settings.name!r}][{key!r}] must be text, not {type(value).__name__}.")
+
+
+def first_line(error: BaseException) -> str:
+    """Return a one-line description of a client library's error."""
+    return (str(error) or type(error).__name__).splitlines()[0]

@@ -10,6 +10,8 @@ from typing import Any, TypeVar
 from amqp.exceptions import MessageNacked
 
 from ... import clock
+from .. import first_line
+from ..transitions import chunked
 from .amqp_connection import ERRORS, AmqpConnection, Blocked
 from .amqp_frames import publishing
 from .transport import BrokerMessage, BrokerUnavailable, NotSent, SendUnconfirmed
@@ -27,11 +29,6 @@ _MAX_LINGER = 0.005
 
 # A broker that confirms nothing for this many seconds is considered unavailable.
 _CONFIRM_TIMEOUT = 10.0
-
-
-def reason(error: BaseException) -> str:
-    """Return a one-line description of a connection error."""
-    return (str(error) or type(error).__name__).splitlines()[0]
 
 
 class _Dispatch:
@@ -133,12 +130,12 @@ class Publisher:
                 self.open({queue for queue, _ in messages})
             except ERRORS as error:
                 self._failed_at = clock.monotonic()
-                return NotSent(reason(error))
+                return NotSent(first_line(error))
             try:
                 self._publish_all(messages)
             except ERRORS as error:
                 self._failed_at = clock.monotonic()
-                return SendUnconfirmed(reason(error))
+                return SendUnconfirmed(first_line(error))
             return None
 
     def _publish_all(self, messages: Sequence[RoutedMessage]) -> None:
@@ -172,8 +169,7 @@ class Publisher:
     def _publish(self, messages: Sequence[RoutedMessage]) -> None:
         self._returned = set()
         connection, channel = self._connection.connection, self._connection.channel.channel_id
-        for start in range(0, len(messages), _CHUNK_SIZE):
-            chunk = messages[start : start + _CHUNK_SIZE]
+        for chunk in chunked(messages, _CHUNK_SIZE):
             self._wait_until_unconfirmed(_WINDOW)
             self._unconfirmed.update(range(self._tag + 1, self._tag + 1 + len(chunk)))
             self._tag += len(chunk)

@@ -26,11 +26,10 @@ from ...driver.validation import queue_name
 from ...errors import ConnectionLost, SchemaMissing, Stored, StoreError, StoreRefused
 from ...registry.consumers import Message
 from .. import Consumer
-from ..transitions import check_names
+from ..transitions import check_names, chunked
 from .message import id_of, pack, unpack, unreadable
 from .outage import track_outages
-from .prefetch import MAX_CHUNK_SIZE, Prefetcher
-from .receiver import MIN_CHUNK_SIZE, Receiver
+from .receiver import MAX_CHUNK_SIZE, MIN_CHUNK_SIZE, Prefetcher, Receiver
 from .transport import BrokerMessage, BrokerUnavailable, NotAccepted, NotSent, SendUnconfirmed, Transport
 
 if TYPE_CHECKING:
@@ -146,17 +145,12 @@ class BrokerDriver(StoreDriver):
 
         Without the mark, a copy that arrives after the store's deduplication window would run as a new job.
         """
-        results: list[Pushed] = []
         steps = [
             ScheduleStep(Note(SENT_AND_STORED, push.envelope.id, "", self._transport.max_retention), None, push)
             for push in pushes
         ]
         try:
-            for start in range(0, len(steps), PORTION):
-                results += [
-                    result if isinstance(result, Pushed) else Pushed(push.envelope.id, stored=False)
-                    for push, result in zip(pushes[start:], self.advance(steps[start : start + PORTION]), strict=False)
-                ]
+            results = [result for chunk in chunked(steps) for result in self.advance(chunk)]
         except SchemaMissing:  # an older schema has no notes table; normal deduplication still applies
             return super().push(pushes)
         except StoreError as error:
@@ -164,7 +158,10 @@ class BrokerDriver(StoreDriver):
                 f"{self._transport.name} did not confirm the jobs, and the store also failed: {error}",
                 stored=Stored.UNKNOWN,
             ) from error
-        return results
+        return [
+            result if isinstance(result, Pushed) else Pushed(push.envelope.id, stored=False)
+            for push, result in zip(pushes, results, strict=True)
+        ]
 
     # Fetching
 
@@ -297,17 +294,16 @@ class BrokerDriver(StoreDriver):
 
     def size(self, queue: str) -> Sizes:
         """Count the jobs of the queue in the store and in the broker."""
-        stored, waiting = super().size(queue), self._depth(queue)
-        return replace(stored, ready=stored.ready + waiting, in_broker=waiting)
+        return self._with_depth(queue, super().size(queue))
 
     def levels_of(self, queues: Collection[str], *, upto: int) -> Mapping[str, Levels]:
         """Count each queue's jobs in the store (up to `upto`) and in the broker. The broker does not report job age."""
-        levels = {}
-        for queue, found in super().levels_of(queues, upto=upto).items():
-            waiting = self._depth(queue)
-            sizes = replace(found.sizes, ready=found.sizes.ready + waiting, in_broker=waiting)
-            levels[queue] = replace(found, sizes=sizes)
-        return levels
+        stored = super().levels_of(queues, upto=upto)
+        return {queue: replace(found, sizes=self._with_depth(queue, found.sizes)) for queue, found in stored.items()}
+
+    def _with_depth(self, queue: str, stored: Sizes) -> Sizes:
+        waiting = self._depth(queue)
+        return replace(stored, ready=stored.ready + waiting, in_broker=waiting)
 
     def queues(self) -> list[str]:
         """Return the queues that are non-empty or paused. Only known queues are looked up in the broker."""

@@ -19,12 +19,12 @@ from ..._internal.portability import wait_readable
 from ...config import ConnectionSettings
 from ...driver import Driver
 from ...errors import ConfigurationError
-from .. import Surroundings
+from .. import Surroundings, first_line
 from . import QueueNames, queue_names
 from . import create as create_through
 from .amqp_connection import DELIVERY_LIMIT, ERRORS, HEARTBEAT, Address, AmqpConnection, Blocked
 from .amqp_frames import Delivery
-from .amqp_publisher import Publisher, reason
+from .amqp_publisher import Publisher
 from .transport import BrokerMessage, BrokerUnavailable, Transport, decode_losslessly
 
 # How long to wait for the next message from a non-empty queue, in seconds.
@@ -78,7 +78,7 @@ class RabbitMq(Transport):
         except Blocked as error:
             return [f"{error}. Free memory or disk space on the broker. Until then, new jobs bypass it."]
         except ERRORS as error:
-            cause = reason(error)
+            cause = first_line(error)
             return [f"RabbitMQ cannot be used: {cause}. Check the connection's URL. New jobs bypass the broker."]
         return []
 
@@ -92,7 +92,7 @@ class RabbitMq(Transport):
                     if self._publisher.inspect(partial(AmqpConnection.may_limit_deliveries, queue=name)):
                         limited.append(name)
                 except ChannelError as error:
-                    warnings.append(f"Cannot use RabbitMQ queue {name!r}: {reason(error)}. Check the permissions.")
+                    warnings.append(f"Cannot use RabbitMQ queue {name!r}: {first_line(error)}. Check the permissions.")
         return [*warnings, _policy_advice(limited, self._virtual_host)] if limited else warnings
 
     def receive(self, queues: Sequence[str], limit: int) -> list[BrokerMessage]:
@@ -278,4 +278,4 @@ def _translating() -> Iterator[None]:
     try:
         yield
     except ERRORS as error:
-        raise BrokerUnavailable(reason(error)) from error
+        raise BrokerUnavailable(first_line(error)) from error

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import math
 import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, cast
 from urllib.parse import urlsplit
@@ -19,7 +19,8 @@ from ...config import ConnectionSettings
 from ...config.urls import has_unescaped_password
 from ...driver import Driver
 from ...errors import ConfigurationError
-from .. import Surroundings
+from .. import Surroundings, text_option
+from ..transitions import chunked
 from . import QueueNames, queue_names
 from . import create as create_through
 from .sqs_client import BATCH_SIZE, ERRORS, SqsClient
@@ -42,21 +43,14 @@ _MIN_POLL_SECONDS = 1
 
 def create(settings: ConnectionSettings, surroundings: Surroundings) -> Driver:
     """Create the driver of a connection with ``"driver": "sqs"``."""
-    region, endpoint = _text(settings, "region"), _read_endpoint(settings)
+    region, endpoint = text_option(settings, "region"), _read_endpoint(settings)
     names = queue_names(settings, prefix="flask_jobs-")
     return create_through(settings, surroundings, Sqs(names, region=region, endpoint=endpoint))
 
 
-def _text(settings: ConnectionSettings, key: str) -> str | None:
-    value = settings.options.get(key)
-    if value is None or isinstance(value, str):
-        return value
-    raise ConfigurationError(f"JOBS_CONNECTIONS[{settings.name!r}][{key!r}] must be text, not {type(value).__name__}.")
-
-
 def _read_endpoint(settings: ConnectionSettings) -> str | None:
     """Return the endpoint URL without credentials. boto3 does not send them, but includes them in its errors."""
-    if (url := _text(settings, "endpoint")) is None:
+    if (url := text_option(settings, "endpoint")) is None:
         return None
     with suppress(ValueError):  # an invalid host or port
         parts = urlsplit(url)
@@ -238,15 +232,13 @@ def _by_priority(queues: Sequence[str], messages: Sequence[BrokerMessage]) -> li
     return sorted(messages, key=lambda message: queues.index(message.queue) if message.queue in queues else len(queues))
 
 
-def _receipts(messages: Sequence[BrokerMessage]) -> Iterator[tuple[str, list[dict[str, str]]]]:
-    """Group the messages into batch requests, and yield the queue URL and entries for each request."""
+def _receipts(messages: Sequence[BrokerMessage]) -> list[tuple[str, Sequence[dict[str, str]]]]:
+    """Group the messages into batch requests, and return the queue URL and entries for each request."""
     by_url: dict[str, list[dict[str, str]]] = {}
     for number, message in enumerate(messages):
         url, handle = cast("tuple[str, str]", message.receipt)
         by_url.setdefault(url, []).append({"Id": str(number), "ReceiptHandle": handle})
-    for url, entries in by_url.items():
-        for start in range(0, len(entries), BATCH_SIZE):
-            yield url, entries[start : start + BATCH_SIZE]
+    return [(url, chunk) for url, entries in by_url.items() for chunk in chunked(entries, BATCH_SIZE)]
 
 
 def _to_message(queue: str, url: str, raw: Any) -> BrokerMessage:

@@ -7,21 +7,15 @@ import random
 import re
 import time
 from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from http import HTTPStatus
 from typing import Any
 
 import boto3
+from botocore import exceptions
 from botocore.config import Config
-from botocore.exceptions import (
-    BotoCoreError,
-    ClientError,
-    ConnectTimeoutError,
-    EndpointConnectionError,
-    NoCredentialsError,
-)
 
 from ... import clock
 from ..._internal import log
@@ -42,10 +36,10 @@ _MISSING_QUEUE_TTL = 60.0
 
 _NAME = re.compile(r"[A-Za-z0-9_-]{1,80}|[A-Za-z0-9_-]{1,75}\.fifo")
 
-ERRORS = (BotoCoreError, ClientError)
+ERRORS = (exceptions.BotoCoreError, exceptions.ClientError)
 
 # These errors occur before a request is sent.
-_NOT_CONNECTED = (ConnectTimeoutError, EndpointConnectionError, NoCredentialsError)
+_NOT_CONNECTED = (exceptions.ConnectTimeoutError, exceptions.EndpointConnectionError, exceptions.NoCredentialsError)
 
 # The maximum delay before each retry, in seconds. SQS quotas are measured per second.
 _RETRY_PAUSES = (0.1, 0.3, 0.6, 1.0)
@@ -70,7 +64,7 @@ class SqsClient(Transport):
         try:
             session = boto3.session.Session(region_name=region)
             self.api: Any = session.client("sqs", endpoint_url=endpoint, config=config)
-        except BotoCoreError as error:
+        except exceptions.BotoCoreError as error:
             raise ConfigurationError(f"SQS cannot be used: {error} Set the connection's region.") from None
         self._queues: dict[str, _Queue] = {}
         self._missing: dict[str, float] = {}
@@ -109,20 +103,21 @@ class SqsClient(Transport):
 
     def depth(self, queue: str) -> int:
         """Return the approximate number of waiting messages."""
-        with _translating():
+        try:
             found = self.find(queue)
             if found is None:
                 return 0
             count = "ApproximateNumberOfMessages"
             response = self.api.get_queue_attributes(QueueUrl=found.url, AttributeNames=[count])
             return int(response["Attributes"][count])
+        except ERRORS as error:
+            raise BrokerUnavailable(str(error)) from error
 
     def problems(self) -> list[str]:
         """Report whether SQS is unusable, or a queue is missing."""
         try:
-            with _translating():
-                self.api.list_queues(MaxResults=1)
-        except BrokerUnavailable as error:
+            self.api.list_queues(MaxResults=1)
+        except ERRORS as error:
             if "AccessDenied" not in str(error):
                 return [f"SQS cannot be used: {error}. Check the region and credentials. New jobs bypass the broker."]
         return self.warnings({*self._names.names, *self._missing})
@@ -157,9 +152,8 @@ class SqsClient(Transport):
                 f"Give the queue {queue!r} another name there, with the setting `queues` of the connection."
             )
         try:
-            with _translating():
-                found = self.find(queue)
-        except BrokerUnavailable as error:
+            found = self.find(queue)
+        except ERRORS as error:
             raise NotSent(str(error)) from error
         if found is None:
             raise NotAccepted(f"SQS has no queue {self._names.of(queue)!r}")
@@ -191,7 +185,7 @@ class SqsClient(Transport):
         try:
             look_up = partial(self.api.get_queue_url, QueueName=name)
             url = _retry_throttled(look_up)["QueueUrl"] if _NAME.fullmatch(name) else None
-        except ClientError as error:
+        except exceptions.ClientError as error:
             if not str(error.response["Error"].get("Code")).endswith(("NonExistentQueue", "QueueDoesNotExist")):
                 raise
             url = None
@@ -206,7 +200,7 @@ class SqsClient(Transport):
 
     def _read_max_size(self, url: str) -> int:
         attribute = "MaximumMessageSize"
-        with suppress(ClientError):  # the account may lack the permission
+        with suppress(exceptions.ClientError):  # the account may lack the permission
             response = self.api.get_queue_attributes(QueueUrl=url, AttributeNames=[attribute])
             return int(response["Attributes"][attribute])
         return _MAX_REQUEST_BYTES
@@ -216,7 +210,7 @@ def _retry_throttled(request: Callable[[], Any]) -> Any:
     for pause in _RETRY_PAUSES:
         try:
             return request()
-        except ClientError as error:
+        except exceptions.ClientError as error:
             if not _is_throttling(error.response["Error"].get("Code")) or _may_have_run(error):
                 raise
         _back_off(pause)
@@ -232,14 +226,6 @@ def _is_throttling(code: object) -> bool:
 
 
 def _may_have_run(error: Exception) -> bool:
-    if isinstance(error, ClientError):
+    if isinstance(error, exceptions.ClientError):
         return bool(error.response["ResponseMetadata"]["HTTPStatusCode"] >= HTTPStatus.INTERNAL_SERVER_ERROR)
     return not isinstance(error, _NOT_CONNECTED)
-
-
-@contextmanager
-def _translating() -> Iterator[None]:
-    try:
-        yield
-    except ERRORS as error:
-        raise BrokerUnavailable(str(error)) from error

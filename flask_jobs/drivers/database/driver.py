@@ -35,9 +35,8 @@ from .servers.mysql.dialect import Mysql
 from .servers.mysql.pop import MysqlJobReserver
 from .servers.mysql.push import MysqlJobInserter, Snapshots
 from .servers.postgresql.dialect import Postgresql
-from .servers.postgresql.exchange import PostgresqlSettlementWriter, SingleRoundTrip
+from .servers.postgresql.exchange import PostgresqlJobReserver, PostgresqlSettlementWriter, SingleRoundTrip
 from .servers.postgresql.partitions import PostgresqlPartitions
-from .servers.postgresql.pop import PostgresqlJobReserver
 from .servers.postgresql.push import PostgresqlJobInserter
 from .servers.postgresql.store import PostgresqlStore
 from .servers.sqlite import Sqlite

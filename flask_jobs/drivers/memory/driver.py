@@ -23,7 +23,7 @@ from ...driver.envelope import (
     Settlement,
     instant,
 )
-from ...driver.operator_capabilities import MeasuresQueues, Promotable, RemembersEnds
+from ...driver.operator_capabilities import JobState, MeasuresQueues, Promotable, RemembersEnds, ReportsJobStates
 from ...driver.pushes import Push, Pushed
 from ...driver.stored import Levels, Sizes, State, StoredJob
 from ...driver.validation import queue_name, seconds
@@ -34,7 +34,7 @@ from .storage import FailedRecord, JobRecord
 from .workflows import Workflows
 
 
-class MemoryAdminQueries(Workflows, MeasuresQueues, RemembersEnds, Promotable, Clearable, Pausable):
+class MemoryAdminQueries(Workflows, ReportsJobStates, MeasuresQueues, RemembersEnds, Promotable, Clearable, Pausable):
     """Lists queues and jobs, deletes waiting jobs, and pauses queues."""
 
     def queues(self) -> list[str]:
@@ -66,6 +66,17 @@ class MemoryAdminQueries(Workflows, MeasuresQueues, RemembersEnds, Promotable, C
         with self.lock:
             job = self.table.jobs.get(job_id)
             return None if job is None else replace(job.to_stored(self.now()), line=self.partition_position(job))
+
+    def job_states(self, job_ids: Collection[str]) -> Mapping[str, JobState]:
+        """Return the state of each stored or failed job."""
+        states: dict[str, JobState] = {}
+        with self.lock:
+            for job_id in job_ids:
+                if (job := self.table.jobs.get(job_id)) is not None:
+                    states[job_id] = "running" if job.state is State.RESERVED and job.at > self.now() else "waiting"
+                elif job_id in self.failures:
+                    states[job_id] = "failed"
+        return states
 
     def cancel(self, job_id: str) -> bool:
         """Delete a waiting job, and return whether it existed. Reserved jobs are not deleted."""

@@ -2,29 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from itertools import islice
 
 from ...driver import PORTION, history, validation
 from ...driver.causes import cause_of
 from ...driver.envelope import Envelope, Hook
-from ...driver.operator_capabilities import (
-    FindsStoppedPartitions,
-    GroupsFailedJobs,
-    JobState,
-    ReportsJobStates,
-    RetriesInPlace,
-    SpreadsRetries,
-)
+from ...driver.operator_capabilities import FindsStoppedPartitions, GroupsFailedJobs, RetriesInPlace, SpreadsRetries
 from ...driver.stored import FailedJob, FailureCause, State, StoppedPartition
 from ...driver.validation import queue_name
 from ..transitions import key_held, moved_deadline, retried
-from .records import Records
 from .storage import FailedRecord, JobRecord
+from .workflows import Workflows
 
 
-class FailedJobs(Records, GroupsFailedJobs, RetriesInPlace, SpreadsRetries, FindsStoppedPartitions, ReportsJobStates):
+class FailedJobs(Workflows, GroupsFailedJobs, RetriesInPlace, SpreadsRetries, FindsStoppedPartitions):
     """Stores failed jobs, oldest first, until they are retried or deleted."""
 
     def failed(
@@ -145,17 +138,6 @@ class FailedJobs(Records, GroupsFailedJobs, RetriesInPlace, SpreadsRetries, Find
             if job_id in self.failures:
                 self.failures[job_id].hook = hook
 
-    def job_states(self, job_ids: Collection[str]) -> Mapping[str, JobState]:
-        """Return the state of each stored or failed job."""
-        states: dict[str, JobState] = {}
-        with self.lock:
-            for job_id in job_ids:
-                if (job := self.table.jobs.get(job_id)) is not None:
-                    states[job_id] = "running" if job.state is State.RESERVED and job.at > self.now() else "waiting"
-                elif job_id in self.failures:
-                    states[job_id] = "failed"
-        return states
-
     def stopped_partitions(self) -> list[StoppedPartition]:
         """Return the partitions in which jobs are blocked behind a failed job."""
         with self.lock:
@@ -179,7 +161,9 @@ class FailedJobs(Records, GroupsFailedJobs, RetriesInPlace, SpreadsRetries, Find
         return (
             failure
             for failure in self.failures.values()
-            if _matches(failure.job.envelope, queue, name) and cause in (None, failure.cause)
+            if queue in (None, failure.job.envelope.queue)
+            and name in (None, failure.job.envelope.name)
+            and cause in (None, failure.cause)
         )
 
     def _retry(
@@ -217,7 +201,3 @@ def _failure_cause(key: str, failures: Sequence[FailedRecord]) -> FailureCause:
     first, last = failures[0], failures[-1]
     job = last.job.envelope
     return FailureCause(key, job.name, len(failures), first.failed_at, last.failed_at, job.id, last.error)
-
-
-def _matches(envelope: Envelope, queue: str | None, name: str | None) -> bool:
-    return queue in (None, envelope.queue) and name in (None, envelope.name)

@@ -30,14 +30,6 @@ from ..transitions import first_of_each
 from .store import MemoryStore
 
 
-@dataclass(frozen=True, slots=True)
-class _KeyHold:
-    """The job that holds a unique key, and when the hold expires."""
-
-    job_id: str
-    until: float
-
-
 class MemoryBase(KeepsLocks, RunsLines, RunsPartitions):
     """Holds the stored jobs. Callers must hold `lock`, a condition that is also used to wake waiting workers."""
 
@@ -54,7 +46,8 @@ class MemoryBase(KeepsLocks, RunsLines, RunsPartitions):
         self.paused_until: dict[str, float | None] = {}
         self.notes_of: dict[str, dict[str, StoredNote]] = {}
         self._store = MemoryStore(now=lambda: self.now(), lease_of=self._lease_of, lock=self.lock)
-        self._keys: dict[str, _KeyHold] = {}
+        # The job that holds each unique key, and when the hold expires.
+        self._keys: dict[str, tuple[str, float]] = {}
         # The head job of each partition, by partition number.
         self.first: dict[int, str] = {}
         # The heads of each line, by line number.
@@ -183,8 +176,8 @@ class MemoryBase(KeepsLocks, RunsLines, RunsPartitions):
     def holder(self, digest: str) -> str | None:
         """Return the id of the job that holds the unique key, or None."""
         with self.lock:
-            hold = self._keys.get(digest)
-            return hold.job_id if hold is not None and hold.until > self.now() else None
+            job_id, until = self._keys.get(digest, (None, 0.0))
+            return job_id if until > self.now() else None
 
     def take_key(self, envelope: Envelope, now: float) -> str | None:
         """Acquire the job's unique key, if any. Returns the holder's id if a different job holds it, otherwise None."""
@@ -194,13 +187,13 @@ class MemoryBase(KeepsLocks, RunsLines, RunsPartitions):
         holder = self.holder(key.digest)
         if holder is None:
             until = float("inf") if key.seconds is None else now + key.seconds
-            self._keys[key.digest] = _KeyHold(envelope.id, until)
+            self._keys[key.digest] = envelope.id, until
         return holder
 
     def release_key(self, envelope: Envelope) -> None:
         """Release the job's unique key, if the job still holds it."""
         key = None if envelope.ties is None else envelope.ties.key
-        if key is not None and key.digest in self._keys and self._keys[key.digest].job_id == envelope.id:
+        if key is not None and key.digest in self._keys and self._keys[key.digest][0] == envelope.id:
             del self._keys[key.digest]
 
     def pauses(self, now: float) -> Mapping[str, float | None]:

@@ -8,31 +8,16 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 
 from ... import clock
+from ...driver import locks
 from ...driver.envelope import Reservation
-from ...driver.locks import (
-    BookedTurn,
-    Granted,
-    Held,
-    Hold,
-    Holder,
-    InspectableStore,
-    Place,
-    Taken,
-    Tally,
-    Turn,
-    stored_key,
-)
+from ...driver.locks import stored_key
 from ...driver.rate_limits import Line, Quota, earliest, is_now, reopens, turn_begins
 from ...driver.validation import seconds as length
 
 _CALLS_PER_SWEEP = 100
 
 
-def _no_lease(reservation: Reservation) -> float | None:
-    return None
-
-
-class MemoryStore(InspectableStore):
+class MemoryStore(locks.InspectableStore):
     """Stores locks, rate limits and counters in memory. They apply to this process only.
 
     The `lease_of` callback returns a reservation's lease expiry, or None if the reservation is stale. A driver that
@@ -43,7 +28,7 @@ class MemoryStore(InspectableStore):
         self,
         *,
         now: Callable[[], float] = clock.now,
-        lease_of: Callable[[Reservation], float | None] = _no_lease,
+        lease_of: Callable[[Reservation], float | None] = lambda reservation: None,
         lock: AbstractContextManager[object] | None = None,
     ) -> None:
         self._now = now
@@ -51,25 +36,25 @@ class MemoryStore(InspectableStore):
         self._lock = threading.RLock() if lock is None else lock
         self._locks: dict[str, list[_Hold]] = {}
         self._limits: dict[str, _RateLimit] = {}
-        self._bookings: dict[str, dict[str, tuple[Place, ...]]] = {}
+        self._bookings: dict[str, dict[str, tuple[locks.Place, ...]]] = {}
         self._counts: dict[str, tuple[int, float]] = {}
         self._until_sweep = _CALLS_PER_SWEEP
 
-    def acquire(self, key: str, holder: Holder, *, places: int = 1, seconds: float) -> Held | Taken:
+    def acquire(self, key: str, holder: locks.Holder, *, places: int = 1, seconds: float) -> locks.Held | locks.Taken:
         """Acquire one of the lock's slots. If all are taken, return the holder whose slot expires first."""
         key, until = stored_key(key), self._now() + length(seconds, what="seconds")
         with self._lock:
             self._sweep()
             live = self._live(key)
             if any(hold.holder.id == holder.id for hold in live):
-                return Held()
+                return locks.Held()
             if len(live) >= places:
                 first = min(live, key=self._expiry)
-                return Taken(first.holder.job_id, self._expiry(first))
+                return locks.Taken(first.holder.job_id, self._expiry(first))
             self._locks[key] = [*live, _Hold(holder, until)]
-            return Held()
+            return locks.Held()
 
-    def extend(self, key: str, holder: Holder, *, seconds: float) -> bool:
+    def extend(self, key: str, holder: locks.Holder, *, seconds: float) -> bool:
         """Extend the holder's slot to `seconds` from now. Returns false if the holder has lost it."""
         with self._lock:
             for hold in self._live(stored_key(key)):
@@ -78,11 +63,11 @@ class MemoryStore(InspectableStore):
                     return True
             return False
 
-    def release(self, key: str, holder: Holder) -> bool:
+    def release(self, key: str, holder: locks.Holder) -> bool:
         """Release the holder's slot. Returns whether a slot was held."""
-        return self.free(Hold(stored_key(key), 0, holder.id, holder.job_id, 0.0))
+        return self.free(locks.Hold(stored_key(key), 0, holder.id, holder.job_id, 0.0))
 
-    def book(self, quotas: Sequence[Quota], *, owner: str, name: str, ahead: bool = True) -> Granted | Turn:
+    def book(self, quotas: Sequence[Quota], *, owner: str, name: str, ahead: bool = True) -> locks.Granted | locks.Turn:
         """Count one job start against every quota. If any quota is exhausted, none of them is changed."""
         with self._lock:
             self._sweep()
@@ -91,14 +76,15 @@ class MemoryStore(InspectableStore):
             if [place.quota.key for place in own] == [quota.key for quota in quotas]:
                 numbers = [place.number for place in own]
                 if is_now(quotas, numbers, now):
-                    return Granted(own)
+                    return locks.Granted(own)
                 if now < (begin := turn_begins(quotas, numbers)):
                     self._bookings[owner][name] = own
-                    return Turn(begin, begin - now, _blocking_quota_index(begin, quotas, numbers))
+                    blocker = next(at for at, quota in enumerate(quotas) if quota.begin(numbers[at]) == begin)
+                    return locks.Turn(begin, begin - now, blocker)
             self._refund_starts(own)
             return self._book_new_turn(quotas, now, owner=owner, name=name, ahead=ahead)
 
-    def give_back(self, owner: str | None, places: Sequence[Place] = ()) -> bool:
+    def give_back(self, owner: str | None, places: Sequence[locks.Place] = ()) -> bool:
         """Release the rate limit slots reserved by `owner`, and the unused slots listed in `places`."""
         with self._lock:
             booked = {} if owner is None else self._bookings.pop(owner, {})
@@ -107,7 +93,7 @@ class MemoryStore(InspectableStore):
                 self._refund_starts(own)
             return bool(booked)
 
-    def tally(self, key: str, add: int = 1, *, seconds: float) -> Tally:
+    def tally(self, key: str, add: int = 1, *, seconds: float) -> locks.Tally:
         """Increment a counter and return its new value."""
         key = stored_key(key)
         with self._lock:
@@ -117,9 +103,9 @@ class MemoryStore(InspectableStore):
             if ends <= now:
                 count, ends = 0, now + length(seconds, what="seconds")
             if not add:
-                return Tally(count, ends, ends - now) if count else Tally(0, now, 0.0)
+                return locks.Tally(count, ends, ends - now) if count else locks.Tally(0, now, 0.0)
             self._counts[key] = (count + add, ends)
-            return Tally(count + add, ends, ends - now)
+            return locks.Tally(count + add, ends, ends - now)
 
     def clear(self, key: str) -> bool:
         """Delete the counter. Returns whether it existed."""
@@ -127,18 +113,18 @@ class MemoryStore(InspectableStore):
             _, ends = self._counts.pop(stored_key(key), (0, 0.0))
             return ends > self._now()
 
-    def holds(self, *, after: tuple[str, int] = ("", -1), limit: int = 50) -> list[Hold]:
+    def holds(self, *, after: tuple[str, int] = ("", -1), limit: int = 50) -> list[locks.Hold]:
         """Return a page of the held lock slots, ordered by key and slot."""
         with self._lock:
             found = [
-                Hold(key, slot, held.holder.id, held.holder.job_id, self._expiry(held))
+                locks.Hold(key, slot, held.holder.id, held.holder.job_id, self._expiry(held))
                 for key in self._locks
                 for slot, held in enumerate(self._live(key))
                 if (key, slot) > after
             ]
             return sorted(found, key=lambda hold: (hold.key, hold.place))[:limit]
 
-    def free(self, hold: Hold) -> bool:
+    def free(self, hold: locks.Hold) -> bool:
         """Force-release a lock slot. Returns false if its holder no longer holds a slot."""
         with self._lock:
             live = self._live(hold.key)
@@ -148,12 +134,12 @@ class MemoryStore(InspectableStore):
                 del self._locks[hold.key]
             return len(kept) < len(live)
 
-    def turns(self, *, limit: int = 50) -> list[BookedTurn]:
+    def turns(self, *, limit: int = 50) -> list[locks.BookedTurn]:
         """Return the unexpired rate limit reservations, ordered by expiry."""
         with self._lock:
             now = self._now()
             booked = [
-                BookedTurn(stored_key(place.quota.key), owner, place.quota.begin(place.number + 1))
+                locks.BookedTurn(stored_key(place.quota.key), owner, place.quota.begin(place.number + 1))
                 for owner, of_owner in self._bookings.items()
                 for places in of_owner.values()
                 for place in places
@@ -171,26 +157,24 @@ class MemoryStore(InspectableStore):
 
     def _book_new_turn(
         self, quotas: Sequence[Quota], now: float, *, owner: str, name: str, ahead: bool
-    ) -> Granted | Turn:
-        lines = [self._limit(quota).line(quota, now) for quota in quotas]
+    ) -> locks.Granted | locks.Turn:
+        lines = [self._limits.setdefault(quota.key, _RateLimit()).line(quota, now) for quota in quotas]
         found = earliest(now, lines)
         if found.blocker is None or ahead:
-            places = tuple(Place(line.quota, line.take(found.at)) for line in lines)
+            places = tuple(locks.Place(line.quota, line.take(found.at)) for line in lines)
             for place in places:
                 taken = self._limits[place.quota.key].taken
                 taken[place.number] = taken.get(place.number, 0) + 1
         for line in lines:
-            self._limits[line.quota.key].save(line)
+            limit = self._limits[line.quota.key]
+            limit.quota, limit.frontier, limit.last = line.quota, line.frontier, line.last
         if found.blocker is None:
-            return Granted(places)
+            return locks.Granted(places)
         if ahead:
             self._bookings.setdefault(owner, {})[name] = places
-        return Turn(found.at, found.at - now, found.blocker)
+        return locks.Turn(found.at, found.at - now, found.blocker)
 
-    def _limit(self, quota: Quota) -> _RateLimit:
-        return self._limits.setdefault(quota.key, _RateLimit())
-
-    def _refund_starts(self, places: Sequence[Place]) -> None:
+    def _refund_starts(self, places: Sequence[locks.Place]) -> None:
         for place in places:
             limit = self._limits.get(place.quota.key)
             if limit is not None and limit.taken.get(place.number):
@@ -218,7 +202,7 @@ class MemoryStore(InspectableStore):
 class _Hold:
     """A lock slot that is currently held."""
 
-    holder: Holder
+    holder: locks.Holder
     until: float
 
 
@@ -237,9 +221,6 @@ class _RateLimit:
         frontier = self.frontier if self.quota == quota else None
         return Line(quota, now, self._read, frontier=frontier, last=self.last)
 
-    def save(self, line: Line) -> None:
-        self.quota, self.frontier, self.last = line.quota, line.frontier, line.last
-
     def refund_start(self, quota: Quota, number: int) -> None:
         self.taken[number] -= 1
         if self.frontier is not None:
@@ -257,9 +238,5 @@ class _RateLimit:
         return {number: self.taken[number] for number in range(first, last + 1) if number in self.taken}
 
 
-def _blocking_quota_index(begin: float, quotas: Sequence[Quota], numbers: Sequence[int]) -> int:
-    return next(index for index, quota in enumerate(quotas) if quota.begin(numbers[index]) == begin)
-
-
-def _is_unexpired(places: Sequence[Place], now: float) -> bool:
+def _is_unexpired(places: Sequence[locks.Place], now: float) -> bool:
     return all(place.quota.end(place.number) > now for place in places)

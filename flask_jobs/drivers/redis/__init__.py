@@ -5,13 +5,12 @@ redis-py is imported only when a driver is created, so that applications without
 
 from __future__ import annotations
 
-import importlib
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from ...config import ConnectionSettings
 from ...errors import ConfigurationError
-from .. import Surroundings
+from .. import Surroundings, text_option
 
 if TYPE_CHECKING:
     from .driver import RedisDriver
@@ -30,17 +29,33 @@ def create_as(
     settings: ConnectionSettings,
     surroundings: Surroundings,
 ) -> RedisDriver:
-    """Create a driver of the subclass returned by `extend(RedisDriver)`, so callers need not import redis-py."""
+    """Create a driver of the subclass returned by `extend(RedisDriver)`, so callers need not import redis-py.
+
+    The driver does not connect yet. The `client` setting takes precedence over `url`, and `surroundings.answer_within`
+    overrides the timeouts in `url`.
+    """
     try:
-        module = importlib.import_module(".driver", __package__)
+        from .driver import RedisDriver
+        from .topology import with_timeout
     except ModuleNotFoundError as error:
         if error.name is None or error.name.partition(".")[0] != "redis":
             raise
         raise ConfigurationError(
             f'The connection {settings.name!r} needs the Redis client: pip install "redis>=5"'
         ) from None
-    driver_class = extend(module.RedisDriver)
-    driver: RedisDriver = module.open_driver(
-        settings, testing=surroundings.testing, driver_class=driver_class, answer_within=surroundings.answer_within
+    client: Any = settings.options.get("client")
+    if isinstance(client, str):
+        raise ConfigurationError(f"JOBS_CONNECTIONS[{settings.name!r}]['client'] is a URL; put it under 'url'.")
+    if client is None:
+        url = DEFAULT_URL if (configured := text_option(settings, "url")) is None else configured
+        client = url if surroundings.answer_within is None else with_timeout(url, surroundings.answer_within)
+    prefix = text_option(settings, "prefix")
+    return extend(RedisDriver)(
+        client,
+        prefix=DEFAULT_PREFIX if prefix is None else prefix,
+        connection=settings.name,
+        retry_after=settings.retry_after,
+        remember_ids=settings.remember_ids,
+        keep_failed=settings.keep_failed,
+        clock=settings.clock or ("local" if surroundings.testing else "store"),
     )
-    return driver

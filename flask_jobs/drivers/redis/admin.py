@@ -5,22 +5,13 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, cast
 
-from ...driver import PORTION, Clearable, Pausable, RunsLines
+from ...driver import PORTION, Clearable, Pausable, RunsLines, operator_capabilities
 from ...driver.envelope import Envelope
-from ...driver.operator_capabilities import (
-    FindsStoppedPartitions,
-    JobState,
-    ListsInOrder,
-    MeasuresQueues,
-    Promotable,
-    RemembersEnds,
-    ReportsJobStates,
-)
 from ...driver.stored import Levels, Sizes, State, StoppedPartition, StoredJob, StoredLine
 from ...driver.validation import queue_name
 from ...driver.validation import seconds as length
 from ...errors import InvalidArgument
-from ..transitions import first_of_each
+from ..transitions import chunked, first_of_each
 from .client import Server
 from .scripts import SEPARATOR, WAITING_LISTS, WAITING_PREFIX, KeyNames, Scripts
 from .values import decoded, stored_job
@@ -39,12 +30,12 @@ _CANCEL_CHUNK_SIZE = 100
 
 
 class RedisAdminQueries(
-    FindsStoppedPartitions,
-    ReportsJobStates,
-    MeasuresQueues,
-    ListsInOrder,
-    RemembersEnds,
-    Promotable,
+    operator_capabilities.FindsStoppedPartitions,
+    operator_capabilities.ReportsJobStates,
+    operator_capabilities.MeasuresQueues,
+    operator_capabilities.ListsInOrder,
+    operator_capabilities.RemembersEnds,
+    operator_capabilities.Promotable,
     Clearable,
     Pausable,
     RunsLines,
@@ -59,10 +50,8 @@ class RedisAdminQueries(
 
     def queues(self) -> list[str]:
         """Return the sorted names of all queues that hold a job or are paused."""
-        names = self._known_queues()
         used: set[str] = set()
-        for start in range(0, max(len(names), 1), PORTION):
-            chunk = names[start : start + PORTION]
+        for chunk in chunked(self._known_queues()) or [()]:  # the script also returns the paused queues
             used.update(decoded(name) for name in self._scripts.run("queues", len(chunk), *chunk))
         return sorted(used)
 
@@ -119,10 +108,10 @@ class RedisAdminQueries(
         """Return the stored job with this id, or None."""
         return next(iter(self._find_jobs([job_id])), None)
 
-    def job_states(self, job_ids: Collection[str]) -> Mapping[str, JobState]:
+    def job_states(self, job_ids: Collection[str]) -> Mapping[str, operator_capabilities.JobState]:
         """Return the state of each stored or failed job."""
         rows = self._scripts.run_in_chunks("job_states", list(job_ids))
-        return {decoded(job_id): cast("JobState", decoded(state)) for job_id, state in rows}
+        return {decoded(job_id): cast("operator_capabilities.JobState", decoded(state)) for job_id, state in rows}
 
     def stopped_partitions(self) -> list[StoppedPartition]:
         """Return the partitions in which jobs wait behind a failed job. Scans in chunks to avoid blocking workers."""

@@ -14,27 +14,11 @@ from contextlib import suppress
 from typing import Any, NoReturn
 
 import redis
-from redis import Redis, RedisCluster
-from redis.exceptions import (
-    AskError,
-    AuthenticationError,
-    AuthenticationWrongNumberOfArgsError,
-    BusyLoadingError,
-    ClusterDownError,
-    MasterDownError,
-    MovedError,
-    NoPermissionError,
-    NoScriptError,
-    OutOfMemoryError,
-    ReadOnlyError,
-    RedisClusterException,
-    RedisError,
-    ResponseError,
-    TryAgainError,
-)
+from redis import Redis, RedisCluster, exceptions
 
 from ... import clock
 from ...errors import ConfigurationError, ConnectionLost, Stored, StoreRefused
+from .. import first_line
 from ..interruptible_wait import InterruptibleWait
 from .topology import ClusterTopology, PoolTopology, Topology, find_topology
 
@@ -64,26 +48,26 @@ _REPLACED = ("READONLY", "NOREPLICAS", "LOADING", "MASTERDOWN", "UNBLOCKED")
 
 # redis-py removes the error code from the message if it has a class for this error.
 _CODES = {
-    OutOfMemoryError: "OOM",
-    ReadOnlyError: "READONLY",
-    MovedError: "MOVED",
-    AuthenticationError: "NOAUTH",
-    AuthenticationWrongNumberOfArgsError: "NOAUTH",
-    NoPermissionError: "NOPERM",
-    BusyLoadingError: "LOADING",
-    MasterDownError: "MASTERDOWN",
-    ClusterDownError: "CLUSTERDOWN",
-    TryAgainError: "TRYAGAIN",
+    exceptions.OutOfMemoryError: "OOM",
+    exceptions.ReadOnlyError: "READONLY",
+    exceptions.MovedError: "MOVED",
+    exceptions.AuthenticationError: "NOAUTH",
+    exceptions.AuthenticationWrongNumberOfArgsError: "NOAUTH",
+    exceptions.NoPermissionError: "NOPERM",
+    exceptions.BusyLoadingError: "LOADING",
+    exceptions.MasterDownError: "MASTERDOWN",
+    exceptions.ClusterDownError: "CLUSTERDOWN",
+    exceptions.TryAgainError: "TRYAGAIN",
 }
 
 # Before Redis 7, errors raised inside a script are wrapped, so the error code may be anywhere in the message.
 _CODE = re.compile(rf"\b({'|'.join([*_EXPLANATIONS, *_UNAVAILABLE, _WRONG_TYPE])})\b")
 
 
-_MOVED = (MovedError, AskError, TryAgainError)
+_MOVED = (exceptions.MovedError, exceptions.AskError, exceptions.TryAgainError)
 
 # Errors that come from the server itself, and therefore mean that the command was not executed.
-_RETURNED_BY_SERVER = (ResponseError, AuthenticationError, BusyLoadingError)
+_RETURNED_BY_SERVER = (exceptions.ResponseError, exceptions.AuthenticationError, exceptions.BusyLoadingError)
 
 
 Part = str | bytes | int | float
@@ -185,14 +169,14 @@ class Server:
             if _code(error) in _REPLACED:
                 connection.disconnect()
             self._raise_translated(error)
-        except (RedisError, OSError) as error:
+        except (redis.RedisError, OSError) as error:
             # After a timeout the connection may still be open, and the next command must not read the late reply.
             connection.disconnect()
-            if isinstance(error.__context__, ReadOnlyError):  # behind Sentinel, redis-py replaces this error
+            if isinstance(error.__context__, exceptions.ReadOnlyError):  # behind Sentinel, redis-py replaces this error
                 self._raise_translated(error.__context__)
             self._topology.rediscover()
             raise ConnectionLost(
-                f"The connection to Redis was lost before the reply arrived ({_first_line(error)}). It is unknown "
+                f"The connection to Redis was lost before the reply arrived ({first_line(error)}). It is unknown "
                 "whether the server executed the command.",
                 stored=Stored.UNKNOWN,
             ) from error
@@ -209,15 +193,15 @@ class Server:
             return pool, pool.get_connection("EVALSHA") if _NEEDS_COMMAND_NAME else pool.get_connection()
         except _RETURNED_BY_SERVER as error:
             self._raise_translated(error)
-        except (RedisError, RedisClusterException, OSError) as error:
+        except (redis.RedisError, exceptions.RedisClusterException, OSError) as error:
             self._topology.rediscover()
             raise ConnectionLost(
-                f"Redis cannot be reached ({_first_line(error)}). Nothing was sent. Check that the server is running "
+                f"Redis cannot be reached ({first_line(error)}). Nothing was sent. Check that the server is running "
                 "and the connection's URL is correct."
             ) from error
 
-    def _raise_translated(self, error: RedisError) -> NoReturn:
-        if isinstance(error, NoScriptError):
+    def _raise_translated(self, error: redis.RedisError) -> NoReturn:
+        if isinstance(error, exceptions.NoScriptError):
             raise UnknownScript from None
         if isinstance(error, _MOVED) and isinstance(self._topology, ClusterTopology):
             raise error
@@ -236,7 +220,7 @@ class Server:
             ) from error
         error_class = _ReadOnly if code == "READONLY" else StoreRefused
         raise error_class(
-            f"Redis refused: {_EXPLANATIONS.get(code, _first_line(error))}. Nothing was written."
+            f"Redis refused: {_EXPLANATIONS.get(code, first_line(error))}. Nothing was written."
         ) from error
 
 
@@ -244,13 +228,9 @@ def _no_wait(connection: Any) -> bool:
     return True
 
 
-def _code(error: RedisError) -> str:
+def _code(error: redis.RedisError) -> str:
     for kind, code in _CODES.items():
         if isinstance(error, kind):
             return code
-    found = _CODE.search(_first_line(error))
+    found = _CODE.search(first_line(error))
     return found.group(1) if found else ""
-
-
-def _first_line(error: BaseException) -> str:
-    return (str(error) or type(error).__name__).splitlines()[0]

@@ -11,34 +11,22 @@ from redis import Redis, RedisCluster
 
 from ... import clock as time
 from ..._internal import log
-from ...config import Clock, ConnectionSettings
+from ...config import Clock
 from ...driver import PORTION, KeepsLocks, Renewable, TracksProgress
 from ...driver.envelope import Exchange, Popped, Progress, Reservation, Room, Settled, Settlement
 from ...driver.pushes import Push, Pushed
 from ...driver.stored import Sizes
 from ...driver.validation import queue_name
 from ...errors import ConfigurationError, StoreRefused
-from ..transitions import dump_progress
-from . import DEFAULT_PREFIX, DEFAULT_URL
+from ..transitions import chunked, dump_progress
 from .admin import RedisAdminQueries
 from .client import Server
 from .failed import RedisFailedJobs
 from .notes import RedisNotes
-from .records import RedisRecords
-from .scripts import SEPARATOR, Argument, KeyNames, Scripts, member
+from .scripts import SEPARATOR, KeyNames, Scripts, member
 from .store import RedisStore
-from .topology import with_timeout
-from .values import (
-    decoded,
-    followed,
-    held_reservation,
-    pop_arguments,
-    push_one_arguments,
-    reclaimed,
-    reservation,
-    settle_arguments,
-)
-from .workflows import PushResults, RedisWorkflows, push_all, pushed_as
+from .values import decoded, followed, pop_arguments, push_one_arguments, reclaimed, reservation, settle_arguments
+from .workflows import RedisRecords, RedisWorkflows, push_all, pushed_as
 
 logger = logging.getLogger(__name__)
 
@@ -79,7 +67,7 @@ class RedisDriver(
     ) -> None:
         self.retry_after = retry_after
         self.keep_failed = keep_failed
-        self._keys = KeyNames.of(prefix, connection)
+        self._keys = KeyNames(prefix, connection)
         key = self._keys.prefix
         self._server = Server.at(client, key=key) if isinstance(client, str) else Server.of(client, key=key)
         self._scripts = Scripts(self._server, key, remember_ids=remember_ids, retry_after=retry_after, clock=clock)
@@ -97,7 +85,9 @@ class RedisDriver(
         if len(pushes) == 1:
             queue_name(pushes[0].envelope.queue)
             return [pushed_as(pushes[0], self._scripts.run("push_one", *push_one_arguments(pushes[0])))]
-        return push_all(pushes, self._send) or [] if pushes else []
+        if not pushes:
+            return []
+        return push_all(pushes, lambda chunk, is_last: self._scripts.run("push", *chunk)) or []
 
     def pop(self, queues: Sequence[str], token: str, room: Room) -> Popped:
         """Reserve due jobs, in one script."""
@@ -108,8 +98,8 @@ class RedisDriver(
     def settle(self, settlements: Sequence[Settlement]) -> Settled:
         """Settle jobs, with one script per chunk."""
         settled = Settled()
-        for start in range(0, len(settlements), PORTION):
-            arguments, order = settle_arguments(settlements[start : start + PORTION])
+        for chunk in chunked(settlements):
+            arguments, order = settle_arguments(chunk)
             settled = _merged(settled, _parse_settled(self._scripts.run("settle", *arguments), order))
         return settled
 
@@ -145,17 +135,18 @@ class RedisDriver(
         queues = self._known_queues()
         found = [(lease, queue, name) for queue in queues for lease, name, _ in self._reserved_by(queue, token)]
         held: list[Reservation] = []
-        for start in range(0, len(found), PORTION):
-            chunk = sorted(found)[start : start + PORTION]
+        for chunk in chunked(sorted(found)):
             names = [part for _, queue, name in chunk for part in (queue, name)]
-            held += _parse_held(self._scripts.run("held", len(chunk), *names))
+            now, *parts = self._scripts.run("held", len(chunk), *names)
+            for name, value in zip(parts[::2], parts[1::2], strict=True):
+                receipt, _, job_id = name.rpartition(SEPARATOR.encode())
+                held.append(reservation(job_id, value, decoded(receipt), float(now)))
         return held
 
     def renew(self, reservations: Sequence[Reservation]) -> list[Reservation]:
         """Extend unexpired leases, with one script per chunk. Returns the reservations that were lost."""
         lost: list[Reservation] = []
-        for start in range(0, len(reservations), PORTION):
-            chunk = reservations[start : start + PORTION]
+        for chunk in chunked(reservations):
             names = [part for held in chunk for part in (held.envelope.queue, member(held.receipt, held.envelope.id))]
             lost += [chunk[number] for number in self._scripts.run("renew", len(chunk), *names)]
         return lost
@@ -218,10 +209,6 @@ class RedisDriver(
             PARTITION_SCAN_INTERVAL if is_last else PARTITION_SCAN_CHUNK_DELAY
         )
 
-    def _send(self, chunk: list[Argument], is_last: bool) -> PushResults:
-        answers: PushResults = self._scripts.run("push", *chunk)
-        return answers
-
     def _reserved_by(self, queue: str, token: str) -> list[tuple[float, bytes, str]]:
         """Return (lease expiry, sorted set member, job id) for each job reserved with this token, in pop order."""
         pattern = member("[01]" + re.sub(r"([\\*?\[\]])", r"\\\1", token), "*")
@@ -240,12 +227,6 @@ def _merged(first: Settled, second: Settled) -> Settled:
     return Settled(first.stale + second.stale, first.followed + second.followed)
 
 
-def _parse_held(reply: Any) -> list[Reservation]:
-    now_text, *parts = reply
-    now = float(now_text)
-    return [held_reservation(name, value, now) for name, value in zip(parts[::2], parts[1::2], strict=True)]
-
-
 def _parse_popped(reply: Any, token: str) -> Popped:
     now_text, due, jobs, lost, since = reply
     now = float(now_text)
@@ -257,43 +238,6 @@ def _parse_popped(reply: Any, token: str) -> Popped:
         next_due=float(due) if due else None,
         reclaimed=tuple([reclaimed(*lost[i : i + 3]) for i in range(0, len(lost), 3)]),
     )
-
-
-def open_driver(
-    settings: ConnectionSettings,
-    *,
-    testing: bool,
-    driver_class: type[RedisDriver] = RedisDriver,
-    answer_within: float | None = None,
-) -> RedisDriver:
-    """Create a connection's driver, without connecting yet. The `client` setting takes precedence over `url`.
-
-    `answer_within` is the timeout for each reply in seconds. It overrides the timeouts in `url`.
-    """
-    client: Any = settings.options.get("client")
-    if isinstance(client, str):
-        raise ConfigurationError(f"JOBS_CONNECTIONS[{settings.name!r}]['client'] is a URL; put it under 'url'.")
-    if client is None:
-        url = _text(settings, "url", DEFAULT_URL)
-        client = url if answer_within is None else with_timeout(url, answer_within)
-    return driver_class(
-        client,
-        prefix=_text(settings, "prefix", DEFAULT_PREFIX),
-        connection=settings.name,
-        retry_after=settings.retry_after,
-        remember_ids=settings.remember_ids,
-        keep_failed=settings.keep_failed,
-        clock=settings.clock or ("local" if testing else "store"),
-    )
-
-
-def _text(settings: ConnectionSettings, key: str, default: str) -> str:
-    value = settings.options.get(key)
-    if value is None:
-        return default
-    if isinstance(value, str):
-        return value
-    raise ConfigurationError(f"JOBS_CONNECTIONS[{settings.name!r}][{key!r}] must be text, not {type(value).__name__}.")
 
 
 OLDEST_VERSION = (6, 2)

@@ -8,7 +8,7 @@ from ...driver import PORTION, KeepsSchedules
 from ...driver.notes import Note, ScheduleStep
 from ...driver.pushes import Pushed
 from ...driver.stored import StoredNote
-from ..transitions import check_names
+from ..transitions import check_names, chunked
 from .scripts import SEPARATOR, Argument, Scripts
 from .values import decoded, push_one_arguments, time_text
 from .workflows import pushed_as
@@ -25,12 +25,9 @@ class RedisNotes(KeepsSchedules):
     def write_notes(self, notes: Sequence[Note], *, keep: int = 10_000) -> float:
         """Write the notes in chunks, and return the server's time."""
         now = b"0"
-        for start in range(0, len(notes), _WRITE_CHUNK_SIZE):
-            chunk = notes[start : start + _WRITE_CHUNK_SIZE]
-            arguments: list[Argument] = [keep, len(chunk)]
-            for note in chunk:
-                arguments += _note_arguments(note)
-            now = self._scripts.run("write_notes", *arguments)
+        for chunk in chunked(notes, _WRITE_CHUNK_SIZE):
+            arguments = [argument for note in chunk for argument in _note_arguments(note)]
+            now = self._scripts.run("write_notes", keep, len(chunk), *arguments)
         return float(now) if notes else self._scripts.now()
 
     def notes(
@@ -59,8 +56,7 @@ class RedisNotes(KeepsSchedules):
         """Apply each schedule step, unless its note has changed since it was read. Works in chunks."""
         check_names(step.push for step in steps if step.push is not None)
         results: list[Pushed | bool] = []
-        for start in range(0, len(steps), _WRITE_CHUNK_SIZE):
-            chunk = steps[start : start + _WRITE_CHUNK_SIZE]
+        for chunk in chunked(steps, _WRITE_CHUNK_SIZE):
             arguments = [argument for step in chunk for argument in _step_arguments(step)]
             found = self._scripts.run("advance", len(chunk), *arguments)
             results += [_step_result(step, result) for step, result in zip(chunk, found, strict=True)]

@@ -12,7 +12,7 @@ from __future__ import annotations
 import hashlib
 import re
 import textwrap
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import cache
 from importlib import resources
@@ -22,6 +22,7 @@ from ... import clock
 from ...config import Clock
 from ...driver import PORTION
 from ...errors import ConfigurationError
+from ..transitions import chunked
 from .client import Server, UnknownScript
 
 Argument = str | bytes | int
@@ -86,12 +87,13 @@ class Scripts:
         self._key_prefix = key_prefix
         self._remember_ids = repr(remember_ids)
         self._retry_after = repr(retry_after)
-        self._now_argument: Callable[[], str] = _local_time if clock == "local" else _no_time
+        self._has_local_clock = clock == "local"
 
     def run(self, name: str, *arguments: Argument) -> Any:
         """Run a script and return its reply, with all text as bytes."""
         script = load(name)
-        call = (1, self._key_prefix, self._now_argument(), self._remember_ids, self._retry_after, *arguments)
+        now = repr(clock.now()) if self._has_local_clock else ""
+        call = (1, self._key_prefix, now, self._remember_ids, self._retry_after, *arguments)
         try:
             return self._server.run("EVALSHA", script.digest, *call)
         except UnknownScript:
@@ -99,25 +101,15 @@ class Scripts:
 
     def run_in_chunks(self, name: str, items: Sequence[Argument], size: int = PORTION) -> Iterator[Any]:
         """Run a script that takes a count and that many items, once per chunk. Yield the elements of its replies."""
-        for start in range(0, len(items), size):
-            chunk = items[start : start + size]
+        for chunk in chunked(items, size):
             yield from self.run(name, len(chunk), *chunk)
 
     def now(self) -> float:
         """Return the current time according to the connection's clock."""
-        local_now = self._now_argument()
-        if local_now:
-            return float(local_now)
+        if self._has_local_clock:
+            return clock.now()
         seconds, microseconds = self._server.run("TIME")
         return int(seconds) + int(microseconds) / 1_000_000
-
-
-def _local_time() -> str:
-    return repr(clock.now())
-
-
-def _no_time() -> str:
-    return ""
 
 
 SEPARATOR = "\x1f"
@@ -130,11 +122,10 @@ WAITING_PREFIX = 17
 """The length of the prefix (sequence number and stop-on-failure flag) on each job id in a `waiting` sorted set."""
 
 
-@dataclass(frozen=True, slots=True, eq=False, repr=False)
 class KeyNames:
     """Builds the key names for one connection. All keys share one hash tag, so that a Cluster keeps them on one node.
 
-    The following keys exist under the prefix ``{prefix:connection}:``.
+    `prefix` separates applications that share a server. The following keys exist under ``{prefix:connection}:``.
 
     ====================  ===========  =============================================================================
     ``jobs``              hash         id: the stored job (fields and body, see `values`)
@@ -170,17 +161,13 @@ class KeyNames:
     Only remembered ids, rate limits, bookings, counters, and locks with a time limit expire.
     """
 
-    prefix: str
-
-    @classmethod
-    def of(cls, prefix: str, connection: str) -> KeyNames:
-        """Return the key names for a connection. The prefix separates applications that share a server."""
+    def __init__(self, prefix: str, connection: str) -> None:
         for what, name in (("prefix", prefix), ("connection's name", connection)):
             if not name or not name.isprintable() or set("{}") & set(name):
                 raise ConfigurationError(
                     f"A Redis {what} must be readable text without braces, such as 'myapp', not {name!r}."
                 )
-        return cls(f"{{{prefix}:{connection}}}:")
+        self.prefix = f"{{{prefix}:{connection}}}:"
 
     def key(self, name: str) -> str:
         """Return the full key for this name."""

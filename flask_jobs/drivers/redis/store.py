@@ -4,19 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 
-from ...driver.locks import (
-    BookedTurn,
-    Granted,
-    Held,
-    Hold,
-    Holder,
-    InspectableStore,
-    Place,
-    Taken,
-    Tally,
-    Turn,
-    stored_key,
-)
+from ...driver import locks
+from ...driver.locks import stored_key
 from ...driver.rate_limits import Quota, reopens
 from ...driver.validation import seconds as length
 from .scripts import Argument, Scripts, member
@@ -26,47 +15,48 @@ from .values import decoded
 _LOCK_CHUNK_SIZE = 100
 
 
-class RedisStore(InspectableStore):
+class RedisStore(locks.InspectableStore):
     """Stores locks, rate limits and counters under the connection's key prefix."""
 
     def __init__(self, scripts: Scripts) -> None:
         self._scripts = scripts
 
-    def acquire(self, key: str, holder: Holder, *, places: int = 1, seconds: float) -> Held | Taken:
+    def acquire(self, key: str, holder: locks.Holder, *, places: int = 1, seconds: float) -> locks.Held | locks.Taken:
         """Acquire one of the lock's slots. If all are taken, return the holder whose slot expires first."""
         limits: list[Argument] = [places, repr(length(seconds, what="seconds"))]
         reply = self._scripts.run("acquire", stored_key(key), *_holder_arguments(holder), *limits)
-        return Taken(decoded(reply[0]), float(reply[1])) if reply else Held()
+        return locks.Taken(decoded(reply[0]), float(reply[1])) if reply else locks.Held()
 
-    def extend(self, key: str, holder: Holder, *, seconds: float) -> bool:
+    def extend(self, key: str, holder: locks.Holder, *, seconds: float) -> bool:
         """Extend the holder's slot to `seconds` from now. Returns false if the holder has lost it."""
         return bool(self._scripts.run("extend", stored_key(key), holder.id, repr(length(seconds, what="seconds"))))
 
-    def release(self, key: str, holder: Holder) -> bool:
+    def release(self, key: str, holder: locks.Holder) -> bool:
         """Release the holder's slot. Returns whether a slot was held."""
         return bool(self._scripts.run("release", stored_key(key), holder.id))
 
-    def book(self, quotas: Sequence[Quota], *, owner: str, name: str, ahead: bool = True) -> Granted | Turn:
+    def book(self, quotas: Sequence[Quota], *, owner: str, name: str, ahead: bool = True) -> locks.Granted | locks.Turn:
         """Count one job start against every quota. If any quota is exhausted, none of them is changed."""
         arguments: list[Argument] = [owner, stored_key(name), "1" if ahead else "", len(quotas)]
         for quota in quotas:
             arguments += [stored_key(quota.key), quota.amount, repr(quota.length), quota.span]
         is_granted, *reply = self._scripts.run("book", *arguments)
         if is_granted:
-            return Granted(tuple([Place(quota, int(number)) for quota, number in zip(quotas, reply, strict=True)]))
+            places = [locks.Place(quota, int(number)) for quota, number in zip(quotas, reply, strict=True)]
+            return locks.Granted(tuple(places))
         at, wait, blocker = reply
-        return Turn(float(at), float(wait), int(blocker))
+        return locks.Turn(float(at), float(wait), int(blocker))
 
-    def give_back(self, owner: str | None, places: Sequence[Place] = ()) -> bool:
+    def give_back(self, owner: str | None, places: Sequence[locks.Place] = ()) -> bool:
         """Release the rate limit slots reserved by `owner`, and the unused slots listed in `places`."""
         arguments: list[Argument] = [owner or "", len(places)]
         for place in places:
             arguments += [stored_key(place.quota.key), place.number, reopens(place.quota, place.number)]
         return bool(self._scripts.run("give_back", *arguments))
 
-    def holds(self, *, after: tuple[str, int] = ("", -1), limit: int = 50) -> list[Hold]:
+    def holds(self, *, after: tuple[str, int] = ("", -1), limit: int = 50) -> list[locks.Hold]:
         """Return a page of the held lock slots, ordered by key and slot. Reads the names of all locks."""
-        found: list[Hold] = []
+        found: list[locks.Hold] = []
         names = sorted(decoded(name) for name in self._scripts.run("lock_keys"))
         remaining = [name for name in names if name >= after[0]]
         for key, held in zip(remaining, self._scripts.run_in_chunks("holds", remaining, _LOCK_CHUNK_SIZE), strict=True):
@@ -75,21 +65,21 @@ class RedisStore(InspectableStore):
                 break
         return found[:limit]
 
-    def free(self, hold: Hold) -> bool:
+    def free(self, hold: locks.Hold) -> bool:
         """Force-release a lock slot. Returns false if its holder no longer holds a slot."""
         return bool(self._scripts.run("release", hold.key, hold.holder))
 
-    def turns(self, *, limit: int = 50) -> list[BookedTurn]:
+    def turns(self, *, limit: int = 50) -> list[locks.BookedTurn]:
         """Return the unexpired rate limit reservations, ordered by expiry."""
         found = self._scripts.run("turns", limit)
         rows = zip(found[::3], found[1::3], found[2::3], strict=True)
-        turns = [BookedTurn(decoded(key), decoded(job_id), float(until)) for key, job_id, until in rows]
+        turns = [locks.BookedTurn(decoded(key), decoded(job_id), float(until)) for key, job_id, until in rows]
         return sorted(turns, key=lambda turn: turn.until)[:limit]
 
-    def tally(self, key: str, add: int = 1, *, seconds: float) -> Tally:
+    def tally(self, key: str, add: int = 1, *, seconds: float) -> locks.Tally:
         """Increment a counter and return its new value."""
         count, ends, left = self._scripts.run("tally", stored_key(key), add, repr(length(seconds, what="seconds")))
-        return Tally(count, float(ends), float(left))
+        return locks.Tally(count, float(ends), float(left))
 
     def counts(self, keys: Collection[str]) -> Mapping[str, int]:
         """Read several counters. An expired counter reads as 0."""
@@ -100,16 +90,16 @@ class RedisStore(InspectableStore):
         return bool(self._scripts.run("end_tally", stored_key(key)))
 
 
-def _holds(key: str, held: Sequence[bytes]) -> list[Hold]:
+def _holds(key: str, held: Sequence[bytes]) -> list[locks.Hold]:
     """Parse a lock's (holder, job, expiry) triples. Slots are numbered in the order of their holder ids."""
     rows = sorted(zip(held[::3], held[1::3], held[2::3], strict=True))
     return [
-        Hold(key, slot, decoded(holder), decoded(job_id), float(until))
+        locks.Hold(key, slot, decoded(holder), decoded(job_id), float(until))
         for slot, (holder, job_id, until) in enumerate(rows)
     ]
 
 
-def _holder_arguments(holder: Holder) -> list[Argument]:
+def _holder_arguments(holder: locks.Holder) -> list[Argument]:
     reservation = holder.delivery
     if reservation is None:
         return [holder.id, holder.job_id, "", ""]

@@ -152,7 +152,9 @@ def find_topology(url: str, key: str) -> Topology:
         return _cluster_topology(url.replace("+cluster", "", 1), key)
     is_sentinel = url.startswith(("redis+sentinel://", "rediss+sentinel://"))
     pool = _sentinel_pool(url) if is_sentinel else QuickPool.from_url(url, **_default_options())
-    return PoolTopology(_checked(pool), is_owned=True)
+    # An unknown option raises `TypeError` now, rather than on the first command.
+    pool.connection_class(**pool.connection_kwargs)
+    return PoolTopology(pool, is_owned=True)
 
 
 def _cluster_topology(url: str, key: str) -> ClusterTopology:
@@ -240,7 +242,8 @@ def _sentinel_pool(url: str) -> redis.ConnectionPool:
     if not hosts or not service:
         raise ValueError("the URL has no Sentinel host or no service name")
     addresses = [urlsplit(f"//{entry}") for entry in hosts.split(",")]
-    for_primary, for_sentinels = _options(parts.query)
+    options = parse_qsl(parts.query)
+    for_primary, for_sentinels = _typed(options, of_sentinels=False), _typed(options, of_sentinels=True)
     common = {**_default_options(), "ssl": parts.scheme.startswith("rediss"), **for_primary}
     own = {"username": unquote(username) or None, "password": unquote(password) or None, "db": int(database or 0)}
     # Sentinels use the same connection and TLS options as the primary, but not its credentials or database.
@@ -252,23 +255,11 @@ def _sentinel_pool(url: str) -> redis.ConnectionPool:
     return pool
 
 
-def _options(query: str) -> tuple[dict[str, Any], dict[str, Any]]:
-    """Split a URL's options into options for the primary and options for the Sentinels."""
-    options: tuple[list[tuple[str, str]], list[tuple[str, str]]] = [], []
-    for name, value in parse_qsl(query):
-        options[name.startswith(_SENTINEL_PREFIX)].append((name.removeprefix(_SENTINEL_PREFIX), value))
-    return _typed(options[0]), _typed(options[1])
-
-
-def _typed(options: Sequence[tuple[str, str]]) -> dict[str, Any]:
-    """Convert URL options to the types that redis-py would use."""
-    typed: dict[str, Any] = parse_url(f"redis://?{urlencode(options)}")  # type: ignore[no-untyped-call]  # by redis-py
+def _typed(options: Sequence[tuple[str, str]], *, of_sentinels: bool) -> dict[str, Any]:
+    """Return the URL's options for the Sentinels or for the primary, with the types that redis-py would use."""
+    own = [(name, value) for name, value in options if name.startswith(_SENTINEL_PREFIX) == of_sentinels]
+    query = urlencode([(name.removeprefix(_SENTINEL_PREFIX), value) for name, value in own])
+    typed: dict[str, Any] = parse_url(f"redis://?{query}")  # type: ignore[no-untyped-call]  # by redis-py
     if "ssl" in typed:
         typed["ssl"] = to_bool(typed["ssl"])  # type: ignore[no-untyped-call]  # by redis-py
     return typed
-
-
-def _checked(pool: redis.ConnectionPool) -> redis.ConnectionPool:
-    """Validate and return the pool. An unknown option raises `TypeError` now, rather than on the first command."""
-    pool.connection_class(**pool.connection_kwargs)
-    return pool

@@ -119,12 +119,6 @@ def reservation(job_id: bytes, value: bytes, receipt: str, now: float, due: byte
     return Reservation(envelope, counters, receipt, now, pushed_at, retry_until, entries, float(due) if due else None)
 
 
-def held_reservation(name: bytes, value: bytes, now: float) -> Reservation:
-    """Build a reservation from its entry in the `reserved` sorted set (see `member`) and the stored job."""
-    receipt, _, job_id = name.rpartition(encoded(SEPARATOR))
-    return reservation(job_id, value, decoded(receipt), now)
-
-
 def reclaimed(job_id: bytes, value: bytes, charged: bytes) -> Reclaimed:
     """Describe a job whose expired lease was reclaimed by a pop."""
     envelope, counters, *_ = _job_parts(job_id, value, delivered=1)
@@ -367,9 +361,9 @@ def settle_arguments(settlements: Sequence[Settlement]) -> tuple[list[Argument],
         match settlement:
             case Ack():
                 held = settlement.reservation
-                acks[held.envelope.queue, held.receipt, _end_text(settlement), settlement.line_limit or 0].append(
-                    settlement
-                )
+                # The outcome matters only to a job's unique key, chain and batch.
+                end = "" if held.envelope.ties is None else End.of(settlement).value
+                acks[held.envelope.queue, held.receipt, end, settlement.line_limit or 0].append(settlement)
             case Release() | Fail():
                 others.append(settlement)
     arguments: list[Argument] = [len(acks)]
@@ -379,13 +373,6 @@ def settle_arguments(settlements: Sequence[Settlement]) -> tuple[list[Argument],
     for other in others:
         arguments += _settlement_arguments(other)
     return arguments, [*[ack for group in acks.values() for ack in group], *others]
-
-
-def _end_text(ack: Ack) -> str:
-    """Serialize the job's outcome. Returns an empty string if the job has no unique key, chain or batch."""
-    if ack.reservation.envelope.ties is None:
-        return ""
-    return End.of(ack).value
 
 
 def _settlement_arguments(settlement: Release | Fail) -> list[Argument]:

@@ -10,7 +10,7 @@ from .....driver.envelope import Ack, Popped, Room, Settled, Settlement
 from ...base import DatabaseBase
 from ...compiler import Compiler
 from ...notifier import QueueNotifier
-from ...pop import MANY_QUEUES, JobReserver
+from ...pop import MANY_QUEUES, JobReserver, QueueState, ReadEach, queue_state
 from ...receipts import EndedJobs
 from ...rows import JobRow
 from ...settle import SettlementWriter, rows_by_token, settlement_parameters
@@ -151,3 +151,17 @@ class PostgresqlSettlementWriter(SettlementWriter):
         params = {"acks": json.dumps(rows_by_token(acks)), "remember_ids": self._remember_ids}
         ended = {settlement for (settlement,) in transaction.rows(self._end_each, params)}
         return [ack for ack in acks if settlement_parameters("ack", ack.reservation)["settlement"] in ended]
+
+
+class PostgresqlJobReserver(JobReserver):
+    """Skips empty queues when popping from a large number of queues."""
+
+    def __init__(self, compile_: Compiler, *, retry_after: float) -> None:
+        super().__init__(compile_, retry_after=retry_after)
+        self._read_many = text_statement(sql.QUEUE_STATES, local_clock=compile_.local_clock)
+
+    def _read_states(self, read_each: ReadEach, queues: Sequence[str]) -> list[QueueState]:
+        if len(queues) < MANY_QUEUES:
+            return super()._read_states(read_each, queues)
+        (rows,) = read_each([(self._read_many, {"queue_names": ",".join(queues)})])
+        return [queue_state(*row) for row in rows]
