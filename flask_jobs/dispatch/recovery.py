@@ -234,26 +234,18 @@ def package_of(records: Sequence[Record]) -> Package:
         )
     ties = first.push.envelope.ties
     assert ties is not None
-    return _chain(ties.chain, parts) if ties.chain is not None else _batch(str(ties.batch), parts, first.part)
+    in_order = [(one.part.role, one.push) for _, one in sorted(parts.items()) if one.part and one.push]
+    if ties.chain is not None:
+        return _chain(ties.chain, [push for _, push in in_order])
+    members = tuple(push for role, push in in_order if role is None)
+    callbacks = {role: push for role, push in in_order if role is not None}
+    return BatchPush(str(ties.batch), members, first.part.name, callbacks, first.part.allow_failures)
 
 
-def _chain(id_: str, parts: Mapping[int, Record]) -> ChainPush:
-    pushes = _pushes(parts)
+def _chain(id_: str, pushes: Sequence[Push]) -> ChainPush:
     links = [push for push in pushes if push.envelope.ties is not None and not push.envelope.ties.is_callback]
     catch = next((push for push in pushes if push not in links), None)
     return ChainPush(id_, tuple(links), catch)
-
-
-def _batch(id_: str, parts: Mapping[int, Record], part: Part) -> BatchPush:
-    roles = {place: record.part.role for place, record in parts.items() if record.part is not None}
-    pushes = dict(enumerate(_pushes(parts)))
-    members = tuple(push for place, push in pushes.items() if roles[place] is None)
-    callbacks = {role: pushes[place] for place, role in roles.items() if role is not None}
-    return BatchPush(id_, members, part.name, callbacks, part.allow_failures)
-
-
-def _pushes(parts: Mapping[int, Record]) -> list[Push]:
-    return [push for place in sorted(parts) if (push := parts[place].push) is not None]
 
 
 def _record(row: Mapping[str, Any]) -> Record:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from flask import Flask, appcontext_pushed
 
+from ..errors import InvalidArgument
 from .sessions import NoSessions, Sessions
 
 if TYPE_CHECKING:
@@ -28,9 +29,13 @@ def sessions_of(app: Flask, session_option: SessionOption | None = None) -> Sess
 
 def named_session(session: object) -> Session:
     """Resolve a call's `session` argument, which is a session or a `scoped_session`."""
-    from . import session_kinds
+    from sqlalchemy.orm import Session, scoped_session
 
-    return session_kinds.named_session(session)
+    if isinstance(session, scoped_session):
+        session = session()
+    if isinstance(session, Session):
+        return session
+    raise InvalidArgument(f"session takes a SQLAlchemy Session or scoped_session, not a {type(session).__name__}.")
 
 
 def watch_from_first_context(

@@ -313,17 +313,13 @@ def _on_connection_commit(connection: sa.Connection) -> None:
         # A session's transaction is inactive during its own commit. If it is still active, other code is committing a
         # connection that the session has joined, so the session's jobs must keep waiting.
         if queue.frames and not queue.frames[0].transaction.is_active:
-            _store_or_roll_back(queue, connection)
-
-
-def _store_or_roll_back(queue: CommitQueue, connection: sa.Connection) -> None:
-    try:
-        queue.store_within(connection)
-    except BaseException:
-        # SQLAlchemy treats this as a failed COMMIT and sends no ROLLBACK. Without one, the pool would reuse the
-        # connection with the app's uncommitted changes on it.
-        connection.connection.rollback()
-        raise
+            try:
+                queue.store_within(connection)
+            except BaseException:
+                # SQLAlchemy treats this as a failed COMMIT and sends no ROLLBACK. Without one, the pool would reuse the
+                # connection with the app's uncommitted changes on it.
+                connection.connection.rollback()
+                raise
 
 
 def _on_connection_prepare(connection: sa.Connection, xid: object) -> None:

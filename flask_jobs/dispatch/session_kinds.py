@@ -47,7 +47,11 @@ class ScopedSessions(Sessions):
         try:
             yield
         finally:
-            self._restore(previous)
+            try:
+                self.remove()
+            finally:
+                if previous is not None:
+                    self._scoped.registry.set(previous)
 
     def engine(self) -> sa.Engine | None:
         """Return the engine that the factory binds sessions to."""
@@ -73,13 +77,6 @@ class ScopedSessions(Sessions):
 
     def _is_in_scope(self) -> bool:
         return True
-
-    def _restore(self, previous: Session | None) -> None:
-        try:
-            self.remove()
-        finally:
-            if previous is not None:
-                self._scoped.registry.set(previous)
 
 
 class FactorySessions(ScopedSessions):
@@ -257,12 +254,3 @@ def of_option(session: SessionOption) -> Sessions:
     raise ConfigurationError(
         f"Jobs(session=...) takes a scoped_session or a sessionmaker, not a {type(session).__name__}."
     )
-
-
-def named_session(session: object) -> Session:
-    """Resolve a call's `session` argument, which is a session or a `scoped_session`."""
-    if isinstance(session, scoped_session):
-        session = session()
-    if isinstance(session, Session):
-        return session
-    raise InvalidArgument(f"session takes a SQLAlchemy Session or scoped_session, not a {type(session).__name__}.")

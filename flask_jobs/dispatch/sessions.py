@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, contextmanager
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from typing import TYPE_CHECKING, Any
 
 from ..errors import ConfigurationError
@@ -117,10 +117,9 @@ class NoSessions(Sessions):
     def remove(self) -> None:
         """Do nothing, because there is no session to close."""
 
-    @contextmanager
-    def set_aside(self) -> Iterator[None]:
+    def set_aside(self) -> AbstractContextManager[None]:
         """Do nothing, because there is no session to hide."""
-        yield
+        return nullcontext()
 
     def engine(self) -> None:
         """Return None, because no engine is known."""

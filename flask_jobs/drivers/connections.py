@@ -105,11 +105,8 @@ class Connections:
             driver.close_idle()
 
     def _replacement(self, settings: ConnectionSettings, subject: Subject) -> Driver | None:
-        for replacement in reversed(self._replacements):
-            driver = replacement(settings, subject)
-            if driver is not None:
-                return driver
-        return None
+        drivers = (replacement(settings, subject) for replacement in reversed(self._replacements))
+        return next((driver for driver in drivers if driver is not None), None)
 
     def _open(self, settings: ConnectionSettings, answer_within: float | None = None) -> Driver:
         key = settings.name if answer_within is None else (settings.name, answer_within)

@@ -20,31 +20,26 @@ _PACKAGE_FOLDERS = ("site-packages", "dist-packages")
 
 
 def await_result(result: object, limit: float) -> object:
-    """Return a method's result, awaiting it first if it is awaitable."""
-    if inspect.isawaitable(result):
-        return _run_awaitable(result, limit=0 if math.isinf(limit) else limit)
-    if inspect.isgenerator(result) or inspect.isasyncgen(result):
-        raise TypeError("The method is a generator function, so none of its code ran. Remove the yield.")
-    return result
+    """Return a method's result, awaiting it first if it is awaitable. `limit` is in seconds, and 0 means no limit.
+
+    Uses the loop of `shared_event_loop` if there is one, and a new loop otherwise. The awaitable gets a copy of the
+    caller's context variables, and its leftover tasks are cancelled. On timeout, it is cancelled and `JobTimeout` is
+    raised even if it suppresses the cancellation.
+    """
+    if not inspect.isawaitable(result):
+        if inspect.isgenerator(result) or inspect.isasyncgen(result):
+            raise TypeError("The method is a generator function, so none of its code ran. Remove the yield.")
+        return result
+    if _is_in_event_loop():  # loops cannot be nested, so use a separate thread
+        with ThreadPoolExecutor(1) as pool:
+            return pool.submit(copy_context().run, _run, result, limit).result()
+    return _run(result, limit)
 
 
 def close_coroutine(result: object) -> None:
     """Close a coroutine that will not be awaited, so that Python does not warn about it."""
     if inspect.iscoroutine(result):
         result.close()
-
-
-def _run_awaitable(awaitable: Awaitable[object], *, limit: float) -> object:
-    """Run the awaitable on an event loop, then cancel leftover tasks. `limit` is in seconds, and 0 means no limit.
-
-    Uses the loop of `shared_event_loop` if there is one, and a new loop otherwise. The awaitable gets a copy of the
-    caller's context variables. On timeout, it is cancelled and `JobTimeout` is raised even if it suppresses the
-    cancellation. If this thread is already running a loop, a separate thread is used, because loops cannot be nested.
-    """
-    if _is_in_event_loop():
-        with ThreadPoolExecutor(1) as pool:
-            return pool.submit(copy_context().run, _run, awaitable, limit).result()
-    return _run(awaitable, limit)
 
 
 @contextmanager
@@ -146,7 +141,7 @@ def _signal_wakeup_fd() -> int:
 
 
 def _run(awaitable: Awaitable[object], limit: float) -> object:
-    body = _with_limit(awaitable, limit) if limit else _without_limit(awaitable)
+    body = _with_limit(awaitable, limit) if limit and not math.isinf(limit) else _without_limit(awaitable)
     if _thread.loop is not None:
         return _thread.loop.run(body)
     with asyncio.Runner() as runner:

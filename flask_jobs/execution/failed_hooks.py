@@ -96,7 +96,10 @@ class FailedHooks:
         def own_limit(job: Job) -> float:
             return override(resolve(job, self._defaults), options_of(failed.envelope)).timeout
 
-        self._call(_reservation_of(failed), _error_of(failed), limit=own_limit, rebuilding_limit=default)
+        reservation = Reservation(
+            failed.envelope, failed.counters, "", failed.failed_at, failed.pushed_at, history=failed.history
+        )
+        self._call(reservation, _error_of(failed), limit=own_limit, rebuilding_limit=default)
 
     def _call(
         self, reservation: Reservation, error: BaseException, *, limit: Callable[[Job], float], rebuilding_limit: float
@@ -129,12 +132,6 @@ def _may_have_hook(attempt: Attempt) -> bool:
         # If the job failed because it could not be rebuilt, rebuilding it for the hook would fail too.
         return not isinstance(attempt.outcome, Unretryable | NewerThanWorker | UnknownJobName)
     return type(attempt.job).failed is not Job.failed
-
-
-def _reservation_of(failed: FailedJob) -> Reservation:
-    return Reservation(
-        failed.envelope, failed.counters, "", now=failed.failed_at, pushed_at=failed.pushed_at, history=failed.history
-    )
 
 
 # The errors that a supervisor records when a worker process dies.

@@ -58,10 +58,6 @@ def stopped(by: str) -> JobStopped:
     return JobStopped(f"The job was stopped by {by}.")
 
 
-def _not_stopped() -> str | None:
-    return None
-
-
 class JobTimer(ABC):
     """A `Timer` that interrupts a job on timeout, or when `interrupt` is called. Use it as a context manager.
 
@@ -69,7 +65,7 @@ class JobTimer(ABC):
     SIGALRM (`SignalTimer`) or tick (`ThreadTimer`). `on_interrupt` is called just before an error is raised in the job.
     """
 
-    stopped_by: Callable[[], str | None] = staticmethod(_not_stopped)
+    stopped_by: Callable[[], str | None] = staticmethod(lambda: None)
     on_interrupt: Callable[[], None] = staticmethod(lambda: None)
 
     is_interrupted = False

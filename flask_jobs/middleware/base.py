@@ -6,7 +6,7 @@ import copy
 from typing import NoReturn, Self
 
 from .. import clock
-from ..control import DiscardJob, ReleaseJob, Run, current_job
+from ..control import DiscardJob, ReleaseJob, current_job
 from ..driver.envelope import WaitingLine
 from ..driver.validation import seconds as as_seconds
 from ..driver.validation import stable_text
@@ -22,12 +22,7 @@ class ReleasingMiddleware:
     """
 
     def __init__(
-        self,
-        *,
-        release_after: Duration | None,
-        drop: bool,
-        spend_attempt: bool | None,
-        store: str | None,
+        self, *, release_after: Duration | None, drop: bool, spend_attempt: bool | None, store: str | None
     ) -> None:
         self._release_after = None if release_after is None else as_seconds(release_after, what="release_after")
         self._drops = drop
@@ -59,7 +54,7 @@ class ReleasingMiddleware:
         return changed
 
     def _may_drop(self) -> bool:
-        return self._drops and not current_run().has_checkpoint()
+        return self._drops and not current_job.run.has_checkpoint()
 
     def _release_or_drop(self, delay: float, reason: str, line: WaitingLine | None = None) -> NoReturn:
         if self._may_drop():
@@ -68,11 +63,6 @@ class ReleasingMiddleware:
         release = ReleaseJob(delay, reason, spend_attempt=self._spend_attempt)
         release.line = line
         raise release
-
-
-def current_run() -> Run:
-    """Return the running attempt."""
-    return current_job.run
 
 
 def _store_name(store: str | None) -> str | None:

@@ -5,11 +5,12 @@ from __future__ import annotations
 import copy
 import hashlib
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, Self
 
 from .._internal.redaction import redact
 from ..config import Config
-from ..control import LockBackend, Run
+from ..control import Run, current_job
 from ..driver.envelope import LINE_NUMBERS, MAX_LINE_LIMIT, Envelope, WaitingLine
 from ..driver.locks import Holder, Store, Taken
 from ..driver.validation import count
@@ -19,7 +20,7 @@ from ..job import Duration, Middleware
 from ..registry.limits import MAX_AMOUNT
 from ..registry.options import shown_key
 from ..serializer.metadata import options_of
-from .base import ReleasingMiddleware, current_run, key_text, utc_text
+from .base import ReleasingMiddleware, key_text, utc_text
 
 
 class _Default(int):
@@ -93,11 +94,11 @@ class ConcurrencyLimit(ReleasingMiddleware):
 
     def handle(self, job: Any, call_next: Callable[[], None]) -> None:
         """Acquire a lock, reload the job's model instances and run it. If no lock is free, release or drop the job."""
-        run = current_run()
+        run = current_job.run
         backend = run.services.lock_backend(self._store)
         name, envelope = run.services.name_of(job), run.reservation.envelope
         key = self.lock_key(name)
-        holder = _holder(run, backend)
+        holder = Holder(envelope.id, run.reservation.receipt, run.reservation if backend.shares_connection else None)
         lock_seconds = backend.lock_seconds if self._expire_after is None else self._expire_after
         result = backend.store.acquire(key, holder, places=self._limit, seconds=lock_seconds)
         may_wait = backend.shares_connection and (isinstance(result, Taken) or envelope.line is not None)
@@ -112,7 +113,9 @@ class ConcurrencyLimit(ReleasingMiddleware):
             run.cleanups.append(lambda: _wake_next(run, backend.store, f"{NEXT}/{key}"))
         run.cleanups.append(lambda: backend.store.release(key, holder))
         if not backend.shares_connection:
-            run.cleanups.append(_keep_extending(run, backend, key, holder, lock_seconds))
+            what = f"The lock {redact(key)!r} of job {holder.job_id}"
+            extend = partial(backend.store.extend, key, holder, seconds=lock_seconds)
+            run.cleanups.append(run.services.keep_extending(what, extend, seconds=lock_seconds))
         run.reload_rows()  # the previous lock holder may have changed the job's model instances
         call_next()
 
@@ -195,20 +198,6 @@ def _wake_next(run: Run, store: Store, marker: str) -> None:
     asked = store.acquire(marker, Holder(run.reservation.envelope.id, f"read-{NEXT}"), seconds=0.001)
     if isinstance(asked, Taken) and store.release(marker, Holder(asked.job_id, NEXT)):
         run.promote(asked.job_id)
-
-
-def _holder(run: Run, backend: LockBackend) -> Holder:
-    reservation = run.reservation
-    owner = reservation if backend.shares_connection else None
-    return Holder(reservation.envelope.id, reservation.receipt, owner)
-
-
-def _keep_extending(run: Run, backend: LockBackend, key: str, holder: Holder, seconds: float) -> Callable[[], None]:
-    """Extend the lock until the returned function is called."""
-    what = f"The lock {redact(key)!r} of job {holder.job_id}"
-    return run.services.keep_extending(
-        what, lambda: backend.store.extend(key, holder, seconds=seconds), seconds=seconds
-    )
 
 
 def _positive_seconds(seconds: Duration) -> float:

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from ..control import LockBackend, Run
+from ..control import LockBackend, Run, current_job
 from ..driver.locks import Granted, Turn
 from ..errors import InvalidArgument
 from ..job import Duration
 from ..registry.limits import Limit
-from .base import ReleasingMiddleware, current_run, utc_text
+from .base import ReleasingMiddleware, utc_text
 
 # Added to the delay, in seconds, because a clock with millisecond resolution may wake the job early.
 _CLOCK_MARGIN = 0.002
@@ -40,7 +40,7 @@ class RateLimited(ReleasingMiddleware):
 
     def handle(self, job: Any, call_next: Callable[[], None]) -> None:
         """Run the job if all its rate limits allow it. Otherwise, release or drop the job."""
-        run = current_run()
+        run = current_job.run
         limits = () if run.has_yielded() else run.services.limits(self.limiter, job)
         if not limits:
             call_next()

@@ -13,7 +13,7 @@ from .._internal import log
 from .._internal.threads import start_with_signals_blocked
 from ..config import MEMORY
 from ..control import LockBackend
-from ..driver import Driver, KeepsLocks
+from ..driver import KeepsLocks
 from ..driver.locks import Store
 from ..drivers.connections import Connections
 from ..drivers.memory.store import MemoryStore
@@ -73,7 +73,11 @@ class AppServices:
             return LockBackend(driver.store, lock_seconds, shares_connection=connection == self._connection)
         if driver.runs_inline and connection == self._connection:
             return LockBackend(self._local.store, lock_seconds, shares_connection=False)
-        raise _no_locks_error(connection, driver)
+        raise ConfigurationError(
+            f"The connection {connection!r} cannot store locks and limits ({type(driver).__name__}). Set JOBS_STORE, "
+            f"or store= of the middleware, to a connection on a database or on Redis, or to {MEMORY!r} for a single "
+            "process."
+        )
 
     def limits(self, limiter: str, job: object) -> Sequence[Limit]:
         """Return the rate limits that the named limiter applies to the job."""
@@ -87,13 +91,6 @@ class AppServices:
     def keep_extending(self, what: str, extend: Callable[[], bool], *, seconds: float) -> Callable[[], None]:
         """Call `extend` at intervals shorter than `seconds`. Returns a function that stops the calls."""
         return self._local.extender.keep_extending(what, extend, seconds=seconds)
-
-
-def _no_locks_error(connection: str, driver: Driver) -> ConfigurationError:
-    return ConfigurationError(
-        f"The connection {connection!r} cannot store locks and limits ({type(driver).__name__}). Set JOBS_STORE, or "
-        f"store= of the middleware, to a connection on a database or on Redis, or to {MEMORY!r} for a single process."
-    )
 
 
 class LocalServices:

@@ -6,13 +6,13 @@ import copy
 from collections.abc import Callable
 from typing import Any, Self
 
-from ..control import JobStopped, JobTimeout, LockBackend
+from ..control import JobStopped, JobTimeout, LockBackend, current_job
 from ..driver.locks import Tally
 from ..driver.validation import count
 from ..driver.validation import seconds as as_seconds
 from ..errors import InvalidArgument
 from ..job import Duration
-from .base import ReleasingMiddleware, current_run, key_text, utc_text
+from .base import ReleasingMiddleware, key_text, utc_text
 
 When = Callable[[BaseException], bool]
 Report = Callable[[BaseException], object]
@@ -78,7 +78,7 @@ class ThrottlesExceptions(ReleasingMiddleware):
 
     def handle(self, job: Any, call_next: Callable[[], None]) -> None:
         """Run the job unless the circuit is open, and count any error that it raises."""
-        run = current_run()
+        run = current_job.run
         backend = run.services.lock_backend(self._store)
         name = run.services.name_of(job) if self._key is None else self._key
         key = f"errors/{name}"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any, NamedTuple
+from typing import Any
 
 from ..driver.validation import is_reload, job_name
 from ..errors import ConfigurationError, InvalidArgument, UnserializableJob
@@ -11,18 +11,11 @@ from ..errors import ConfigurationError, InvalidArgument, UnserializableJob
 _STORABLE = (str, int, bool)
 
 
-class Carrier(NamedTuple):
-    """The functions that read and restore one propagated value."""
-
-    read: Callable[[], str | int | None]
-    restore: Callable[[Any], object]
-
-
 class CarriedValues:
     """The registered values. `read` collects them at dispatch, and `restore` sets them in the job's context."""
 
     def __init__(self) -> None:
-        self.by_name: dict[str, Carrier] = {}
+        self.by_name: dict[str, tuple[Callable[[], str | int | None], Callable[[Any], object]]] = {}
 
     def add(self, name: str, read: Callable[[], str | int | None], restore: Callable[[Any], object]) -> None:
         """Register a value. A name can be reused only by the same functions, when their module is reloaded."""
@@ -31,16 +24,15 @@ class CarriedValues:
             raise InvalidArgument(
                 f"jobs.carry({name!r}, …) takes two functions: one to read the value, and one to restore it."
             )
-        known = self.by_name.get(name)
-        if known is not None and not is_reload(known.restore, restore):
+        if name in self.by_name and not is_reload(self.by_name[name][1], restore):
             raise ConfigurationError(f"The value {name!r} is already carried. Choose another name.")
-        self.by_name[name] = Carrier(read, restore)
+        self.by_name[name] = read, restore
 
     def read(self) -> dict[str, str | int]:
         """Return the current values by name, omitting those that are None."""
         values: dict[str, str | int] = {}
-        for name, carrier in self.by_name.items():
-            value = carrier.read()
+        for name, (read, _) in self.by_name.items():
+            value = read()
             if value is None:
                 continue
             if type(value) not in _STORABLE:
@@ -56,6 +48,6 @@ class CarriedValues:
         values = metadata.get("carried") if isinstance(metadata, Mapping) else None
         if not isinstance(values, Mapping):
             return
-        for name, carrier in self.by_name.items():
+        for name, (_, restore) in self.by_name.items():
             if name in values:
-                carrier.restore(values[name])
+                restore(values[name])

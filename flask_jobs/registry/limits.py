@@ -107,7 +107,6 @@ class Limiters:
     """The registered limiters."""
 
     def __init__(self) -> None:
-        super().__init__()
         self._limiters: dict[str, LimiterFunction] = {}
 
     def add_limiter(self, name: str, function: L) -> L:

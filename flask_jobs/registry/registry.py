@@ -82,14 +82,24 @@ class _Names:
         self.names[cls] = name
 
 
-class JobNames:
-    """The registered jobs, with their aliases and upcasters."""
+class Registry(Limiters):
+    """All names registered with one `Jobs` object. Populated at import time and shared between apps."""
 
     def __init__(self) -> None:
         super().__init__()
         self._jobs = _Names("job")
         self._aliases: dict[str, str] = {}
         self._upcasters: dict[tuple[str, int], Upcaster] = {}
+        self._models = _Names("model")
+        self._model_by_name: dict[str, Model] = {}
+        self._codecs = _Names("codec")
+        self._codec_by_class: dict[type, ValueCodec] = {}
+        self._base_codecs: dict[type, ValueCodec] = {}
+        self.schedules = Schedules(self.name_of)
+        self.consumers = Consumers()
+        self.carried = CarriedValues()
+
+    # Jobs
 
     def register(self, name: str, *, aliases: Sequence[str] = ()) -> Callable[[type[J]], type[J]]:
         """Register a job class under its stored name. Jobs stored under one of the `aliases` also use this class.
@@ -224,14 +234,7 @@ class JobNames:
             f'{cls.__qualname__} has no job name. Add @jobs.register("{kebab(cls)}") above it.{inherited}'
         )
 
-
-class ModelNames:
-    """The registered models."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self._models = _Names("model")
-        self._by_name: dict[str, Model] = {}
+    # Models
 
     def model(self, name: str, *, delete_when_missing: bool = False) -> Callable[[type[T]], type[T]]:
         """Register a model class under a name, so that jobs can refer to its instances. Subclasses share the name.
@@ -244,14 +247,14 @@ class ModelNames:
             if not isinstance(cls, type):
                 raise InvalidArgument(f"{name!r} cannot be registered: {_described(cls)} is not a class.")
             self._models.add(name, cls)
-            self._by_name[name] = Model(name, cls, delete_when_missing)
+            self._model_by_name[name] = Model(name, cls, delete_when_missing)
             return cls
 
         return add
 
     def model_named(self, name: str) -> Model:
         """Return the model for a stored name. Raises `UnrebuildableJob` if there is none."""
-        found = self._by_name.get(name)
+        found = self._model_by_name.get(name)
         if found is None:
             raise UnrebuildableJob(
                 f"No model is registered under {name!r}. Is its module imported when the app is created?"
@@ -262,17 +265,9 @@ class ModelNames:
         """Return the registered model for an instance or class, or for its nearest registered parent."""
         cls = obj if isinstance(obj, type) else type(obj)
         names = self._models.names
-        return next((self._by_name[names[c]] for c in cls.__mro__ if c in names), None)
+        return next((self._model_by_name[names[c]] for c in cls.__mro__ if c in names), None)
 
-
-class ValueCodecs:
-    """The registered codecs of value types."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self._codecs = _Names("codec")
-        self._by_class: dict[type, ValueCodec] = {}
-        self._bases: dict[type, ValueCodec] = {}
+    # Codecs
 
     def codec(self, cls: type[T], name: str, encode: Callable[[T], object], decode: Callable[[Any], T]) -> None:
         """Register a codec for this class. Values are stored as `encode` returns them, and restored by `decode`.
@@ -284,7 +279,7 @@ class ValueCodecs:
         if not (callable(encode) and callable(decode)):
             raise InvalidArgument(f"The codec {name!r} needs two functions: encode and decode.")
         self._codecs.add(name, cls)
-        self._by_class[cls] = ValueCodec(name, cls, encode, decode)
+        self._codec_by_class[cls] = ValueCodec(name, cls, encode, decode)
         try:
             issubclass(ValueCodec, cls)
         except TypeError:  # a Protocol or TypedDict; its codec can still decode values that were stored earlier
@@ -294,16 +289,16 @@ class ValueCodecs:
                 stacklevel=3,
             )
         else:
-            self._bases[cls] = self._by_class[cls]
+            self._base_codecs[cls] = self._codec_by_class[cls]
 
     def codec_of(self, cls: type) -> ValueCodec | None:
         """Return the codec registered for this exact class, or None."""
-        return self._by_class.get(cls)
+        return self._codec_by_class.get(cls)
 
     def base_codec_of(self, cls: type) -> ValueCodec | None:
         """Return the codec of this class or its most specific base class, which may be an abstract one."""
         found = None
-        for base, codec in self._bases.items():
+        for base, codec in self._base_codecs.items():
             if issubclass(cls, base) and (found is None or issubclass(base, found.cls)):
                 found = codec
         return found
@@ -311,17 +306,7 @@ class ValueCodecs:
     def codec_named(self, name: str) -> ValueCodec | None:
         """Return the codec for a stored name, or None."""
         cls = self._codecs.classes.get(name)
-        return None if cls is None else self._by_class[cls]
-
-
-class Registry(JobNames, ModelNames, ValueCodecs, Limiters):
-    """All names registered with one `Jobs` object. Populated at import time and shared between apps."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.schedules = Schedules(self.name_of)
-        self.consumers = Consumers()
-        self.carried = CarriedValues()
+        return None if cls is None else self._codec_by_class[cls]
 
 
 def kebab(cls: type) -> str:

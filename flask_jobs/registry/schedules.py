@@ -55,14 +55,7 @@ class Schedules:
         self._name_of = name_of
 
     def declare(
-        self,
-        cron: object,
-        *,
-        every: object,
-        name: str | None,
-        timezone: object,
-        missed: str,
-        grace: object,
+        self, cron: object, *, every: object, name: str | None, timezone: object, missed: str, grace: object
     ) -> Callable[[object], bool]:
         """Validate the timing. Returns a function that schedules a job and returns whether the schedule is new."""
         if cron is not None and not isinstance(cron, str):

@@ -14,6 +14,8 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from enum import Enum
+from functools import reduce
+from operator import or_
 from typing import Any
 
 from .._internal.introspection import annotations_of
@@ -68,12 +70,7 @@ class Annotations:
     def for_decoding(self, owner: type, field: str) -> Candidates:
         """Return the classes that a stored field may hold. If the field was removed, allow any field's classes."""
         fields = self._fields(owner)
-        if field in fields:
-            return fields[field]
-        every = NOTHING
-        for candidates in fields.values():
-            every |= candidates
-        return every
+        return fields[field] if field in fields else reduce(or_, fields.values(), NOTHING)
 
     def _fields(self, owner: type) -> Mapping[str, Candidates]:
         found = self._known.get(owner)

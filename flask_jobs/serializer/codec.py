@@ -19,7 +19,6 @@ from typing import Any, NamedTuple, TypeAlias
 from zoneinfo import ZoneInfo
 
 from ..errors import JobsError
-from .datetimes import unfrozen, with_standard_zone
 
 JSON: TypeAlias = Any
 """A value that `json` reads and writes."""
@@ -114,6 +113,11 @@ def expect(cls: type, raw: JSON) -> JSON:
     return raw
 
 
+def unfrozen(cls: type) -> type:
+    """Return the real class behind freezegun's `date` or `datetime`. Other classes are returned unchanged."""
+    return cls.__mro__[1] if cls.__module__ == "freezegun.api" else cls
+
+
 def is_plain(text: str) -> bool:
     """Whether the string survives a JSON round trip."""
     return text.isascii() or _SPLIT_SURROGATES.search(text) is None
@@ -157,24 +161,53 @@ def _read_bytes(raw: JSON) -> bytes:
 
 
 def _write_time(value: dt.time | dt.datetime) -> JSON:
-    value = with_standard_zone(value)
+    value = _with_standard_zone(value)
     if not value.fold and _iso_is_enough(value.tzinfo):
         return value.isoformat()
     return [value.replace(tzinfo=None).isoformat(), value.fold, _write_zone(value.tzinfo)]
 
 
-def _read_time(raw: JSON) -> dt.time:
+def _read_time(cls: type[dt.time | dt.datetime], raw: JSON) -> dt.time | dt.datetime:
     if isinstance(raw, str):
-        return dt.time.fromisoformat(raw)
+        return cls.fromisoformat(raw)
     iso, fold, zone = expect(list, raw)
-    return dt.time.fromisoformat(iso).replace(fold=fold, tzinfo=_read_zone(zone))
+    return cls.fromisoformat(iso).replace(fold=fold, tzinfo=_read_zone(zone))
 
 
-def _read_datetime(raw: JSON) -> dt.datetime:
-    if isinstance(raw, str):
-        return dt.datetime.fromisoformat(raw)
-    iso, fold, zone = expect(list, raw)
-    return dt.datetime.fromisoformat(iso).replace(fold=fold, tzinfo=_read_zone(zone))
+def _with_standard_zone(value: dt.datetime | dt.time) -> dt.datetime | dt.time:
+    """Convert the value's time zone to a `ZoneInfo` or `timezone`, keeping the local time and offset.
+
+    A zone with neither a name nor a fixed offset has no equivalent, and is left unchanged.
+    """
+    zone = value.tzinfo
+    if zone is None or type(zone) in (dt.timezone, ZoneInfo) or (offset := value.utcoffset()) is None:
+        return value
+    if (named := _find_named_zone(zone)) is not None:
+        for fold in (value.fold, 1 - value.fold):  # pytz resolves an ambiguous time without setting `fold`
+            if (converted := value.replace(tzinfo=named, fold=fold)).utcoffset() == offset:
+                return converted
+    elif not _has_fixed_offset(zone):
+        return value
+    # Fall back to a fixed offset. This keeps the time correct even if the named zone disagrees, as after pytz
+    # arithmetic.
+    return value.replace(tzinfo=dt.timezone(offset))
+
+
+def _find_named_zone(zone: dt.tzinfo) -> ZoneInfo | None:
+    # Subclasses of ZoneInfo have `key` and pytz has `zone`. dateutil only records the file that it read.
+    name = getattr(zone, "key", None) or getattr(zone, "zone", None) or getattr(zone, "_filename", "")
+    key = str(name).rpartition("zoneinfo/")[2]
+    try:
+        return None if key in ("", "localtime") else ZoneInfo(key)
+    except (KeyError, ValueError, OSError):
+        return None
+
+
+def _has_fixed_offset(zone: dt.tzinfo) -> bool:
+    try:
+        return zone.utcoffset(None) is not None
+    except (AttributeError, TypeError):  # the zone's offset depends on the date
+        return False
 
 
 def _iso_is_enough(zone: dt.tzinfo | None) -> bool:
@@ -233,8 +266,8 @@ def _read_timedelta(raw: JSON) -> dt.timedelta:
 SCALAR_TYPES = (
     ScalarType("$bytes", bytes, _write_bytes, _read_bytes),
     ScalarType("$date", dt.date, dt.date.isoformat, lambda raw: dt.date.fromisoformat(expect(str, raw))),
-    ScalarType("$time", dt.time, _write_time, _read_time),
-    ScalarType("$datetime", dt.datetime, _write_time, _read_datetime),
+    ScalarType("$time", dt.time, _write_time, lambda raw: _read_time(dt.time, raw)),
+    ScalarType("$datetime", dt.datetime, _write_time, lambda raw: _read_time(dt.datetime, raw)),
     ScalarType("$timedelta", dt.timedelta, _write_timedelta, _read_timedelta),
     ScalarType("$decimal", decimal.Decimal, str, lambda raw: decimal.Decimal(expect(str, raw))),
     ScalarType("$uuid", uuid.UUID, str, lambda raw: uuid.UUID(expect(str, raw))),

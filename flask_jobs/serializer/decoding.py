@@ -169,16 +169,12 @@ def references_in(raw: JSON) -> Iterator[Reference]:
         if isinstance(stored, list):
             left.extend(stored)
         elif isinstance(stored, dict) and "$model" in stored:
-            yield _checked_reference(stored["$model"])
+            try:
+                yield _reference(stored["$model"])
+            except READ_ERRORS:
+                raise InvalidValue("holds an invalid reference to a row.") from None
         elif isinstance(stored, dict):
             left.extend(stored.values())
-
-
-def _checked_reference(raw: JSON) -> Reference:
-    try:
-        return _reference(raw)
-    except READ_ERRORS:
-        raise InvalidValue("holds an invalid reference to a row.") from None
 
 
 def _reference(raw: JSON) -> Reference:

@@ -28,11 +28,11 @@ from .codec import (
     InvalidValue,
     is_plain,
     path_step,
+    unfrozen,
     write_int,
     write_key_part,
     write_split_text,
 )
-from .datetimes import unfrozen
 from .late_references import LateReferences
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from enum import Enum
 from functools import lru_cache
 from typing import Any
 
@@ -11,12 +12,12 @@ import sqlalchemy as sa
 from sqlalchemy import exc
 from sqlalchemy.orm import InstanceState, Mapper, Session, make_transient_to_detached
 from sqlalchemy.orm.attributes import set_committed_value
+from sqlalchemy.types import TypeDecorator, TypeEngine
 
 from ..errors import ModelNotFound, NotRegistered, UnrebuildableJob, UnserializableJob
 from ..registry.registry import Model, Registry, kebab
 from .autocommit import AUTOCOMMIT
-from .codec import Reference
-from .keys import from_stored, to_stored
+from .codec import SCALAR_CLASSES, ColumnValue, Reference, unfrozen
 
 VALUES = 500
 """The maximum number of key values in one query. Every database accepts this many."""
@@ -61,7 +62,7 @@ class ModelReferences:
                 "commit() it before the dispatch. During a flush, dispatch from `after_insert` or a later event."
             )
         try:
-            key = _convert(to_stored, identity, mapper, lambda: state.session or self._session())
+            key = _convert(_to_stored, identity, mapper, lambda: state.session or self._session())
         except Exception as error:  # an application's column type may raise anything
             raise UnserializableJob(
                 f"is a {mapper.class_.__qualname__} whose primary key cannot be stored. Give its column a "
@@ -142,7 +143,7 @@ class ModelReferences:
                 f"{len(mapper.primary_key)}."
             )
         try:
-            return _convert(from_stored, reference.identity, mapper, self._session)
+            return _convert(_from_stored, reference.identity, mapper, self._session)
         except Exception as error:  # an application's column type may raise anything
             raise _key_mismatch(model) from error
 
@@ -235,6 +236,47 @@ def _convert(convert: Callable[..., object], key: _Key, mapper: Mapper[Any], ses
         convert(part, column.type, lambda: session().get_bind(mapper=mapper).dialect)
         for part, column in zip(key, mapper.primary_key, strict=True)
     )
+
+
+def _to_stored(value: Any, column_type: TypeEngine[Any], find_dialect: Callable[[], sa.Dialect]) -> object:
+    """Convert a key value to a scalar or `ColumnValue`. Raises `TypeError`, or whatever the column type raises."""
+    if value is None or unfrozen(type(value)) in SCALAR_CLASSES:
+        return value
+    dialect = find_dialect()
+    column_type = column_type.dialect_impl(dialect)
+    if isinstance(column_type, TypeDecorator):
+        with suppress(NotImplementedError):
+            value = column_type.process_bind_param(value, dialect)
+        return ColumnValue(_to_stored(value, column_type.impl_instance, find_dialect))
+    if _is_enum(column_type) and (process := column_type.bind_processor(dialect)):
+        return ColumnValue(process(value))
+    if isinstance(value, Enum):
+        return _to_stored(value.value, column_type, find_dialect)
+    if type(value).__module__ == "ipaddress":  # psycopg returns these for INET and CIDR
+        return str(value)
+    if isinstance(value, tuple(SCALAR_CLASSES)):
+        return value
+    raise TypeError(f"{type(column_type).__name__} does not convert {type(value).__qualname__} to a scalar")
+
+
+def _from_stored(stored: object, column_type: TypeEngine[Any], find_dialect: Callable[[], sa.Dialect]) -> object:
+    """Reverse `_to_stored`. Errors from the column type, which may have changed since, are not caught."""
+    if not isinstance(stored, ColumnValue):
+        return stored
+    dialect = find_dialect()
+    column_type = column_type.dialect_impl(dialect)
+    if isinstance(column_type, TypeDecorator):
+        value = _from_stored(stored.value, column_type.impl_instance, find_dialect)
+        with suppress(NotImplementedError):
+            return column_type.process_result_value(value, dialect)
+        return value
+    if _is_enum(column_type) and (process := column_type.result_processor(dialect, None)):
+        return process(stored.value)
+    return _from_stored(stored.value, column_type, find_dialect)
+
+
+def _is_enum(column_type: TypeEngine[Any]) -> bool:
+    return isinstance(column_type, sa.Enum)
 
 
 def _expire_unchanged(session: Session, rows: Iterable[Any]) -> None:

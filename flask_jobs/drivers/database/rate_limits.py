@@ -83,7 +83,8 @@ class RateLimits:
         if own and by_key.keys() == held.keys():
             numbers = [by_key[quota.key] for quota in quotas]
             if is_now(quotas, numbers, now):
-                self._remove_bookings(transaction, own)
+                for one in own:
+                    transaction.run(self._remove_booking, {"owner": one.owner, "limiter": name, "quota_key": one.key})
                 return Granted(tuple(map(Place, quotas, numbers)))
             if now < (begin := turn_begins(quotas, numbers)):
                 blocker = next(at for at, quota in enumerate(quotas) if quota.begin(numbers[at]) == begin)
@@ -143,7 +144,10 @@ class RateLimits:
         if found.blocker is None:
             return Granted(tuple(places))
         for place in places:
-            self._add_bookings_of(transaction, place, owner=owner, name=name)
+            quota, number = place.quota, place.number
+            row = {"owner": owner, "limiter": name, "quota_key": quota.key, "slice_number": number}
+            expiry = {"reopens": reopens(quota, number), "until": quota.begin(number + 1)}
+            transaction.run(self._add_booking, {**row, **expiry})
         return Turn(found.at, found.at - now, found.blocker)
 
     def _lock_limits(self, transaction: OwnTransaction, quotas: Sequence[Quota]) -> dict[str, Row]:
@@ -194,20 +198,11 @@ class RateLimits:
             transaction.run(self._remove_slices, {"quota_key": key, "end": old[-1][0] + 1})
         return bool(old)
 
-    def _add_bookings_of(self, transaction: OwnTransaction, place: Place, *, owner: str, name: str) -> None:
-        quota, number = place.quota, place.number
-        row = {"owner": owner, "limiter": name, "quota_key": quota.key, "slice_number": number}
-        transaction.run(self._add_booking, {**row, "reopens": reopens(quota, number), "until": quota.begin(number + 1)})
-
     def _booked_by(self, transaction: Transaction, *owners: str) -> list[_Booking]:
         booked: list[_Booking] = []
         for rows in in_chunks("owner", owners):
             booked += [_Booking(*row) for row in transaction.rows(self._find_bookings(len(rows)), rows)]
         return booked
-
-    def _remove_bookings(self, transaction: OwnTransaction, booked: Sequence[_Booking]) -> None:
-        for one in booked:
-            transaction.run(self._remove_booking, {"owner": one.owner, "limiter": one.name, "quota_key": one.key})
 
     def _release(self, transaction: Transaction, booked: Sequence[_Booking]) -> None:
         for one in sorted(booked, key=lambda one: one.key):

@@ -86,9 +86,8 @@ def _step_result(step: ScheduleStep, result: int | bytes) -> Pushed | bool:
 
 def _stored_notes(kind: str, found: Sequence[bytes], now: bytes) -> list[StoredNote]:
     """Parse a list of alternating keys and values."""
-    return [_stored_note(kind, *pair, float(now)) for pair in zip(found[::2], found[1::2], strict=True)]
-
-
-def _stored_note(kind: str, key: bytes, value: bytes, now: float) -> StoredNote:
-    at, until, text = decoded(value).split(SEPARATOR, 2)
-    return StoredNote(kind, decoded(key), text, float(at), float(until), now - float(at))
+    values = [decoded(value).split(SEPARATOR, 2) for value in found[1::2]]
+    return [
+        StoredNote(kind, decoded(key), text, float(at), float(until), float(now) - float(at))
+        for key, (at, until, text) in zip(found[::2], values, strict=True)
+    ]

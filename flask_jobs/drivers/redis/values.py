@@ -220,12 +220,6 @@ def failed_job(job_id: bytes, record: bytes) -> FailedJob:
     )
 
 
-def _error_text(error: ErrorRecord) -> str:
-    """Serialize an error, replacing characters that cannot be stored."""
-    kept = storable(error)
-    return json.dumps([kept.type, kept.message, kept.traceback, kept.causes])
-
-
 def _job_parts(job_id: bytes, value: bytes, *, delivered: int = 0) -> _JobParts:
     """Parse a stored job. Pass `delivered=1` for a reserved job, because its current attempt is not yet counted."""
     fields = decoded(value).split(SEPARATOR, 11)
@@ -379,15 +373,14 @@ def _settlement_arguments(settlement: Release | Fail) -> list[Argument]:
     reservation = settlement.reservation
     target = [reservation.envelope.queue, reservation.receipt, reservation.envelope.id]
     entries = () if settlement.entry is None else (settlement.entry,)
-    history_text = _history_text(extended(reservation.history, *entries))
+    counters = settlement.counters
+    state: list[Argument] = [counters.attempts, counters.errors, counters.releases, counters.interruptions]
+    state.append(_history_text(extended(reservation.history, *entries)))
     match settlement:
         case Release():
             line = settlement.line
             ties = "" if line is None else _ties_text(replace(reservation.envelope.ties or Ties(), line=line))
-            return ["release", *target, time_text(settlement.due), ties, *_numbers(settlement.counters), history_text]
+            return ["release", *target, time_text(settlement.due), ties, *state]
         case Fail():
-            return ["fail", *target, _error_text(settlement.error), *_numbers(settlement.counters), history_text]
-
-
-def _numbers(counters: Counters) -> list[Argument]:
-    return [counters.attempts, counters.errors, counters.releases, counters.interruptions]
+            error = storable(settlement.error)
+            return ["fail", *target, json.dumps([error.type, error.message, error.traceback, error.causes]), *state]
