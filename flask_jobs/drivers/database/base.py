@@ -18,6 +18,7 @@ from ...driver import Driver
 from ...driver.validation import seconds
 from ...errors import ConfigurationError, ConnectionLost, JobsError, SchemaMissing, Stored, StoreRefused
 from . import schema
+from .compiler import Compiler
 from .direct_url import DirectUrl
 from .notifier import QueueNotifier
 from .partitions import Partitions
@@ -26,7 +27,7 @@ from .servers.connection_cache import ConnectionCache
 from .servers.dialect import Dialect, Parameters, SingleStatement, Statement, StatementResult
 from .servers.engines import dialect_of, engine_beside
 from .servers.errors import POOLER_WARNING, NotAllowed, ReadOnly, describe_lagging_sequence
-from .statements import AppTransaction, Compiler, OwnTransaction, PipelinedTransaction, Row, Transaction
+from .statements import AppTransaction, OwnTransaction, PipelinedTransaction, Row, Transaction
 
 logger = logging.getLogger(__name__)
 
@@ -238,16 +239,18 @@ class DatabaseBase(Driver):
         durable: bool,
         before: Sequence[Statement] = (),
         wakes: Collection[str] = (),
-    ) -> Sequence[Row]:
-        """Run `before` and then `statement` in a single transaction, and return the statement's rows.
+    ) -> StatementResult:
+        """Run `before` and then `statement` in a single transaction, and return the statement's result.
 
         After the commit, wake the workers waiting on the queues in `wakes`.
         """
         with self.translating() as translation, self.checkout() as connection:
             translation.stored = Stored.UNKNOWN
-            rows = self._run_autocommit(connection, statement, parameters, durable=durable, before=before).rows
-            self._wake(connection, wakes)
-            return rows
+            single = SingleStatement(statement, statement.bind(parameters, clocks.now()), before, durable=durable)
+            result = self.dialect.run_autocommit(connection, single, self.engine.dialect.loaded_dbapi)
+            if wakes:
+                self._wake(connection, wakes)
+            return result
 
     def read_each(self, steps: Sequence[tuple[Statement, Parameters]]) -> list[Sequence[Row]]:
         """Run read-only statements in as few round trips as possible, and return the rows of each."""
@@ -260,31 +263,10 @@ class DatabaseBase(Driver):
         """Run one read-only statement, and return its rows."""
         return self.read_each([(statement, parameters)])[0]
 
-    def write_autocommit(
-        self, statement: Statement, parameters: Parameters, *, durable: bool, before: Sequence[Statement] = ()
-    ) -> int:
-        """Like `run_autocommit`, but return the number of affected rows."""
-        with self.translating() as translation, self.checkout() as connection:
-            translation.stored = Stored.UNKNOWN
-            return self._run_autocommit(connection, statement, parameters, durable=durable, before=before).row_count
-
     def _transaction(self, connection: PoolProxiedConnection) -> OwnTransaction:
         if (send := self.dialect.pipeline(connection)) is not None:
             return PipelinedTransaction(connection, self.dialect, send)
         return OwnTransaction(connection, self.dialect)
-
-    def _run_autocommit(
-        self,
-        connection: PoolProxiedConnection,
-        statement: Statement,
-        parameters: Parameters,
-        *,
-        durable: bool,
-        before: Sequence[Statement],
-    ) -> StatementResult:
-        bound = statement.bind(parameters, clocks.now())
-        single = SingleStatement(statement, bound, before, durable=durable)
-        return self.dialect.run_autocommit(connection, single, self.engine.dialect.loaded_dbapi)
 
     @contextmanager
     def reading(self) -> Iterator[OwnTransaction]:

@@ -12,10 +12,11 @@ import sqlalchemy as sa
 from ...driver import history
 from ...driver.envelope import Popped, Reclaimed, Room
 from ..transitions import RECLAIMED_AT_ONCE, in_turn, taken_in
+from .compiler import Compiler, column_parameters, constant, limited, lowest, parameter
 from .rows import JOB_COLUMNS, JobRow, job_row
 from .schema import DELAYED, READY, RESERVED, jobs, paused
 from .servers.dialect import Parameters, Statement
-from .statements import Compiler, OwnTransaction, Row, column_parameters, constant, limited, lowest, parameter
+from .statements import OwnTransaction, Row
 
 # Lease expiry times encode the pop order. Each lease expires this much later than the previous one.
 LEASE_STEP = 1e-6
@@ -223,10 +224,9 @@ def _select_jobs(compile_: Compiler, columns: Sequence[sa.ColumnElement[Any]], s
 
 
 def _select_state(compile_: Compiler) -> sa.Select[Any]:
-    def earliest(state: int) -> sa.ScalarSelect[Any]:
-        return lowest(jobs.c.at, jobs.c.state == constant(state), jobs.c.queue == QUEUE)
-
-    return sa.select(compile_.now, earliest(READY), earliest(DELAYED), earliest(RESERVED), paused_until())
+    states = (READY, DELAYED, RESERVED)
+    earliest = [lowest(jobs.c.at, jobs.c.state == constant(state), jobs.c.queue == QUEUE) for state in states]
+    return sa.select(compile_.now, *earliest, paused_until())
 
 
 def _select_next_queue() -> sa.Select[Any]:

@@ -10,29 +10,17 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from ...driver import PORTION
 from ...driver.envelope import After, Envelope, Key, Ties
 from ...driver.pushes import Push, Pushed
+from ..transitions import chunked
 from .base import DatabaseBase
+from .compiler import Compiler, column_parameters, constant, in_chunks, lowest, padded, parameter, placeholders
 from .receipts import EndedJobs
-from .rows import dump_ties
+from .rows import dump_ties, timestamp_parameters
 from .schema import DELAYED, READY, WAITING, ended, failed, jobs
 from .servers.dialect import Parameters, Statement
 from .servers.errors import TransactionConflict
-from .statements import (
-    Compiler,
-    OwnTransaction,
-    Row,
-    Transaction,
-    chunked,
-    column_parameters,
-    constant,
-    lowest,
-    padded,
-    parameter,
-    placeholders,
-    timestamp_parameters,
-)
+from .statements import OwnTransaction, Row, Transaction
 
 
 class JobInserter:
@@ -64,20 +52,21 @@ class JobInserter:
         if len(pushes) > 1 or pushes[0].front or pushes[0].envelope.ties is not None:
             return None
         self._ended_jobs.prune_in_own_transaction(self._database, 1)
-        stored = self._database.write_autocommit(self._insert, push_row(pushes[0], "", {}), durable=True)
-        return [Pushed(pushes[0].envelope.id, stored=bool(stored))]
+        result = self._database.run_autocommit(self._insert, push_row(pushes[0], "", {}), durable=True)
+        return [Pushed(pushes[0].envelope.id, stored=bool(result.row_count))]
 
     def store(self, transaction: Transaction, pushes: Sequence[Push]) -> list[Pushed]:
         """Store the new jobs in chunks, and return whether each push was stored."""
         if not self._database.has_lines:
             pushes = [*map(_without_line, pushes)]
         # Write first, because on SQLite a transaction that starts with a read fails if another transaction then writes.
-        self._prune(transaction, pushes)
+        if self._has_one_writer or isinstance(transaction, OwnTransaction):
+            self._ended_jobs.prune(transaction, len(pushes), always=any(push.front for push in pushes))
         if isinstance(transaction, OwnTransaction):
             self.lock_keys(transaction, pushes)
         pushed: list[Pushed] = []
-        for start in range(0, len(pushes), PORTION):
-            pushed += self.store_chunk(transaction, pushes[start : start + PORTION])
+        for chunk in chunked(pushes):
+            pushed += self.store_chunk(transaction, chunk)
         join_partitions(transaction, pushes)
         if self._has_one_writer or isinstance(transaction, OwnTransaction):
             return pushed
@@ -105,8 +94,7 @@ class JobInserter:
     def find_used_ids(self, transaction: Transaction, ids: Sequence[str]) -> set[str]:
         """Return the ids that belong to failed jobs or are still within the deduplication window."""
         found: set[str] = set()
-        for chunk in chunked(ids):
-            rows = padded("id", chunk)
+        for rows in in_chunks("id", ids):
             found |= {row[0] for row in transaction.rows(self._find_used_ids(len(rows)), rows)}
         return found
 
@@ -126,10 +114,6 @@ class JobInserter:
             rows = padded("digest", digests)
             for (job_id,) in transaction.rows(self._expired_keys(len(rows)), rows):
                 self.keys.free_expired(transaction, job_id)
-
-    def _prune(self, transaction: Transaction, pushes: Sequence[Push]) -> None:
-        if self._has_one_writer or isinstance(transaction, OwnTransaction):
-            self._ended_jobs.prune(transaction, len(pushes), always=any(push.front for push in pushes))
 
     def store_chunk(self, transaction: Transaction, pushes: Sequence[Push]) -> list[Pushed]:
         """Store up to `PORTION` jobs, skipping duplicates."""

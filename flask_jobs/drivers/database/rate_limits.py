@@ -12,22 +12,9 @@ import sqlalchemy as sa
 from ... import clock
 from ...driver.locks import BookedTurn, Granted, Place, Turn
 from ...driver.rate_limits import Line, Quota, earliest, is_now, reopens, turn_begins
+from .compiler import Compiler, column_parameters, constant, in_chunks, limited, parameter, placeholders, update_columns
 from .schema import bookings, limits, slices
-from .statements import (
-    Compiler,
-    OwnTransaction,
-    Row,
-    Transaction,
-    chunked,
-    column_parameters,
-    constant,
-    limited,
-    padded,
-    parameter,
-    placeholders,
-    select_expired,
-    update_columns,
-)
+from .statements import OwnTransaction, Row, Transaction
 
 _QUOTA = parameter("quota_key", sa.String)
 _NUMBER = parameter("slice_number", sa.BigInteger)
@@ -77,8 +64,8 @@ class RateLimits:
         self._remove_booking = compile_(sa.delete(bookings).where(*_BOOKING))
         turns = sa.select(bookings.c.key, bookings.c.owner, bookings.c.until).where(bookings.c.until > compile_.now)
         self._turns = compile_(limited(turns.order_by(bookings.c.until)))
-        self._old_bookings = compile_(select_expired(compile_, bookings))
-        self._old_limits = compile_(select_expired(compile_, limits))
+        self._old_bookings = compile_(compile_.select_expired(bookings))
+        self._old_limits = compile_(compile_.select_expired(limits))
         old_slices = sa.select(slices.c.number).where(slices.c.key == _QUOTA, slices.c.number < _END)
         self._old_slices = compile_(limited(old_slices.order_by(slices.c.number)))
         self._remove_slices = compile_(sa.delete(slices).where(slices.c.key == _QUOTA, slices.c.number < _END))
@@ -96,7 +83,8 @@ class RateLimits:
         if own and by_key.keys() == held.keys():
             numbers = [by_key[quota.key] for quota in quotas]
             if is_now(quotas, numbers, now):
-                self._remove_bookings(transaction, own)
+                for one in own:
+                    transaction.run(self._remove_booking, {"owner": one.owner, "limiter": name, "quota_key": one.key})
                 return Granted(tuple(map(Place, quotas, numbers)))
             if now < (begin := turn_begins(quotas, numbers)):
                 blocker = next(at for at, quota in enumerate(quotas) if quota.begin(numbers[at]) == begin)
@@ -156,7 +144,10 @@ class RateLimits:
         if found.blocker is None:
             return Granted(tuple(places))
         for place in places:
-            self._add_bookings_of(transaction, place, owner=owner, name=name)
+            quota, number = place.quota, place.number
+            row = {"owner": owner, "limiter": name, "quota_key": quota.key, "slice_number": number}
+            expiry = {"reopens": reopens(quota, number), "until": quota.begin(number + 1)}
+            transaction.run(self._add_booking, {**row, **expiry})
         return Turn(found.at, found.at - now, found.blocker)
 
     def _lock_limits(self, transaction: OwnTransaction, quotas: Sequence[Quota]) -> dict[str, Row]:
@@ -207,21 +198,11 @@ class RateLimits:
             transaction.run(self._remove_slices, {"quota_key": key, "end": old[-1][0] + 1})
         return bool(old)
 
-    def _add_bookings_of(self, transaction: OwnTransaction, place: Place, *, owner: str, name: str) -> None:
-        quota, number = place.quota, place.number
-        row = {"owner": owner, "limiter": name, "quota_key": quota.key, "slice_number": number}
-        transaction.run(self._add_booking, {**row, "reopens": reopens(quota, number), "until": quota.begin(number + 1)})
-
     def _booked_by(self, transaction: Transaction, *owners: str) -> list[_Booking]:
         booked: list[_Booking] = []
-        for chunk in chunked(owners):
-            rows = padded("owner", chunk)
+        for rows in in_chunks("owner", owners):
             booked += [_Booking(*row) for row in transaction.rows(self._find_bookings(len(rows)), rows)]
         return booked
-
-    def _remove_bookings(self, transaction: OwnTransaction, booked: Sequence[_Booking]) -> None:
-        for one in booked:
-            transaction.run(self._remove_booking, {"owner": one.owner, "limiter": one.name, "quota_key": one.key})
 
     def _release(self, transaction: Transaction, booked: Sequence[_Booking]) -> None:
         for one in sorted(booked, key=lambda one: one.key):

@@ -119,12 +119,6 @@ def reservation(job_id: bytes, value: bytes, receipt: str, now: float, due: byte
     return Reservation(envelope, counters, receipt, now, pushed_at, retry_until, entries, float(due) if due else None)
 
 
-def held_reservation(name: bytes, value: bytes, now: float) -> Reservation:
-    """Build a reservation from its entry in the `reserved` sorted set (see `member`) and the stored job."""
-    receipt, _, job_id = name.rpartition(encoded(SEPARATOR))
-    return reservation(job_id, value, decoded(receipt), now)
-
-
 def reclaimed(job_id: bytes, value: bytes, charged: bytes) -> Reclaimed:
     """Describe a job whose expired lease was reclaimed by a pop."""
     envelope, counters, *_ = _job_parts(job_id, value, delivered=1)
@@ -224,12 +218,6 @@ def failed_job(job_id: bytes, record: bytes) -> FailedJob:
         history=entries,
         hook=Hook(hook.decode()),
     )
-
-
-def _error_text(error: ErrorRecord) -> str:
-    """Serialize an error, replacing characters that cannot be stored."""
-    kept = storable(error)
-    return json.dumps([kept.type, kept.message, kept.traceback, kept.causes])
 
 
 def _job_parts(job_id: bytes, value: bytes, *, delivered: int = 0) -> _JobParts:
@@ -367,9 +355,9 @@ def settle_arguments(settlements: Sequence[Settlement]) -> tuple[list[Argument],
         match settlement:
             case Ack():
                 held = settlement.reservation
-                acks[held.envelope.queue, held.receipt, _end_text(settlement), settlement.line_limit or 0].append(
-                    settlement
-                )
+                # The outcome matters only to a job's unique key, chain and batch.
+                end = "" if held.envelope.ties is None else End.of(settlement).value
+                acks[held.envelope.queue, held.receipt, end, settlement.line_limit or 0].append(settlement)
             case Release() | Fail():
                 others.append(settlement)
     arguments: list[Argument] = [len(acks)]
@@ -381,26 +369,18 @@ def settle_arguments(settlements: Sequence[Settlement]) -> tuple[list[Argument],
     return arguments, [*[ack for group in acks.values() for ack in group], *others]
 
 
-def _end_text(ack: Ack) -> str:
-    """Serialize the job's outcome. Returns an empty string if the job has no unique key, chain or batch."""
-    if ack.reservation.envelope.ties is None:
-        return ""
-    return End.of(ack).value
-
-
 def _settlement_arguments(settlement: Release | Fail) -> list[Argument]:
     reservation = settlement.reservation
     target = [reservation.envelope.queue, reservation.receipt, reservation.envelope.id]
     entries = () if settlement.entry is None else (settlement.entry,)
-    history_text = _history_text(extended(reservation.history, *entries))
+    counters = settlement.counters
+    state: list[Argument] = [counters.attempts, counters.errors, counters.releases, counters.interruptions]
+    state.append(_history_text(extended(reservation.history, *entries)))
     match settlement:
         case Release():
             line = settlement.line
             ties = "" if line is None else _ties_text(replace(reservation.envelope.ties or Ties(), line=line))
-            return ["release", *target, time_text(settlement.due), ties, *_numbers(settlement.counters), history_text]
+            return ["release", *target, time_text(settlement.due), ties, *state]
         case Fail():
-            return ["fail", *target, _error_text(settlement.error), *_numbers(settlement.counters), history_text]
-
-
-def _numbers(counters: Counters) -> list[Argument]:
-    return [counters.attempts, counters.errors, counters.releases, counters.interruptions]
+            error = storable(settlement.error)
+            return ["fail", *target, json.dumps([error.type, error.message, error.traceback, error.causes]), *state]

@@ -11,6 +11,7 @@ from .....driver.envelope import Envelope
 from .....driver.pushes import Push, Pushed
 from .....errors import StoreRefused
 from ...base import DatabaseBase
+from ...compiler import parameter
 from ...push import (
     JobInserter,
     have_ties,
@@ -24,7 +25,7 @@ from ...push import (
 )
 from ...receipts import EndedJobs
 from ...schema import bookings, jobs, schema
-from ...statements import OwnTransaction, Transaction, multi_row_insert, parameter
+from ...statements import OwnTransaction, Transaction, multi_row_insert
 from ..dialect import Parameters, Statement
 from .dialect import SEE_ALL, Mysql
 
@@ -65,7 +66,7 @@ class MysqlJobInserter(JobInserter):
     def _store_autocommit(self, row: Parameters) -> bool:
         try:
             before = [self._insert_row[False]]
-            return not self._database.write_autocommit(self._remove_if_used, row, durable=True, before=before)
+            return not self._database.run_autocommit(self._remove_if_used, row, durable=True, before=before).row_count
         except Exception as error:  # only the dialect knows the DBAPI's exception class
             if not self._dialect.is_duplicate(error):
                 raise

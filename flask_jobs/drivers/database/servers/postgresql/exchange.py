@@ -8,12 +8,13 @@ from typing import cast
 
 from .....driver.envelope import Ack, Popped, Room, Settled, Settlement
 from ...base import DatabaseBase
+from ...compiler import Compiler
 from ...notifier import QueueNotifier
-from ...pop import MANY_QUEUES, JobReserver
+from ...pop import MANY_QUEUES, JobReserver, QueueState, ReadEach, queue_state
 from ...receipts import EndedJobs
 from ...rows import JobRow
 from ...settle import SettlementWriter, rows_by_token, settlement_parameters
-from ...statements import Compiler, OwnTransaction, Row
+from ...statements import OwnTransaction, Row
 from ...workflows import Workflows
 from ..dialect import Parameters, Statement
 from . import sql
@@ -57,7 +58,7 @@ class SingleRoundTrip:
     def settle(self, settlements: Sequence[Settlement]) -> Settled:
         """Acknowledge the jobs, and return the stale settlements."""
         acks = cast("Sequence[Ack]", settlements)
-        ack_count = self._database.run_autocommit(self._ack, self._ack_parameters(acks), durable=True)[0][0]
+        ack_count = self._database.run_autocommit(self._ack, self._ack_parameters(acks), durable=True).rows[0][0]
         return self._settled(acks, ack_count)
 
     def exchange(
@@ -81,7 +82,7 @@ class SingleRoundTrip:
         many = "queue_names" in parameters
         if self.can_settle(acks):
             statement = self._exchange_one if room.limit == 1 and not many else self._exchange[False, many]
-            rows = self._database.run_autocommit(statement, parameters, durable=True)
+            rows = self._database.run_autocommit(statement, parameters, durable=True).rows
         else:
             rows = self._exchange_tied(acks, self._exchange[True, many], parameters)
         now, has_expired, ack_count, _, nth = rows[0][:5]
@@ -99,10 +100,8 @@ class SingleRoundTrip:
         The commit skips the disk flush. If a crash undoes the commit, workers later find the stalled partitions.
         """
         partitions = self._partitions
-        params = partitions.prepare_advance(changed)
-        rows = self._database.run_autocommit(
-            partitions.advance_all, params, durable=False, before=[partitions.lock_all]
-        )
+        params, before = partitions.prepare_advance(changed), [partitions.lock_all]
+        rows = self._database.run_autocommit(partitions.advance_all, params, durable=False, before=before).rows
         self._database.wake({queue for (queue,) in rows})
 
     def _exchange_tied(self, acks: Sequence[Ack], pop: Statement, parameters: Parameters) -> Sequence[Row]:
@@ -114,7 +113,7 @@ class SingleRoundTrip:
         if changed := {one.number: one.queue for one in partitions if one is not None}:
             params |= self._partitions.prepare_advance(changed)
             before += [self._partitions.lock_all, self._partitions.advance_all]
-        return self._database.run_autocommit(pop, params, durable=True, before=before, wakes=set(changed.values()))
+        return self._database.run_autocommit(pop, params, durable=True, before=before, wakes=set(changed.values())).rows
 
     def _queue_parameters(self, queues: Sequence[str], cursors: Cursors) -> dict[str, object]:
         due_first = self._reserver.due_first
@@ -152,3 +151,17 @@ class PostgresqlSettlementWriter(SettlementWriter):
         params = {"acks": json.dumps(rows_by_token(acks)), "remember_ids": self._remember_ids}
         ended = {settlement for (settlement,) in transaction.rows(self._end_each, params)}
         return [ack for ack in acks if settlement_parameters("ack", ack.reservation)["settlement"] in ended]
+
+
+class PostgresqlJobReserver(JobReserver):
+    """Skips empty queues when popping from a large number of queues."""
+
+    def __init__(self, compile_: Compiler, *, retry_after: float) -> None:
+        super().__init__(compile_, retry_after=retry_after)
+        self._read_many = text_statement(sql.QUEUE_STATES, local_clock=compile_.local_clock)
+
+    def _read_states(self, read_each: ReadEach, queues: Sequence[str]) -> list[QueueState]:
+        if len(queues) < MANY_QUEUES:
+            return super()._read_states(read_each, queues)
+        (rows,) = read_each([(self._read_many, {"queue_names": ",".join(queues)})])
+        return [queue_state(*row) for row in rows]
