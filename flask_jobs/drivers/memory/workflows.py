@@ -212,7 +212,9 @@ class Workflows(MemoryBase, HoldsKeys, RunsChains, RunsBatches, KeepsRecords):
     def _add_members(self, batch_id: str, members: Sequence[Push]) -> list[Pushed]:
         results = [self.store_push(push) for push in members]
         # Remember the ids of skipped members, so that each is counted once.
-        self.ended |= {result.id: self.now() + self.remember_ids for result in results if result.holder is not None}
+        for result in results:
+            if result.holder is not None:
+                self.ended[result.id], self.end_times[result.id] = self.now() + self.remember_ids, self.now()
         batch = self._batches[batch_id]
         batch.stored = with_members(batch.stored, results)
         return results

@@ -316,6 +316,14 @@ def test_the_callback_of_a_failed_batch_is_skipped(jobs, double, broken):
 
 
 @on(*QUEUED)
+def test_a_member_that_was_dropped_as_a_duplicate_has_ended(jobs):
+    single = jobs.task("single", unique=True)(lambda: None)
+    batch = jobs.batch([single(), single()])
+
+    assert [jobs.find_job(job_id).state for job_id in batch.job_ids] == ["waiting", "ended"]
+
+
+@on(*QUEUED)
 def test_ids_near_those_of_a_workflow_are_unknown(jobs, double):
     chain, batch = jobs.chain([double(1), double(2)]), jobs.batch([double(1)])
 

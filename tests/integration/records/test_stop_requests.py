@@ -48,7 +48,7 @@ def break_note_reads(jobs, monkeypatch, error):
 def stopped_job(jobs, monkeypatch):
     """A job class that is stopped during its first attempt, which then ends in the given way."""
     real, skipped = clock.monotonic, []
-    monkeypatch.setattr(pipeline, "clock", SimpleNamespace(monotonic=lambda: real() + sum(skipped)))
+    monkeypatch.setattr(pipeline, "clock", SimpleNamespace(now=clock.now, monotonic=lambda: real() + sum(skipped)))
 
     @jobs.register("stopped")
     class Stopped(Job):
