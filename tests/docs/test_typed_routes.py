@@ -6,4 +6,4 @@ def test_the_results_guide_shows_the_type_checked_routes() -> None:
     routes = source[source.index("@jobs.task") :]
 
     assert routes in (ROOT / "docs/guides/results.md").read_text("utf-8")
-    assert len(routes.splitlines()) <= 15
+    assert len(routes.splitlines()) <= 20

@@ -1,6 +1,6 @@
 """The routes of docs/guides/results.md."""
 
-from flask import Flask, abort
+from flask import Flask, abort, session
 
 from flask_jobs import Jobs, JobState
 
@@ -15,11 +15,14 @@ def export(year: int) -> str:
 
 @app.post("/exports/<int:year>")
 def start_export(year: int) -> tuple[dict[str, str], int]:
-    return {"id": jobs.dispatch(export(year)).id}, 202
+    return {"id": jobs.dispatch(export(year), meta={"owner": session["user_id"]}).id}, 202
 
 
 @app.get("/exports/<job_id>")
 def export_status(job_id: str) -> dict[str, object]:
-    info = jobs.find_job(job_id, of=export) or abort(404)  # JobInfo[str]
+    info = jobs.find_job(job_id, of=export)  # JobInfo[str] | None
+    if info is None or info.meta.get("owner") != session["user_id"]:
+        abort(404)
+    times = {"started_at": info.started_at, "ended_at": info.ended_at}
     url = info.value if info.state is JobState.DONE else None
-    return {"state": info.state, "progress": info.progress, "url": url}
+    return {"state": info.state, "progress": info.progress, "url": url, **times}

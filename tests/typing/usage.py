@@ -315,3 +315,15 @@ def export_status(job_id: str) -> dict[str, object]:
     assert_type(jobs.find_job(job_id), JobInfo[Any] | None)
     assert_type(next(jobs.results(count_rows)), int)
     return {"state": info.state, "progress": info.progress, "url": info.value if info.state == "done" else None}
+
+
+async def find_payment() -> Decimal | None:
+    return None
+
+
+async def wait_for_payment() -> None:
+    assert_type(current_job.wait_until("paid", lambda: True, timeout=60), bool | None)
+    assert_type(await current_job.wait_until("amount", find_payment, timeout=dt.timedelta(days=3)), Decimal | None)
+    current_job.update_meta(cost=1)
+    assert_type(jobs.retry(current_job.id), str | None)
+    assert_type(jobs.workers("mail")[0].pid, int)
