@@ -19,31 +19,11 @@ for each capability that the driver implements::
 capability whose test class is not inherited.
 """
 
+import pkgutil
+
 import pytest
 
-pytest.register_assert_rewrite(f"{__name__}.support")
-
-_PARTS = (
-    "pushing",
-    "popping",
-    "settling",
-    "leases",
-    "inspecting",
-    "operating",
-    "failed_jobs",
-    "locks",
-    "limits",
-    "notes",
-    "records",
-    "stores",
-    "transactions",
-    "unique_keys",
-    "chains",
-    "batches",
-    "lines",
-    "partitions",
-)
-pytest.register_assert_rewrite(*(f"{__name__}.{part}" for part in _PARTS))
+pytest.register_assert_rewrite(*(f"{__name__}.{module.name}" for module in pkgutil.iter_modules(__path__)))
 
 from .batches import RunsBatchesContract  # noqa: E402 - pytest rewrites asserts only in modules that are imported later
 from .chains import RunsChainsContract  # noqa: E402

@@ -13,8 +13,8 @@ from ...driver import Clearable, Driver, Inspectable, RunsBatches, StoresFailedJ
 from ...driver.envelope import Ack, After, Key, Reservation, Ties
 from ...driver.pushes import BatchPush, Push, Pushed, Role
 from ...driver.stored import StoredBatch
-from .arranging import TOKEN, existing
-from .support import Advance, Contract, envelope, fail, pop, pop_one, release, room_for, without_now
+from .arranging import ack_held, existing, outcomes
+from .support import Advance, Contract, envelope, fail, pop, pop_one, release, room_for
 
 CALLBACKS = {Role.THEN: "shop.then", Role.CATCH: "shop.catch", Role.FINALLY: "shop.finally"}
 _KEY = Key("k" * 64, "invoice:7")
@@ -187,13 +187,10 @@ class RunsBatchesContract(PruningContract):
 
     def test_batch_counts_are_updated_when_a_held_reservation_is_acked(self, driver: _Batches) -> None:
         plan = _push_batch(driver, 2)
-        popped = pop(driver, token=TOKEN).reservations
 
-        held = driver.held(TOKEN)
-        driver.settle([Ack(reservation) for reservation in held])
+        acked, _ = ack_held(driver)
 
-        assert without_now(held) == without_now(popped)
-        assert [reservation.envelope for reservation in held] == [plan.members[0].envelope]
+        assert acked == plan.members[0].envelope
         assert _counts(driver, plan) == (1, 1, 0, 0)
 
     def test_the_last_ack_pushes_the_then_and_finally_callbacks_once(self, driver: _Batches) -> None:
@@ -302,7 +299,7 @@ class RunsBatchesContract(PruningContract):
         results = driver.push_batch(plan)
         driver.settle([Ack(pop_one(driver))])
 
-        assert [(result.stored, result.holder) for result in results] == [(False, holder.envelope.id), (True, None)]
+        assert outcomes(results) == [(False, holder.envelope.id), (True, None)]
         assert _counts(driver, plan) == (0, 1, 0, 1)
         assert _run_callbacks(driver) == ["shop.then", "shop.finally"]
 

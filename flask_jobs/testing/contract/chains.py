@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from itertools import cycle
 from typing import Any
 
 import pytest
@@ -11,8 +12,9 @@ from ..._internal.ids import new_id
 from ...driver import Clearable, Driver, Inspectable, RunsChains, StoresFailedJobs
 from ...driver.envelope import Ack, After, Envelope, Followed, Key, Room, Ties
 from ...driver.pushes import ChainPush, Push, Pushed
-from .arranging import TOKEN, existing
-from .support import Advance, Contract, envelope, fail, pop, pop_one, release, without_now
+from .arranging import ack_held, existing
+from .support import Advance, Contract, envelope, fail, pop, pop_one, release
+from .unique_keys import KEY, push_keyed
 
 
 def chain(
@@ -20,15 +22,8 @@ def chain(
 ) -> ChainPush:
     """Build a chain of `length` links. `key` is the unique key of the last link."""
     id_ = new_id()
-    links = tuple(
-        Push(
-            envelope(
-                queue=queues[index % len(queues)],
-                ties=Ties(chain=id_, link=index + 1, key=key if index + 1 == length else None),
-            )
-        )
-        for index in range(length)
-    )
+    ties = [Ties(chain=id_, link=link, key=key if link == length else None) for link in range(1, length + 1)]
+    links = tuple(Push(envelope(queue=queue, ties=each)) for each, queue in zip(ties, cycle(queues)))
     on_failure = Push(envelope(name="shop.apologise", ties=Ties(chain=id_, is_callback=True)))
     return ChainPush(id_, links, on_failure if catch else None)
 
@@ -62,13 +57,10 @@ class RunsChainsContract(Contract):
 
     def test_acking_a_held_reservation_pushes_the_next_link(self, driver: _Chains) -> None:
         plan = _push_chain(driver, 2)
-        popped = pop(driver, token=TOKEN).reservations
 
-        held = driver.held(TOKEN)
-        settled = driver.settle([Ack(reservation) for reservation in held])
+        acked, settled = ack_held(driver)
 
-        assert without_now(held) == without_now(popped)
-        assert [reservation.envelope for reservation in held] == [plan.links[0].envelope]
+        assert acked == plan.links[0].envelope
         assert [followed.envelope for followed in settled.followed] == [plan.links[1].envelope]
 
     @pytest.mark.parametrize("skipped", [False, True])
@@ -213,10 +205,8 @@ class RunsChainsContract(Contract):
         assert driver.chain(plan.id) is None
 
     def test_a_chain_is_not_stored_if_its_first_link_has_a_duplicate_unique_key(self, driver: _Chains) -> None:
-        key = Key("k" * 64, "invoice:7")
-        holder = Push(envelope(ties=Ties(key=key)))
-        driver.push([holder])
-        plan = chain(1, key=key)
+        holder = push_keyed(driver)
+        plan = chain(1, key=KEY)
 
         result = driver.push_chain(plan)
 
@@ -224,11 +214,9 @@ class RunsChainsContract(Contract):
         assert driver.chain(plan.id) is None
 
     def test_a_chain_is_dropped_when_its_next_link_has_a_duplicate_unique_key(self, driver: _Chains) -> None:
-        key = Key("k" * 64, "invoice:7")
-        plan = _push_chain(driver, 2, key=key)
+        plan = _push_chain(driver, 2, key=KEY)
         first = pop_one(driver)
-        holder = Push(envelope(ties=Ties(key=key)))
-        driver.push([holder])
+        holder = push_keyed(driver)
 
         followed = driver.settle([Ack(first)]).followed
 

@@ -12,7 +12,7 @@ from ...driver.operator_capabilities import GroupsFailedJobs, SpreadsRetries
 from ...driver.pushes import Push
 from ...driver.stored import Sizes, State
 from ...errors import InvalidArgument
-from .arranging import existing, reserve
+from .arranging import existing, push_and_fail, reserve
 from .support import BAD_NAMES, ERROR, Advance, Contract, envelope, fail, pop, pop_one, push, room_for
 
 
@@ -37,10 +37,9 @@ class StoresFailedJobsContract(Contract):
         assert driver.size("default") == Sizes()
 
     def test_error_messages_are_escaped_and_truncated(self, driver: StoresFailedJobs) -> None:
-        push(driver)
         nasty = "zero \x00, lone \ud800, long " + "x" * 200_000
 
-        driver.settle([fail(pop_one(driver), ErrorRecord(nasty, nasty, nasty, (nasty[:20],)))])
+        driver.settle([fail(reserve(driver), ErrorRecord(nasty, nasty, nasty, (nasty[:20],)))])
 
         (failed,) = driver.failed()
         assert failed.error.message.startswith("zero \\x00, lone \\ud800, long xxx")
@@ -100,8 +99,7 @@ class StoresFailedJobsContract(Contract):
 
     def test_a_retry_restarts_the_deadline(self, driver: StoresFailedJobs, advance: Advance) -> None:
         sent = envelope()
-        driver.push([Push(sent, retry_until=After(500.0))])
-        driver.settle([fail(pop_one(driver))])
+        push_and_fail(driver, Push(sent, retry_until=After(500.0)))
         advance(self.delay)
         driver.retry(sent.id, new_id())
 
@@ -113,8 +111,7 @@ class StoresFailedJobsContract(Contract):
     def test_a_job_that_fails_after_each_retry_is_stored_only_once(self, driver: StoresFailedJobs) -> None:
         (id_,) = failed_jobs(driver, 1)
         for _ in range(3):
-            fresh = new_id()
-            driver.retry(id_, fresh)
+            driver.retry(id_, fresh := new_id())
             driver.settle([fail(pop_one(driver))])
             id_ = fresh
 
@@ -224,17 +221,13 @@ class StoresFailedJobsContract(Contract):
             driver.note_hook(first, hook)
         driver.note_hook(new_id(), Hook.RAN)
 
-        assert (existing(driver.find_failed(first)).hook, existing(driver.find_failed(other)).hook) == (
-            Hook.RAN,
-            Hook.PENDING,
-        )
+        assert [existing(driver.find_failed(id_)).hook for id_ in (first, other)] == [Hook.RAN, Hook.PENDING]
 
     def test_the_id_of_a_failed_job_cannot_be_reused_until_it_is_deleted(
         self, driver: StoresFailedJobs, advance: Advance
     ) -> None:
         sent = Push(envelope())
-        driver.push([sent])
-        driver.settle([fail(pop_one(driver))])
+        push_and_fail(driver, sent)
         advance(self.remember_ids + 0.01)
 
         assert self.refuses(driver, sent)

@@ -8,7 +8,7 @@ import pytest
 
 from ..._internal.ids import new_id
 from ...driver import Inspectable, TracksProgress
-from ...driver.envelope import Ack, After, At, Counters, Progress
+from ...driver.envelope import Ack, After, At, Counters, Progress, Reservation
 from ...driver.operator_capabilities import ListsAllJobs, ListsInOrder, MeasuresQueues, RemembersEnds, ReportsJobStates
 from ...driver.pushes import Push
 from ...driver.stored import Levels, Sizes, State
@@ -27,33 +27,28 @@ class TracksProgressContract(Contract):
     capability = TracksProgress
 
     def test_find_returns_the_latest_progress(self, driver: _Tracked, second: _Tracked) -> None:
-        (job_id,) = push(driver)
-        reservation = pop_one(driver)
+        reservation = reserve(driver)
 
         results = [driver.note_progress(reservation, Progress(done)) for done in (1, 2)]
         results.append(driver.note_progress(reservation, Progress(3.5, 10, "half 漢")))
 
         assert results == [True, True, True]
-        assert existing(second.find(job_id)).progress == Progress(3.5, 10, "half 漢")
+        assert existing(second.find(reservation.envelope.id)).progress == Progress(3.5, 10, "half 漢")
 
     def test_progress_from_a_stale_reservation_is_not_stored(
-        self, driver: _Tracked, second: _Tracked, advance: Advance
+        self, driver: _Tracked, second: _Tracked, expired: Reservation
     ) -> None:
-        (job_id,) = push(driver)
-        late = pop_one(driver)
-        advance(self.lease + 0.01)
         pop_one(second)
 
-        assert not driver.note_progress(late, Progress(9))
-        assert existing(driver.find(job_id)).progress is None
+        assert not driver.note_progress(expired, Progress(9))
+        assert existing(driver.find(expired.envelope.id)).progress is None
 
     def test_a_release_clears_the_progress(self, driver: _Tracked) -> None:
-        (job_id,) = push(driver)
-        reservation = pop_one(driver)
+        reservation = reserve(driver)
         driver.note_progress(reservation, Progress(9))
         driver.settle([release(reservation, After(0.0))])
 
-        assert existing(driver.find(job_id)).progress is None
+        assert existing(driver.find(reservation.envelope.id)).progress is None
 
 
 class InspectableContract(Contract):
@@ -82,8 +77,7 @@ class InspectableContract(Contract):
         push(driver, 3, queue="b-delayed", due=After(self.delay))
         push(driver, 3, queue="a-ready")
         push(driver, queue="B")
-        push(driver, queue="done")
-        driver.settle([Ack(pop_one(driver, "done"))])
+        driver.settle([Ack(reserve(driver, "done"))])
 
         assert driver.queues() == ["B", "a-ready", "b-delayed", "c-reserved"]
 
@@ -104,8 +98,7 @@ class InspectableContract(Contract):
         assert existing(driver.find(delayed)).state is State.READY
 
     def test_find_returns_none_for_acked_and_unknown_jobs(self, driver: Inspectable) -> None:
-        push(driver)
-        driver.settle([Ack(reservation := pop_one(driver))])
+        driver.settle([Ack(reservation := reserve(driver))])
 
         assert driver.find(reservation.envelope.id) is None
         assert driver.find(envelope().id) is None
@@ -123,8 +116,7 @@ class InspectableContract(Contract):
         assert pages == [ids[:3], ids[3:6], ids[6:]]
 
     def test_jobs_can_be_filtered_by_state(self, driver: Inspectable) -> None:
-        reserved = push(driver)
-        pop_one(driver)
+        reserved = [reserve(driver).envelope.id]
         ready = push(driver, 2) + push(driver, due=At(5.0))
         delayed = push(driver, 2, due=After(self.delay))
 
@@ -265,12 +257,11 @@ class ListsInOrderContract(InspectableContract):
         assert _in_order(driver, state=State.RESERVED) == []
 
     def test_listing_all_jobs_groups_them_by_queue(self, driver: ListsInOrder) -> None:
-        running = push(driver, queue="b")
-        pop_one(driver, "b")
+        running = reserve(driver, "b").envelope.id
         jobs = {queue: push(driver, 4, queue=queue) for queue in ("c", "a", "b")}
         delayed = push(driver, 2, queue="a", due=After(1_000.0))
 
-        assert _in_order(driver) == [*running, *jobs["a"], *jobs["b"], *jobs["c"], *delayed]
+        assert _in_order(driver) == [running, *jobs["a"], *jobs["b"], *jobs["c"], *delayed]
         assert _in_order(driver, state=State.READY, limit=3) == [*jobs["a"], *jobs["b"], *jobs["c"]]
         assert _in_order(driver, queue="none") == []
 

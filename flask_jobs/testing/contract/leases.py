@@ -4,26 +4,23 @@ from __future__ import annotations
 
 from ..._internal.ids import new_id
 from ...driver import Driver, Renewable
-from ...driver.envelope import Ack, After, At, Counters, Event
+from ...driver.envelope import Ack, After, At, Counters, Event, Reservation
 from ...driver.stored import Sizes
-from .arranging import TOKEN, prefetch, reserve
-from .support import Advance, Contract, id_list, pop, pop_ids, pop_one, push, release, room_for, without_now
+from .arranging import TOKEN, prefetch, reserve, without_now
+from .support import Advance, Contract, id_list, pop, pop_ids, pop_one, push, release, room_for
 
 
 class LeaseContract(Contract):
     """Expired leases, `recover`, and attempt counting."""
 
     def test_a_job_with_an_expired_lease_is_reclaimed_by_the_next_pop(
-        self, driver: Driver, second: Driver, advance: Advance
+        self, second: Driver, expired: Reservation
     ) -> None:
-        lost = reserve(driver)
-        advance(self.lease + 0.01)
-
         popped = pop(second)
 
         (again,) = popped.reservations
         (reclaimed,) = popped.reclaimed
-        assert again.envelope == reclaimed.envelope == lost.envelope
+        assert again.envelope == reclaimed.envelope == expired.envelope
         assert (reclaimed.attempt, reclaimed.charged) == (1, True)
         assert again.counters == Counters(attempts=2)
         assert [(entry.event, entry.attempt) for entry in again.history] == [(Event.LEASE_EXPIRED, 1)]
@@ -164,13 +161,9 @@ class RenewableContract(Contract):
 
         assert pop_ids(second, amount=1) == ids
 
-    def test_an_expired_lease_cannot_be_renewed(self, driver: Renewable, second: Driver, advance: Advance) -> None:
-        ids = push(driver)
-        reservation = pop_one(driver)
-        advance(self.lease + 0.01)
-
-        assert driver.renew([reservation]) == [reservation]
-        assert pop_ids(second, amount=1) == ids
+    def test_an_expired_lease_cannot_be_renewed(self, driver: Renewable, second: Driver, expired: Reservation) -> None:
+        assert driver.renew([expired]) == [expired]
+        assert pop_ids(second, amount=1) == [expired.envelope.id]
 
     def test_renew_returns_only_the_lost_reservations(self, driver: Renewable) -> None:
         held = prefetch(driver, 3)
@@ -179,12 +172,12 @@ class RenewableContract(Contract):
         assert driver.renew(held) == [held[0], held[1]]
         assert driver.renew([]) == []
 
-    def test_renew_rejects_a_stale_reservation(self, driver: Renewable, second: Renewable, advance: Advance) -> None:
-        late = reserve(driver)
-        advance(self.lease + 0.01)
+    def test_renew_rejects_a_stale_reservation(
+        self, driver: Renewable, second: Renewable, expired: Reservation
+    ) -> None:
         current = pop_one(second)
 
-        assert driver.renew([late]) == [late]
+        assert driver.renew([expired]) == [expired]
         assert second.renew([current]) == []
 
     def test_renewal_does_not_change_held_reservations(

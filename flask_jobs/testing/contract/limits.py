@@ -1,4 +1,4 @@
-"""Tests of a store's rate limits."""
+"""Tests of a store's rate limits and counters."""
 
 from __future__ import annotations
 
@@ -11,6 +11,13 @@ from ..._internal import ids
 from ...driver.locks import Granted, Store, Turn
 from ...driver.rate_limits import Quota
 from .support import OWNER, THREADS, Advance, StoreFixtures, book, in_parallel
+
+
+def book_turn(store: Store, limit: Quota, *, owner: str | None = None, name: str = "emails") -> Turn:
+    """Reserve a slot of a limit that is exhausted, and check that the job has to wait for it."""
+    turn = book(store, limit, owner=owner, name=name)
+    assert isinstance(turn, Turn)
+    return turn
 
 
 class LimitContract(StoreFixtures):
@@ -46,11 +53,10 @@ class LimitContract(StoreFixtures):
         self.wait_for_a_window(advance)
 
         in_its_turn = book(other, limit, owner=OWNER)
-        after = book(store, limit, owner=OWNER)
+        after = book_turn(store, limit, owner=OWNER)
 
         assert len({turn.at for turn in turns if isinstance(turn, Turn)}) == 1
         assert isinstance(in_its_turn, Granted)
-        assert isinstance(after, Turn)
         assert after.wait > self.window
 
     def test_a_reserved_slot_is_not_given_to_a_different_job(
@@ -100,20 +106,17 @@ class LimitContract(StoreFixtures):
         turns = [result.at for result in results if isinstance(result, Turn)]
         assert turns == pytest.approx([start + self.window * number for number in (1, 4, 5, 8)])
         assert isinstance(book(store, short, owner=OWNER), Turn)
-        assert book(store, short, owner=OWNER).at == pytest.approx(start + 2 * self.window)  # type: ignore[union-attr]
+        assert book_turn(store, short, owner=OWNER).at == pytest.approx(start + 2 * self.window)
 
     def test_a_freed_slot_goes_to_the_next_job(self, store: Store, other: Store, advance: Advance) -> None:
         limit = self.exhausted_limit(store, advance)
-        first = book(store, limit, owner=OWNER)
+        first = book_turn(store, limit, owner=OWNER)
         book(store, limit)
 
         given_back = [store.give_back(OWNER), other.give_back(OWNER)]
 
         assert given_back == [True, False]
-        next_one = book(other, limit)
-        assert isinstance(first, Turn)
-        assert isinstance(next_one, Turn)
-        assert next_one.at == first.at
+        assert book_turn(other, limit).at == first.at
 
     def test_a_granted_but_unused_slot_can_be_freed(self, store: Store, other: Store, advance: Advance) -> None:
         limit = self.limit(1, key="emails of 漢")
@@ -121,12 +124,12 @@ class LimitContract(StoreFixtures):
         granted = book(store, limit, owner=OWNER)
         assert isinstance(granted, Granted)
 
-        other_turn = book(store, limit, owner=OWNER, name="another")
+        other_turn = book_turn(store, limit, owner=OWNER, name="another")
         store.give_back(None, granted.places)
 
         assert isinstance(book(other, limit), Granted)
         assert isinstance(book(other, limit), Turn)
-        assert book(other, limit, owner=OWNER, name="another").at == other_turn.at  # type: ignore[union-attr]
+        assert book_turn(other, limit, owner=OWNER, name="another").at == other_turn.at
 
     def test_a_job_can_reserve_slots_in_several_limiters(self, store: Store, advance: Advance) -> None:
         limits = [self.limit(1, key=key) for key in ("a", "b")]
@@ -187,3 +190,50 @@ class LimitContract(StoreFixtures):
         )
 
         assert windows == Counter(dict.fromkeys(range(THREADS * 4 // 2), 2))
+
+
+class CountContract(StoreFixtures):
+    """Counters lose no increments, and expire after their TTL."""
+
+    def test_a_counter_increments_until_it_expires_and_then_restarts_at_zero(
+        self, store: Store, other: Store, advance: Advance
+    ) -> None:
+        first, second = (one.tally("errors", seconds=self.hold) for one in (store, other))
+        unchanged = other.tally("errors", 0, seconds=self.hold)
+        advance(self.hold + 0.01)
+        expired = store.tally("errors", 0, seconds=self.hold)
+        restarted = other.tally("errors", 2, seconds=self.hold)
+
+        assert [first.count, second.count, unchanged.count, expired.count, restarted.count] == [1, 2, 2, 0, 2]
+        assert first.ends == second.ends == unchanged.ends
+        assert restarted.ends > first.ends
+        assert 0 < unchanged.left <= second.left <= first.left <= self.hold
+
+    def test_a_counter_can_be_cleared(self, store: Store, other: Store) -> None:
+        store.tally("errors", 5, seconds=self.hold)
+
+        assert other.clear("errors")
+        assert not other.clear("errors")
+        assert store.tally("errors", 0, seconds=self.hold).count == 0
+
+    def test_several_counters_are_read_in_one_call(self, store: Store, other: Store, advance: Advance) -> None:
+        store.tally("over", seconds=self.hold)
+        advance(self.hold + 0.01)
+        store.tally("a long key " * 20, 3, seconds=self.hold)
+
+        assert other.counts(["over", "a long key " * 20, "unknown"]) == {"over": 0, "a long key " * 20: 3, "unknown": 0}
+        assert other.counts([]) == {}
+
+    def test_a_counter_can_be_decremented(self, store: Store, other: Store) -> None:
+        store.tally("workers", 5, seconds=self.hold)
+
+        assert other.tally("workers", -3, seconds=self.hold).count == 2
+        assert store.tally("workers", 0, seconds=self.hold).count == 2
+
+    def test_concurrent_increments_are_not_lost(self, store: Store, other: Store) -> None:
+        def add(one: Store) -> list[int]:
+            return [one.tally("errors", seconds=60).count for _ in range(10)]
+
+        counts = [count for some in in_parallel(store, other, add) for count in some]
+
+        assert sorted(counts) == list(range(1, THREADS * 10 + 1))

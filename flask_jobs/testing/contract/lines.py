@@ -10,8 +10,8 @@ from ...driver import Driver, Inspectable, RunsLines, StoresFailedJobs
 from ...driver.envelope import LINE_NUMBERS, NOW, Ack, After, Release, Reservation, Ties, WaitingLine
 from ...driver.pushes import Push
 from ...driver.stored import Sizes, State
-from .arranging import skip_unless
-from .support import KINDS, Advance, Contract, envelope, fail, id_list, pop, pop_one, push, release, room_for, settle
+from .arranging import each_kind, skip_unless
+from .support import Advance, Contract, envelope, fail, id_list, pop, pop_one, push, release, room_for, settle
 
 
 def line(limit: int, customer: int = 7) -> WaitingLine:
@@ -55,7 +55,7 @@ class LinesContract(Contract):
         assert popped[0].envelope.line == line(3)
         assert lines.size("default") == Sizes(reserved=4, waiting=7)
 
-    @pytest.mark.parametrize("kind", KINDS)
+    @each_kind
     def test_settling_a_head_enqueues_the_next_job_once(self, lines: RunsLines, kind: str) -> None:
         ids = push_in(lines, line(2), 5)
         settlement = settle(kind, pop_all(lines)[1], due=After(self.delay))

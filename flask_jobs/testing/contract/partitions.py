@@ -24,21 +24,9 @@ from ...driver.envelope import Ack, After, Key, Partition, Reservation, Ties
 from ...driver.operator_capabilities import FindsStoppedPartitions, MeasuresQueues, RetriesInPlace, SpreadsRetries
 from ...driver.pushes import BatchPush, ChainPush, Push, Role
 from ...driver.stored import PlaceInLine, Sizes, State
-from .arranging import existing, skip_unless
+from .arranging import existing, push_and_fail, skip_unless, without_now
 from .lines import LinesContract
-from .support import (
-    Advance,
-    envelope,
-    fail,
-    id_list,
-    pop,
-    pop_ids,
-    pop_one,
-    push,
-    release,
-    room_for,
-    without_now,
-)
+from .support import Advance, envelope, fail, id_list, pop, pop_ids, pop_one, push, release, room_for
 
 _FIRST_NUMBER = 1 << 52
 
@@ -58,6 +46,13 @@ def ids_of(pushes: list[Push]) -> list[str]:
     return [one.envelope.id for one in pushes]
 
 
+def _push_partition(driver: Driver, amount: int, *, stops: bool = False) -> list[str]:
+    """Push `amount` jobs to one partition in one call, and return their ids."""
+    jobs = [partitioned(stops=stops) for _ in range(amount)]
+    driver.push(jobs)
+    return ids_of(jobs)
+
+
 def run_all(driver: Driver, *queues: str) -> list[str]:
     """Pop and ack jobs one at a time until none is due, and return their ids."""
     ran: list[str] = []
@@ -74,17 +69,15 @@ class RunsPartitionsContract(LinesContract):
     extensions = (FindsStoppedPartitions, RetriesInPlace, RunsLines)
 
     def test_the_next_job_in_a_partition_waits_until_the_first_is_acked(self, driver: Driver, second: Driver) -> None:
-        jobs = [partitioned() for _ in range(3)]
-        driver.push(jobs[:2])
-        second.push(jobs[2:])
+        ids = _push_partition(driver, 2) + _push_partition(second, 1)
 
         first = pop(driver, room=room_for()).reservations
         while_it_runs = pop(second, room=room_for()).reservations
         driver.settle([Ack(reservation) for reservation in first])
 
-        assert id_list(first) == ids_of(jobs[:1])
+        assert id_list(first) == ids[:1]
         assert while_it_runs == ()
-        assert run_all(second) == ids_of(jobs[1:])
+        assert run_all(second) == ids[1:]
 
     def test_a_blocked_partition_is_reported_until_its_failed_job_is_retried(self, driver: _Capable) -> None:
         skip_unless(driver, FindsStoppedPartitions, StoresFailedJobs)
@@ -103,12 +96,11 @@ class RunsPartitionsContract(LinesContract):
         assert driver.stopped_partitions() == []
 
     def test_an_exchange_can_ack_a_job_and_pop_the_next_job_in_its_partition(self, driver: Driver) -> None:
-        jobs = [partitioned() for _ in range(2)]
-        driver.push(jobs)
+        ids = _push_partition(driver, 2)
 
         exchange = driver.exchange([Ack(pop_one(driver))], ["default"], new_id(), room_for())
 
-        assert id_list(exchange.popped.reservations) == ids_of(jobs[1:])
+        assert id_list(exchange.popped.reservations) == ids[1:]
 
     def test_held_reservations_include_the_partition(self, driver: Driver) -> None:
         job, token = partitioned(stops=True), new_id()
@@ -134,38 +126,34 @@ class RunsPartitionsContract(LinesContract):
         assert sorted(popped) == sorted([unpartitioned, *ids_of(others)])
 
     def test_the_partitions_of_a_queue_take_turns(self, driver: Driver) -> None:
-        many, one = [partitioned(7) for _ in range(10)], partitioned(8)
-        driver.push(many)
-        driver.push([one])
+        _push_partition(driver, 10)
+        (one,) = driver.push([partitioned(8)])
 
-        assert one.envelope.id in run_all(driver)[:3]
+        assert one.id in run_all(driver)[:3]
 
     def test_a_released_job_keeps_its_position_in_the_partition(self, driver: Driver, advance: Advance) -> None:
-        jobs = [partitioned() for _ in range(2)]
-        driver.push(jobs)
+        ids = _push_partition(driver, 2)
         driver.settle([release(pop_one(driver), After(self.delay))])
 
         before = pop(driver).reservations
         advance(self.delay + 0.01)
 
         assert before == ()
-        assert run_all(driver) == ids_of(jobs)
+        assert run_all(driver) == ids
 
     def test_a_recovered_or_reclaimed_job_keeps_its_position_in_the_partition(
         self, driver: Driver, second: Driver, advance: Advance
     ) -> None:
-        jobs, token = [partitioned() for _ in range(2)], new_id()
-        driver.push(jobs)
+        ids, token = _push_partition(driver, 2), new_id()
         pop(driver, token=token)
         second.recover(token)
         pop(driver)
         advance(self.lease + 0.01)
 
-        assert run_all(second) == ids_of(jobs)
+        assert run_all(second) == ids
 
     def test_a_stale_ack_does_not_advance_the_partition(self, driver: Driver, second: Driver, advance: Advance) -> None:
-        jobs = [partitioned() for _ in range(2)]
-        driver.push(jobs)
+        _push_partition(driver, 2)
         late = pop_one(driver)
         advance(self.lease + 0.01)
         pop_one(second)
@@ -176,9 +164,7 @@ class RunsPartitionsContract(LinesContract):
 
     def test_staggered_retries_keep_their_due_times_and_partition_order(self, driver: _Capable) -> None:
         skip_unless(driver, SpreadsRetries, Inspectable)
-        for job in (partitioned(1), partitioned(2), partitioned(1), partitioned(3, stops=True)):
-            driver.push([job])
-            driver.settle([fail(pop_one(driver))])
+        push_and_fail(driver, partitioned(1), partitioned(2), partitioned(1), partitioned(3, stops=True))
         began = pop(driver).now
 
         retried = [new for _, new in driver.retry_many(new_id, upto=driver.newest_failed(), every=1_000.0)]
@@ -190,72 +176,64 @@ class RunsPartitionsContract(LinesContract):
 
     def test_a_job_retried_with_a_new_body_keeps_its_position(self, driver: RetriesInPlace) -> None:
         skip_unless(driver, RetriesInPlace)
-        jobs = [partitioned(stops=True) for _ in range(2)]
-        driver.push(jobs)
+        ids = _push_partition(driver, 2, stops=True)
         driver.settle([fail(pop_one(driver))])
 
-        retried = [driver.retry(jobs[0].envelope.id, new_id(), body=body) for body in ("edited", "too late")]
+        retried = [driver.retry(ids[0], new_id(), body=body) for body in ("edited", "too late")]
         first = pop_one(driver)
         driver.settle([Ack(first)])
 
         assert retried == [True, False]
         assert first.envelope.body == "edited"
-        assert run_all(driver) == ids_of(jobs[1:])
+        assert run_all(driver) == ids[1:]
 
     def test_a_failed_job_unblocks_its_partition_and_is_retried_at_the_back(self, driver: Driver) -> None:
-        jobs = [partitioned() for _ in range(3)]
-        driver.push(jobs)
+        ids = _push_partition(driver, 3)
         driver.settle([fail(pop_one(driver))])
         if isinstance(driver, StoresFailedJobs):
-            again = new_id()
-            driver.retry(jobs[0].envelope.id, again)
-            assert run_all(driver) == [*ids_of(jobs[1:]), again]
+            driver.retry(ids[0], again := new_id())
+            assert run_all(driver) == [*ids[1:], again]
         else:
-            assert run_all(driver) == ids_of(jobs[1:])
+            assert run_all(driver) == ids[1:]
 
     @pytest.mark.parametrize("many", [False, True])
     def test_a_blocked_partition_waits_until_its_failed_job_is_retried(
         self, driver: StoresFailedJobs, many: bool
     ) -> None:
         skip_unless(driver, StoresFailedJobs)
-        jobs = [partitioned(stops=True) for _ in range(2)]
-        driver.push(jobs)
+        ids = _push_partition(driver, 2, stops=True)
         driver.settle([fail(pop_one(driver))])
-        late = partitioned(stops=True)
-        driver.push([late])
+        (late,) = _push_partition(driver, 1, stops=True)
         while_it_has_failed = pop(driver).reservations
         if isinstance(driver, Inspectable):
-            assert existing(driver.find(late.envelope.id)).line == PlaceInLine(jobs[0].envelope.id, 3, has_failed=True)
+            assert existing(driver.find(late)).line == PlaceInLine(ids[0], 3, has_failed=True)
 
         if many:
             ((_, again),) = driver.retry_many(new_id, upto=driver.newest_failed())
         else:
-            driver.retry(jobs[0].envelope.id, again := new_id())
+            driver.retry(ids[0], again := new_id())
 
         assert while_it_has_failed == ()
-        assert run_all(driver) == [again, jobs[1].envelope.id, late.envelope.id]
+        assert run_all(driver) == [again, ids[1], late]
 
     @pytest.mark.parametrize("flushed", [False, True])
     def test_a_blocked_partition_resumes_when_its_failed_job_is_deleted(
         self, driver: StoresFailedJobs, flushed: bool
     ) -> None:
         skip_unless(driver, StoresFailedJobs)
-        jobs = [partitioned(stops=True) for _ in range(2)]
-        driver.push(jobs)
+        ids = _push_partition(driver, 2, stops=True)
         driver.settle([fail(pop_one(driver))])
 
-        assert driver.flush() == 1 if flushed else driver.forget(jobs[0].envelope.id)
+        assert driver.flush() == 1 if flushed else driver.forget(ids[0])
 
-        assert run_all(driver) == ids_of(jobs[1:])
+        assert run_all(driver) == ids[1:]
 
     def test_deleting_by_age_skips_a_failed_job_that_blocks_a_partition(
         self, driver: StoresFailedJobs, advance: Advance
     ) -> None:
         skip_unless(driver, StoresFailedJobs)
         blocking, waiting = partitioned(stops=True), partitioned(stops=True)
-        for job in (blocking, partitioned(8), Push(envelope())):
-            driver.push([job])
-            driver.settle([fail(pop_one(driver))])
+        push_and_fail(driver, blocking, partitioned(8), Push(envelope()))
         advance(self.delay)
 
         deleted = [driver.flush(older_than=0, limit=1) for _ in range(3)]
@@ -292,13 +270,12 @@ class RunsPartitionsContract(LinesContract):
 
     def test_cancelling_the_first_job_lets_the_next_one_run(self, driver: Inspectable) -> None:
         skip_unless(driver, Inspectable)
-        jobs = [partitioned() for _ in range(4)]
-        driver.push(jobs)
+        ids = _push_partition(driver, 4)
 
-        assert driver.cancel(jobs[2].envelope.id)
-        assert driver.cancel(jobs[0].envelope.id)
+        assert driver.cancel(ids[2])
+        assert driver.cancel(ids[0])
 
-        assert run_all(driver) == [jobs[1].envelope.id, jobs[3].envelope.id]
+        assert run_all(driver) == [ids[1], ids[3]]
 
     def test_clearing_a_partition_removes_waiting_jobs_but_not_the_running_job(self, driver: Clearable) -> None:
         skip_unless(driver, Clearable)
@@ -308,13 +285,12 @@ class RunsPartitionsContract(LinesContract):
         cleared = 0
         while count := driver.clear("default", limit=2):
             cleared += count
-        later = partitioned()
-        driver.push([later])
+        later = _push_partition(driver, 1)
 
         assert cleared == 4
         assert pop(driver).reservations == ()
         assert driver.settle([Ack(running)]).stale == ()
-        assert run_all(driver) == [later.envelope.id]
+        assert run_all(driver) == later
 
     def test_inspection_shows_which_job_blocks_a_waiting_job(self, driver: Inspectable) -> None:
         skip_unless(driver, Inspectable)
@@ -348,11 +324,10 @@ class RunsPartitionsContract(LinesContract):
         skip_unless(driver, RunsChains)
         chain = new_id()
         links = [partitioned(ties=Ties(chain=chain, link=position)) for position in (1, 2)]
-        single = partitioned()
         driver.push_chain(ChainPush(chain, tuple(links)))
-        driver.push([single])
+        (single,) = _push_partition(driver, 1)
 
-        assert run_all(driver) == [links[0].envelope.id, single.envelope.id, links[1].envelope.id]
+        assert run_all(driver) == [links[0].envelope.id, single, links[1].envelope.id]
 
     def test_the_members_of_a_batch_run_in_their_partitions_and_are_counted(self, driver: RunsBatches) -> None:
         skip_unless(driver, RunsBatches)
@@ -376,7 +351,7 @@ class RunsPartitionsContract(LinesContract):
                 pushed.append(one.envelope.id)
 
         def run(reservation: Reservation) -> None:
-            number = (reservation.envelope.partition or Partition("", 0, "")).number
+            number = existing(reservation.envelope.partition).number
             running[number] += 1
             concurrency.append(running[number])
             ran[number].append(reservation.envelope.id)

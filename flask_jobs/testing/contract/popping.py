@@ -161,32 +161,30 @@ class RoomContract(Contract):
     def test_a_slow_job_is_popped_alone(self, driver: Driver) -> None:
         slow, quick = push(driver, name=SLOW), push(driver, name=QUICK)
 
-        assert id_list(pop(driver, room=ROOM).reservations) == slow
-        assert id_list(pop(driver, room=ROOM).reservations) == quick
+        assert _prefetches(driver, 2) == [slow, quick]
 
     def test_prefetch_stops_at_the_first_job_that_exceeds_the_time_budget(self, driver: Driver) -> None:
-        first = push(driver, 2, name=QUICK)
-        unknown, last = push(driver, name=UNKNOWN), push(driver, 2, name=QUICK)
+        first, unknown, last = push(driver, 2, name=QUICK), push(driver, name=UNKNOWN), push(driver, 2, name=QUICK)
 
-        assert id_list(pop(driver, room=ROOM).reservations) == first
-        assert id_list(pop(driver, room=ROOM).reservations) == unknown
-        assert id_list(pop(driver, room=ROOM).reservations) == last
+        assert _prefetches(driver, 3) == [first, unknown, last]
 
     def test_prefetch_does_not_skip_ahead_to_a_shorter_job_of_lower_priority(self, driver: Driver) -> None:
         quick, slow = push(driver, queue="high", name=QUICK), push(driver, queue="high", name=SLOW)
         push(driver, queue="low", name=QUICK)
 
-        assert id_list(pop(driver, "high", "low", room=ROOM).reservations) == quick
-        assert id_list(pop(driver, "high", "low", room=ROOM).reservations) == slow
+        assert _prefetches(driver, 2, "high", "low") == [quick, slow]
 
     def test_a_job_on_its_second_attempt_is_popped_alone(self, driver: Driver) -> None:
         again = push(driver, name=QUICK)
         driver.settle([release(pop_one(driver), After(0.0))])
         push(driver, 3, name=QUICK, due=After(0.0))
 
-        batches = [id_list(pop(driver, room=ROOM).reservations) for _ in range(3)]
+        assert again in _prefetches(driver, 3)
 
-        assert again in batches
+
+def _prefetches(driver: Driver, pops: int, *queues: str) -> list[list[str]]:
+    """Pop several times with `ROOM`, and return the job ids of each pop."""
+    return [id_list(pop(driver, *queues, room=ROOM).reservations) for _ in range(pops)]
 
 
 TIMEOUT = 10.0

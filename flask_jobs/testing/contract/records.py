@@ -9,23 +9,20 @@ from dataclasses import replace
 import pytest
 import sqlalchemy as sa
 
+from ... import driver as port
 from ..._internal import ids
-from ...driver import (
-    POSTPONE_RECORD,
-    UNFINISHED_RECORD,
-    KeepsRecords,
-    RunsBatches,
-    RunsChains,
-    StoresFailedJobs,
-    WritesRecordsWithin,
-)
+from ...driver import KeepsRecords, RunsBatches, RunsChains, StoresFailedJobs, WritesRecordsWithin
 from ...driver.envelope import NOW, Ack, After, Reservation, Ties
 from ...driver.pushes import BatchPush, ChainPush, Push, Role
 from ...driver.stored import StoredRecord
-from .arranging import existing
+from .arranging import existing, skip_unless
 from .support import Advance, Contract, envelope, fail, pop_one, push, release
 
 _DAY = 86_400.0
+
+
+class _Capable(KeepsRecords, StoresFailedJobs, RunsChains, RunsBatches):
+    """The type of the driver in tests that need several capabilities."""
 
 
 def _claim(driver: KeepsRecords, reservation: Reservation) -> StoredRecord:
@@ -36,6 +33,12 @@ def _checkpoint_next(driver: KeepsRecords, seconds: float = _DAY) -> tuple[Reser
     """Reserve the next job and write its record."""
     reservation = pop_one(driver)
     return reservation, existing(driver.write_record(_claim(driver, reservation), '{"page":"100%"}', seconds))
+
+
+def _checkpoint_new(driver: KeepsRecords, seconds: float = _DAY) -> tuple[Reservation, StoredRecord]:
+    """Push a job, reserve it and write its record."""
+    push(driver)
+    return _checkpoint_next(driver, seconds)
 
 
 class KeepsRecordsContract(Contract):
@@ -63,8 +66,7 @@ class KeepsRecordsContract(Contract):
         assert record == StoredRecord(job_id, job_id, None, record.stamp, "") == second.find_record(job_id)
 
     def test_writing_a_record_requires_the_latest_fencing_token(self, driver: KeepsRecords) -> None:
-        push(driver)
-        _, record = _checkpoint_next(driver)
+        _, record = _checkpoint_new(driver)
 
         written = existing(driver.write_record(record, "x" * 100_000, _DAY))
 
@@ -73,8 +75,7 @@ class KeepsRecordsContract(Contract):
 
     @pytest.mark.parametrize("create", [True, False])
     def test_a_claim_reads_the_record_and_fences_the_previous_holder(self, driver: KeepsRecords, create: bool) -> None:
-        push(driver)
-        reservation, record = _checkpoint_next(driver)
+        reservation, record = _checkpoint_new(driver)
         driver.settle([release(reservation, NOW)])
 
         claimed = existing(driver.claim_record(pop_one(driver), create=create))
@@ -92,9 +93,8 @@ class KeepsRecordsContract(Contract):
 
         assert (driver.claim_record(stale), driver.find_record(job_id)) == (None, record)
 
-    def test_retries_move_the_record_and_preserve_the_original_job_id(self, driver: KeepsRecords) -> None:
-        if not isinstance(driver, StoresFailedJobs):
-            pytest.skip("the driver keeps no failed jobs")
+    def test_retries_move_the_record_and_preserve_the_original_job_id(self, driver: _Capable) -> None:
+        skip_unless(driver, StoresFailedJobs)
         (first,) = push(driver)
         reservation, record = _checkpoint_next(driver)
         driver.settle([fail(reservation)])
@@ -127,9 +127,8 @@ class KeepsRecordsContract(Contract):
         assert driver.find_record(other.job_id) == other
         assert driver.find_record(free) == driver.find_record(one.job_id) != one
 
-    def test_the_records_of_an_owner_are_paged_by_original_job_id(self, driver: KeepsRecords) -> None:
-        if not isinstance(driver, RunsBatches):
-            pytest.skip("the driver runs no batches")
+    def test_the_records_of_an_owner_are_paged_by_original_job_id(self, driver: _Capable) -> None:
+        skip_unless(driver, RunsBatches)
         owner = ids.new_id()
         driver.push_batch(BatchPush(owner, tuple(Push(envelope(ties=Ties(batch=owner))) for _ in range(3))))
         first_ids = [_checkpoint_next(driver)[1].first_id for _ in range(3)]
@@ -150,7 +149,7 @@ class KeepsRecordsContract(Contract):
 
         travel(_DAY + 1)
         assert [driver.delete_old_records(1) for _ in range(3)] == [1, 1, 0]
-        travel(UNFINISHED_RECORD)
+        travel(port.UNFINISHED_RECORD)
         assert driver.delete_old_records() == 1
         assert not any(map(driver.find_record, job_ids))
 
@@ -169,10 +168,9 @@ class KeepsRecordsContract(Contract):
 
     @pytest.mark.parametrize("follower", ["link", "member", "callback"])
     def test_an_expired_record_is_kept_until_its_workflow_finishes(
-        self, driver: KeepsRecords, travel: Advance, follower: str
+        self, driver: _Capable, travel: Advance, follower: str
     ) -> None:
-        if not (isinstance(driver, RunsChains) and isinstance(driver, RunsBatches)):
-            pytest.skip("the driver runs no chains and batches")
+        skip_unless(driver, RunsChains, RunsBatches)
         owner = ids.new_id()
         members = tuple(Push(envelope(ties=Ties(batch=owner))) for _ in range(2))
         if follower == "link":
@@ -189,7 +187,7 @@ class KeepsRecordsContract(Contract):
         assert driver.records(owner) == [record]
 
         driver.settle([Ack(pop_one(driver))])
-        travel(POSTPONE_RECORD + 1)
+        travel(port.POSTPONE_RECORD + 1)
         driver.delete_old_records()
 
         assert driver.records(owner) == []
@@ -204,8 +202,7 @@ class WritesRecordsWithinContract(KeepsRecordsContract):
     def test_a_claim_waits_for_an_uncommitted_record_write(
         self, driver: WritesRecordsWithin, second: WritesRecordsWithin, app_engine: sa.Engine, commits: bool
     ) -> None:
-        push(driver)
-        reservation, record = _checkpoint_next(driver)
+        reservation, record = _checkpoint_new(driver)
         with ThreadPoolExecutor(1) as pool, app_engine.connect() as connection:
             assert driver.write_record_within(connection, record, "new", _DAY) is not None
             claim = pool.submit(_claim, second, reservation)
@@ -219,8 +216,7 @@ class WritesRecordsWithinContract(KeepsRecordsContract):
     def test_a_record_write_is_rejected_after_a_newer_claim(
         self, driver: WritesRecordsWithin, app_engine: sa.Engine
     ) -> None:
-        push(driver)
-        reservation, record = _checkpoint_next(driver)
+        reservation, record = _checkpoint_new(driver)
         _claim(driver, reservation)
 
         with app_engine.begin() as connection:
@@ -229,8 +225,7 @@ class WritesRecordsWithinContract(KeepsRecordsContract):
     def test_cleanup_skips_the_expired_record_of_a_reserved_job(
         self, driver: WritesRecordsWithin, advance: Advance
     ) -> None:
-        push(driver)
-        _checkpoint_next(driver, 0)
+        _checkpoint_new(driver, 0)
         advance(0.01)
 
         assert driver.delete_old_records() == 0

@@ -11,24 +11,8 @@ from ...driver import Driver, Inspectable, StoresFailedJobs
 from ...driver.envelope import Ack, After, At, Counters, Entry, Event, Release, Reservation
 from ...driver.pushes import Push
 from ...driver.stored import Sizes
-from .arranging import TOKEN, prefetch, reserve
-from .support import (
-    KINDS,
-    Advance,
-    Contract,
-    envelope,
-    id_list,
-    pop,
-    pop_ids,
-    pop_one,
-    push,
-    release,
-    room_for,
-    settle,
-    without_now,
-)
-
-each_kind = pytest.mark.parametrize("kind", KINDS)
+from .arranging import TOKEN, each_kind, prefetch, reserve, without_now
+from .support import Advance, Contract, envelope, id_list, pop, pop_ids, pop_one, push, release, room_for, settle
 
 
 class SettleContract(Contract):
@@ -72,14 +56,12 @@ class SettleContract(Contract):
 
     @each_kind
     def test_a_settlement_after_redelivery_is_stale_and_writes_nothing(
-        self, driver: Driver, second: Driver, advance: Advance, kind: str
+        self, driver: Driver, second: Driver, expired: Reservation, kind: str
     ) -> None:
-        late = reserve(driver)
-        advance(self.lease + 0.01)
         current = pop_one(second)
         before = snapshot(driver, current)
 
-        settlement = settle(kind, late, due=After(0.0))
+        settlement = settle(kind, expired, due=After(0.0))
 
         assert driver.settle([settlement]).stale == (settlement,)
         assert snapshot(driver, current) == before
@@ -87,12 +69,9 @@ class SettleContract(Contract):
 
     @each_kind
     def test_a_job_with_an_expired_lease_can_be_settled_until_it_is_reclaimed(
-        self, driver: Driver, advance: Advance, kind: str
+        self, driver: Driver, expired: Reservation, kind: str
     ) -> None:
-        reservation = reserve(driver)
-        advance(self.lease + 0.01)
-
-        assert driver.settle([settle(kind, reservation, due=After(self.delay))]).stale == ()
+        assert driver.settle([settle(kind, expired, due=After(self.delay))]).stale == ()
         assert pop(driver).reservations == ()
 
     @each_kind
@@ -109,8 +88,7 @@ class SettleContract(Contract):
         assert snapshot(driver, reservation) == before
 
     def test_a_repeated_release_is_not_stale_even_after_redelivery(self, driver: Driver, second: Driver) -> None:
-        push(driver)
-        first = release(pop_one(driver), After(0.0))
+        first = release(reserve(driver), After(0.0))
         driver.settle([first])
         second_release = release(pop_one(second), After(0.0))
         second.settle([second_release])
@@ -142,16 +120,14 @@ class SettleContract(Contract):
         assert driver.size("default") == Sizes(reserved=1)
 
     def test_a_stale_settlement_does_not_affect_other_settlements_in_the_same_call(
-        self, driver: Driver, second: Driver, advance: Advance
+        self, driver: Driver, second: Driver, expired: Reservation
     ) -> None:
-        late = reserve(driver)
-        advance(self.lease + 0.01)
         pop_one(second)
         good = prefetch(driver, 3)
 
-        stale = driver.settle([Ack(good[0]), Ack(late), release(good[1], After(self.delay)), Ack(good[2])]).stale
+        stale = driver.settle([Ack(good[0]), Ack(expired), release(good[1], After(self.delay)), Ack(good[2])]).stale
 
-        assert stale == (Ack(late),)
+        assert stale == (Ack(expired),)
         assert driver.size("default") == Sizes(delayed=1, reserved=1)
 
     def test_an_exchange_settles_and_pops_in_one_step(self, driver: Driver) -> None:
@@ -172,16 +148,14 @@ class SettleContract(Contract):
         assert id_list(exchange.popped.reservations) == ids
 
     def test_an_exchange_reports_stale_settlements_and_still_pops(
-        self, driver: Driver, second: Driver, advance: Advance
+        self, driver: Driver, second: Driver, expired: Reservation
     ) -> None:
-        late = reserve(driver)
-        advance(self.lease + 0.01)
         second.settle([Ack(pop_one(second))])
         ids = push(driver)
 
-        exchange = driver.exchange([release(late, After(0.0))], ["default"], new_id(), room_for())
+        exchange = driver.exchange([release(expired, After(0.0))], ["default"], new_id(), room_for())
 
-        assert [settlement.reservation for settlement in exchange.stale] == [late]
+        assert [settlement.reservation for settlement in exchange.stale] == [expired]
         assert id_list(exchange.popped.reservations) == ids
 
 

@@ -6,77 +6,13 @@ import pytest
 
 from ... import clock
 from ...driver import Clearable, Inspectable, KeepsLocks, Renewable, StoresFailedJobs
-from ...driver.envelope import Ack, After
-from ...driver.locks import Held, InspectableStore, Store, Taken, Turn, stored_key
+from ...driver.envelope import NOW, Ack, After
+from ...driver.locks import Held, InspectableStore, Store, Taken, stored_key
 from ...worker import stopping
-from .arranging import existing, skip_unless
-from .limits import LimitContract
+from .arranging import each_kind, existing, skip_unless
+from .limits import CountContract, LimitContract, book_turn
 from .locks import LockContract
-from .support import (
-    KINDS,
-    OWNER,
-    THREADS,
-    Advance,
-    Contract,
-    StoreFixtures,
-    book,
-    fail,
-    holder,
-    id_list,
-    in_parallel,
-    next_job_holder,
-    pop_one,
-    push,
-    release,
-    settle,
-)
-
-
-class CountContract(StoreFixtures):
-    """Counters lose no increments, and expire after their TTL."""
-
-    def test_a_counter_increments_until_it_expires_and_then_restarts_at_zero(
-        self, store: Store, other: Store, advance: Advance
-    ) -> None:
-        first, second = (one.tally("errors", seconds=self.hold) for one in (store, other))
-        unchanged = other.tally("errors", 0, seconds=self.hold)
-        advance(self.hold + 0.01)
-        expired = store.tally("errors", 0, seconds=self.hold)
-        restarted = other.tally("errors", 2, seconds=self.hold)
-
-        assert [first.count, second.count, unchanged.count, expired.count, restarted.count] == [1, 2, 2, 0, 2]
-        assert first.ends == second.ends == unchanged.ends
-        assert restarted.ends > first.ends
-        assert 0 < unchanged.left <= second.left <= first.left <= self.hold
-
-    def test_a_counter_can_be_cleared(self, store: Store, other: Store) -> None:
-        store.tally("errors", 5, seconds=self.hold)
-
-        assert other.clear("errors")
-        assert not other.clear("errors")
-        assert store.tally("errors", 0, seconds=self.hold).count == 0
-
-    def test_several_counters_are_read_in_one_call(self, store: Store, other: Store, advance: Advance) -> None:
-        store.tally("over", seconds=self.hold)
-        advance(self.hold + 0.01)
-        store.tally("a long key " * 20, 3, seconds=self.hold)
-
-        assert other.counts(["over", "a long key " * 20, "unknown"]) == {"over": 0, "a long key " * 20: 3, "unknown": 0}
-        assert other.counts([]) == {}
-
-    def test_a_counter_can_be_decremented(self, store: Store, other: Store) -> None:
-        store.tally("workers", 5, seconds=self.hold)
-
-        assert other.tally("workers", -3, seconds=self.hold).count == 2
-        assert store.tally("workers", 0, seconds=self.hold).count == 2
-
-    def test_concurrent_increments_are_not_lost(self, store: Store, other: Store) -> None:
-        def add(one: Store) -> list[int]:
-            return [one.tally("errors", seconds=60).count for _ in range(10)]
-
-        counts = [count for some in in_parallel(store, other, add) for count in some]
-
-        assert sorted(counts) == list(range(1, THREADS * 10 + 1))
+from .support import OWNER, Advance, Contract, StoreFixtures, book, holder, next_job_holder, pop_one, push, settle
 
 
 class RestartContract(StoreFixtures):
@@ -128,10 +64,6 @@ class KeepsLocksContract(StoreContract, Contract):
     def other(self, second: KeepsLocks) -> Store:
         return second.store
 
-    @pytest.fixture
-    def advance(self) -> Advance:
-        raise NotImplementedError(f"{type(self).__name__} must override the fixture `advance`.")
-
     def test_a_lock_expires_with_the_lease_of_its_holder(
         self, driver: KeepsLocks, second: KeepsLocks, advance: Advance
     ) -> None:
@@ -163,13 +95,13 @@ class KeepsLocksContract(StoreContract, Contract):
         assert isinstance(second.store.acquire("k", holder(), seconds=60), Taken)
         assert driver.store.extend("k", first, seconds=0)
 
-    @pytest.mark.parametrize("ending", KINDS)
-    def test_settling_a_job_releases_its_lock(self, driver: KeepsLocks, second: KeepsLocks, ending: str) -> None:
+    @each_kind
+    def test_settling_a_job_releases_its_lock(self, driver: KeepsLocks, second: KeepsLocks, kind: str) -> None:
         push(driver)
         first = next_job_holder(driver)
         driver.store.acquire("k", first, seconds=0)
 
-        driver.settle([settle(ending, existing(first.delivery), due=After(60.0))])
+        driver.settle([settle(kind, existing(first.delivery), due=After(60.0))])
 
         assert second.store.acquire("k", holder(), seconds=60) == Held()
 
@@ -200,7 +132,7 @@ class KeepsLocksContract(StoreContract, Contract):
     ) -> None:
         limit = self.exhausted_limit(driver.store, advance)
         (job_id,) = push(driver)
-        first = book(driver.store, limit, owner=job_id)
+        first = book_turn(driver.store, limit, owner=job_id)
 
         match ending:
             case "cancel":
@@ -212,26 +144,20 @@ class KeepsLocksContract(StoreContract, Contract):
             case "fail":
                 skip_unless(driver, StoresFailedJobs)
                 reservation = pop_one(driver)
-                assert id_list([reservation]) == [job_id]
-                driver.settle([fail(reservation)])
+                assert reservation.envelope.id == job_id
+                driver.settle([settle("fail", reservation, due=NOW)])
 
-        next_one = book(second.store, limit)
-        assert isinstance(first, Turn)
-        assert isinstance(next_one, Turn)
-        assert next_one.at == first.at
+        assert book_turn(second.store, limit).at == first.at
         assert not driver.store.give_back(job_id)
 
     def test_a_released_job_keeps_its_rate_limit_slot(self, driver: KeepsLocks, advance: Advance) -> None:
         limit = self.exhausted_limit(driver.store, advance)
         (job_id,) = push(driver)
-        first = book(driver.store, limit, owner=job_id)
+        first = book_turn(driver.store, limit, owner=job_id)
 
-        driver.settle([release(pop_one(driver), After(60.0))])
+        driver.settle([settle("release", pop_one(driver), due=After(60.0))])
 
-        assert isinstance(first, Turn)
-        again = book(driver.store, limit, owner=job_id)
-        assert isinstance(again, Turn)
-        assert again.at == first.at
+        assert book_turn(driver.store, limit, owner=job_id).at == first.at
 
 
 class InspectableStoreContract(StoreFixtures):
@@ -281,9 +207,9 @@ class InspectableStoreContract(StoreFixtures):
         book(store, limit)
         assert other.turns() == []
 
-        waiting = [book(store, limit, owner=owner) for owner in (OWNER, None)]
+        book_turn(store, limit, owner=OWNER)
+        book_turn(store, limit)
 
-        assert all(isinstance(turn, Turn) for turn in waiting)
         turns = other.turns()
         assert [turn.key for turn in turns] == [stored_key(limit.key)] * 2
         assert turns[0].job_id == OWNER

@@ -5,7 +5,6 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import replace
 from typing import ClassVar, TypeVar
 
 import pytest
@@ -15,6 +14,7 @@ from ... import driver as port
 from ..._internal import ids
 from ...driver import Driver, KeepsLocks, operator_capabilities
 from ...driver.envelope import (
+    NOW,
     Ack,
     Counters,
     Entry,
@@ -72,6 +72,14 @@ class Contract:
         """A function that advances the store's clock by a number of seconds, by moving a test clock or sleeping."""
         return time.sleep
 
+    @pytest.fixture
+    def expired(self, driver: Driver, advance: Advance) -> Reservation:
+        """A reservation whose lease has just expired. No pop has reclaimed its job yet."""
+        push(driver)
+        reservation = pop_one(driver)
+        advance(self.lease + 0.01)
+        return reservation
+
     def refuses(self, driver: Driver, push: Push) -> bool:
         """Push a job with a duplicate id, and return whether the driver deduplicated it. No other job may be due."""
         (result,) = driver.push([push])
@@ -93,12 +101,11 @@ def push(
     *,
     queue: str = "default",
     name: str = "shop.send-invoice",
-    due: When | None = None,
+    due: When = NOW,
     front: bool = False,
 ) -> list[str]:
     """Push `amount` jobs in one call, and return their ids."""
-    envelopes = [envelope(queue=queue, name=name) for _ in range(amount)]
-    pushes = [Push(item, front=front) if due is None else Push(item, due=due, front=front) for item in envelopes]
+    pushes = [Push(envelope(queue=queue, name=name), due=due, front=front) for _ in range(amount)]
     return [pushed.id for pushed in driver.push(pushes) if pushed.stored]
 
 
@@ -127,11 +134,6 @@ def id_list(reservations: Iterable[Reservation]) -> list[str]:
     return [reservation.envelope.id for reservation in reservations]
 
 
-def without_now(reservations: Iterable[Reservation]) -> list[Reservation]:
-    """Reset each reservation's `now` timestamp to 0, so that the results of two calls can be compared."""
-    return [replace(reservation, now=0.0) for reservation in reservations]
-
-
 def release(reservation: Reservation, due: When, *, counters: Counters | None = None) -> Release:
     """Build a settlement that releases the job and adds a history entry."""
     entry = Entry(Event.RELEASED, reservation.now, reservation.attempt, "the customer is busy")
@@ -155,9 +157,6 @@ def settle(kind: str, reservation: Reservation, *, due: When) -> Settlement:
             return fail(reservation)
         case _:
             raise AssertionError(f"no settlement is called {kind!r}")
-
-
-KINDS = ("ack", "release", "fail")
 
 
 def until(condition: Callable[[], bool], *, within: float = 10.0) -> None:
@@ -195,8 +194,6 @@ class CapabilityContract(Contract):
 T = TypeVar("T")
 
 THREADS = 8
-
-_ONE = Room(limit=1)
 
 
 class StoreFixtures:
@@ -246,7 +243,7 @@ def holder() -> Holder:
 
 def next_job_holder(driver: KeepsLocks, *, token: str | None = None) -> Holder:
     """Pop the next job, and return its reservation as a lock holder."""
-    reservation = pop_one(driver) if token is None else driver.pop(["default"], token, _ONE).reservations[0]
+    (reservation,) = pop(driver, token=token).reservations
     return Holder(reservation.envelope.id, reservation.receipt, reservation)
 
 

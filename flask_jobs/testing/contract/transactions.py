@@ -5,27 +5,17 @@ from __future__ import annotations
 import threading
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
-from typing import ClassVar
 
 import pytest
 import sqlalchemy as sa
 
-from ...driver import (
-    CancelsWithin,
-    Driver,
-    HoldsKeys,
-    KeepsTables,
-    RunsBatches,
-    RunsChains,
-    RunsPartitions,
-    Transactional,
-)
+from ...driver import CancelsWithin, HoldsKeys, KeepsTables, RunsBatches, RunsChains, RunsPartitions, Transactional
 from ...driver.envelope import NOW, Ack, After
 from ...driver.pushes import BatchPush, ChainPush, Push, Pushed
 from ...driver.stored import Sizes
 from ...errors import InvalidArgument
 from . import batches, chains, partitions, unique_keys
-from .arranging import skip_unless
+from .arranging import outcomes, reserve, skip_unless
 from .support import Contract, envelope, pop, pop_ids, pop_one, push, settle, until
 
 NOTES = sa.Table(
@@ -41,8 +31,6 @@ class TransactionalContract(Contract):
     """Pushing within the app's transaction. These tests also require the `app_engine` fixture."""
 
     capability = Transactional
-
-    shares_app_transaction: ClassVar[bool] = True
 
     @pytest.fixture
     def app_engine(self) -> sa.Engine:
@@ -91,14 +79,12 @@ class TransactionalContract(Contract):
         sent = [partitions.partitioned() for _ in range(4)]
         driver.push(sent[:1])
         running = pop_one(driver)
-        with app_engine.begin() as connection:
-            driver.push_within(connection, sent[1:3])
+        _commit(driver, app_engine, sent[1:3])
         driver.committed(sent[1:3])
         while_it_runs = pop(driver).reservations
         driver.settle([Ack(running)])
         in_order = partitions.run_all(driver)
-        with app_engine.begin() as connection:
-            driver.push_within(connection, sent[3:])
+        _commit(driver, app_engine, sent[3:])
         driver.committed(sent[3:])
         until(lambda: driver.size("default").ready == 1)
 
@@ -119,8 +105,7 @@ class TransactionalContract(Contract):
         known, new = Push(envelope()), Push(envelope())
         driver.push([known])
 
-        with app_engine.begin() as connection:
-            results = driver.push_within(connection, [known, new, new])
+        results = _commit(driver, app_engine, [known, new, new])
 
         assert [result.stored for result in results] == [False, True, False]
         assert driver.size("default") == Sizes(ready=2)
@@ -172,8 +157,7 @@ class TransactionalContract(Contract):
             connection.rollback()
         after = (driver.size("default"), driver.chain(chain.id), driver.batch(batch.id))
 
-        with app_engine.begin() as connection:
-            results = driver.push_within(connection, [chain, batch])
+        results = _commit(driver, app_engine, [chain, batch])
 
         assert after == (Sizes(), None, None)
         assert [result.stored for result in results] == [True] * 4
@@ -183,11 +167,9 @@ class TransactionalContract(Contract):
         self, driver: Transactional, app_engine: sa.Engine
     ) -> None:
         chain, batch = _workflows(driver)
-        with app_engine.begin() as connection:
-            driver.push_within(connection, [chain, batch])
+        _commit(driver, app_engine, [chain, batch])
 
-        with app_engine.begin() as connection:
-            results = driver.push_within(connection, [batch, chain])
+        results = _commit(driver, app_engine, [batch, chain])
 
         pushed = [*batch.members, chain.links[0]]
         assert results == [Pushed(push.envelope.id, stored=False) for push in pushed]
@@ -199,9 +181,8 @@ class TransactionalContract(Contract):
     ) -> None:
         ended, new = Push(envelope()), Push(envelope())
         with _repeatable_read(app_engine).begin() as connection:
-            connection.execute(
-                sa.select(NOTES)
-            ).all()  # in some isolation levels the transaction's snapshot begins here
+            # In some isolation levels the transaction's snapshot begins here.
+            connection.execute(sa.select(NOTES)).all()
             driver.push([ended])
             driver.settle([settle(kind, pop_one(driver), due=NOW)])
 
@@ -214,8 +195,7 @@ class TransactionalContract(Contract):
         self, driver: Transactional, app_engine: sa.Engine
     ) -> None:
         skip_unless(driver, RunsBatches)
-        with app_engine.begin() as connection:
-            driver.push_within(connection, [batches.batch(0)])
+        _commit(driver, app_engine, [batches.batch(0)])
 
         assert driver.size("callbacks") == Sizes(ready=2)
 
@@ -226,30 +206,24 @@ class TransactionalContract(Contract):
             driver.push_within(connection, [never])
             connection.rollback()
         free = driver.holder(unique_keys.digest(never))
-        with app_engine.begin() as connection:
-            results = driver.push_within(connection, [first, Push(envelope()), again])
+        results = _commit(driver, app_engine, [first, Push(envelope()), again])
 
         assert free is None
-        assert [(result.stored, result.holder) for result in results] == [
-            (True, None),
-            (True, None),
-            (False, first.envelope.id),
-        ]
+        assert outcomes(results) == [(True, None), (True, None), (False, first.envelope.id)]
         assert driver.holder(unique_keys.digest(first)) == first.envelope.id
 
     def test_a_duplicate_unique_key_does_not_abort_the_apps_transaction(
         self, driver: Transactional, app_engine: sa.Engine
     ) -> None:
         skip_unless(driver, HoldsKeys)
-        holder = unique_keys.keyed()
-        driver.push([holder])
+        holder = unique_keys.push_keyed(driver)
 
         with app_engine.begin() as connection:
             connection.execute(sa.insert(NOTES).values(text="mine"))
             results = driver.push_within(connection, [unique_keys.keyed(), Push(envelope())])
             connection.execute(sa.insert(NOTES).values(text="mine, too"))
 
-        assert [(result.stored, result.holder) for result in results] == [(False, holder.envelope.id), (True, None)]
+        assert outcomes(results) == [(False, holder.envelope.id), (True, None)]
         with app_engine.connect() as connection:
             assert connection.execute(sa.select(sa.func.count()).select_from(NOTES)).scalar() == 2
 
@@ -279,8 +253,7 @@ class TransactionalContract(Contract):
         skip_unless(driver, HoldsKeys)
         pushes = [unique_keys.keyed(word) for word in ("m", "z", "a", "k")]
         pushes.insert(2, Push(envelope()))
-        with app_engine.begin() as connection:
-            driver.push_within(connection, pushes)
+        _commit(driver, app_engine, pushes)
 
         assert pop_ids(driver, amount=5) == [push.envelope.id for push in pushes]
 
@@ -319,8 +292,7 @@ class CancelsWithinContract(TransactionalContract):
     def test_a_running_job_is_not_cancelled_within_a_transaction(
         self, driver: CancelsWithin, app_engine: sa.Engine
     ) -> None:
-        driver.push([Push(envelope())])
-        reservation = pop_one(driver)
+        reservation = reserve(driver)
         with app_engine.begin() as connection:
             results = driver.cancel_within(connection, [reservation.envelope.id])
 
@@ -348,6 +320,12 @@ class CancelsWithinContract(TransactionalContract):
         assert driver.size("callbacks") == Sizes(ready=2)
 
 
+def _commit(driver: Transactional, engine: sa.Engine, pushes: Sequence[Push | ChainPush | BatchPush]) -> list[Pushed]:
+    """Push within a new transaction of the app, and commit it."""
+    with engine.begin() as connection:
+        return list(driver.push_within(connection, pushes))
+
+
 def _read_committed(engine: sa.Engine) -> sa.Engine:
     """Use an isolation level at which rows from newer transactions cause no serialization failures."""
     return engine.execution_options(isolation_level="READ COMMITTED") if engine.name == "postgresql" else engine
@@ -358,7 +336,7 @@ def _repeatable_read(engine: sa.Engine) -> sa.Engine:
     return engine.execution_options(isolation_level="REPEATABLE READ") if engine.name == "postgresql" else engine
 
 
-def _workflows(driver: Driver, *, members: int = 3) -> tuple[ChainPush, BatchPush]:
+def _workflows(driver: Transactional, *, members: int = 3) -> tuple[ChainPush, BatchPush]:
     """Build a chain and a batch, or skip the test if the driver cannot run them."""
     skip_unless(driver, RunsChains, RunsBatches)
     return chains.chain(2), batches.batch(members)

@@ -11,11 +11,14 @@ from ...driver import Clearable, Driver, HoldsKeys, Inspectable, StoresFailedJob
 from ...driver.envelope import Ack, After, Key, Ties
 from ...driver.pushes import Push, Pushed
 from ...errors import KeyHeld
-from .arranging import TOKEN, existing
-from .support import Advance, Contract, envelope, fail, pop, pop_one, release, room_for, without_now
+from .arranging import ack_held, existing, outcomes, push_and_fail, skip_unless
+from .support import Advance, Contract, envelope, fail, pop, pop_one, release, room_for
+
+KEY = Key(f"{'invoice:7':-<64}", "invoice:7")
+"""The unique key that `keyed` uses by default."""
 
 
-def keyed(text: str = "invoice:7", *, until_processing: bool = False, seconds: float | None = None) -> Push:
+def keyed(text: str = KEY.said, *, until_processing: bool = False, seconds: float | None = None) -> Push:
     """Build a push for a job with the given unique key."""
     key = Key(f"{text:-<64}"[:64], text, until_processing=until_processing, seconds=seconds)
     return Push(envelope(ties=Ties(key=key)))
@@ -26,10 +29,15 @@ def digest(push: Push) -> str:
     return existing(existing(push.envelope.ties).key).digest
 
 
-def _push_keyed(driver: Driver, **options: Any) -> Push:
+def push_keyed(driver: Driver, **options: Any) -> Push:
+    """Push a job that `keyed` builds from the options, and return the push."""
     push = keyed(**options)
     driver.push([push])
     return push
+
+
+class _Capable(HoldsKeys, StoresFailedJobs, Inspectable, Clearable):
+    """The type of the driver in tests that need several capabilities."""
 
 
 class HoldsKeysContract(Contract):
@@ -53,14 +61,11 @@ class HoldsKeysContract(Contract):
         assert driver.size("default").ready == 2
 
     def test_acking_a_held_reservation_releases_its_unique_key(self, driver: HoldsKeys) -> None:
-        job = _push_keyed(driver, seconds=self.lease)
-        popped = pop(driver, token=TOKEN).reservations
+        job = push_keyed(driver, seconds=self.lease)
 
-        held = driver.held(TOKEN)
-        driver.settle([Ack(reservation) for reservation in held])
+        acked, _ = ack_held(driver)
 
-        assert without_now(held) == without_now(popped)
-        assert [reservation.envelope for reservation in held] == [job.envelope]
+        assert acked == job.envelope
         assert driver.holder(digest(job)) is None
 
     def test_duplicate_keys_within_one_push_are_detected(self, driver: Driver) -> None:
@@ -68,11 +73,7 @@ class HoldsKeysContract(Contract):
 
         results = driver.push([first, Push(envelope()), again])
 
-        assert [(result.stored, result.holder) for result in results] == [
-            (True, None),
-            (True, None),
-            (False, first.envelope.id),
-        ]
+        assert outcomes(results) == [(True, None), (True, None), (False, first.envelope.id)]
 
     def test_a_key_with_a_zero_ttl_is_free_while_its_job_waits(self, driver: Driver) -> None:
         driver.push([keyed(seconds=0.0), keyed("invoice:8", seconds=0.0)])
@@ -82,14 +83,14 @@ class HoldsKeysContract(Contract):
         assert [result.stored for result in results] == [True, True]
 
     def test_a_repeated_push_does_not_conflict_with_its_own_key(self, driver: Driver) -> None:
-        push = _push_keyed(driver)
+        push = push_keyed(driver)
 
         assert driver.push([push]) == [Pushed(push.envelope.id, stored=False)]
 
     def test_the_key_is_held_while_the_job_is_queued_running_or_released(
         self, driver: HoldsKeys, advance: Advance
     ) -> None:
-        push = _push_keyed(driver)
+        push = push_keyed(driver)
         held = [driver.holder(digest(push))]
         reservation = pop_one(driver)
         held.append(driver.holder(digest(push)))
@@ -104,7 +105,7 @@ class HoldsKeysContract(Contract):
 
     @pytest.mark.parametrize("kind", ["ack", "skip", "fail"])
     def test_finishing_a_job_releases_its_key(self, driver: HoldsKeys, kind: str) -> None:
-        push, following = _push_keyed(driver), keyed()
+        push, following = push_keyed(driver), keyed()
         reservation = pop_one(driver)
 
         end = fail(reservation) if kind == "fail" else Ack(reservation, skipped=kind == "skip")
@@ -125,7 +126,7 @@ class HoldsKeysContract(Contract):
     def test_an_expired_lease_and_its_stale_ack_do_not_release_the_key(
         self, driver: HoldsKeys, second: Driver, advance: Advance
     ) -> None:
-        push = _push_keyed(driver)
+        push = push_keyed(driver)
         late = pop_one(driver)
         advance(self.lease + 0.01)
         after_expiry = driver.holder(digest(push))
@@ -138,7 +139,7 @@ class HoldsKeysContract(Contract):
         assert second.settle([Ack(current)]).stale == ()
 
     def test_a_stale_holder_cannot_release_a_key_after_expiry(self, driver: HoldsKeys, advance: Advance) -> None:
-        first, following = _push_keyed(driver, seconds=self.delay), keyed()
+        first, following = push_keyed(driver, seconds=self.delay), keyed()
         advance(self.delay + 0.01)
 
         results = driver.push([following])
@@ -164,7 +165,7 @@ class HoldsKeysContract(Contract):
         assert driver.push([third]) == [Pushed(third.envelope.id, stored=False, holder=following.envelope.id)]
 
     def test_a_stale_delivery_cannot_release_the_key(self, driver: HoldsKeys, advance: Advance) -> None:
-        push = _push_keyed(driver, until_processing=True)
+        push = push_keyed(driver, until_processing=True)
         late = pop_one(driver)
         advance(self.lease + 0.01)
         pop(driver)
@@ -172,9 +173,8 @@ class HoldsKeysContract(Contract):
         assert not driver.give_back_key(late)
         assert driver.holder(digest(push)) == push.envelope.id
 
-    def test_a_cancelled_or_cleared_job_releases_its_key(self, driver: HoldsKeys) -> None:
-        if not isinstance(driver, Inspectable) or not isinstance(driver, Clearable):
-            pytest.skip("The driver offers nothing to operators.")
+    def test_a_cancelled_or_cleared_job_releases_its_key(self, driver: _Capable) -> None:
+        skip_unless(driver, Inspectable, Clearable)
         first, following = keyed(), keyed("invoice:8")
         driver.push([first, following])
 
@@ -183,11 +183,10 @@ class HoldsKeysContract(Contract):
 
         assert [driver.holder(digest(push)) for push in (first, following)] == [None, None]
 
-    def test_a_failed_job_is_retried_only_if_its_unique_key_can_be_reacquired(self, driver: HoldsKeys) -> None:
-        if not isinstance(driver, StoresFailedJobs):
-            pytest.skip("The driver keeps no failed jobs.")
-        push, other = _push_keyed(driver), keyed()
-        driver.settle([fail(pop_one(driver))])
+    def test_a_failed_job_is_retried_only_if_its_unique_key_can_be_reacquired(self, driver: _Capable) -> None:
+        skip_unless(driver, StoresFailedJobs)
+        push, other = keyed(), keyed()
+        push_and_fail(driver, push)
         driver.push([other])
 
         with pytest.raises(KeyHeld, match=other.envelope.id) as raised:
@@ -200,14 +199,9 @@ class HoldsKeysContract(Contract):
         assert driver.retry(push.envelope.id, again := new_id())
         assert driver.holder(digest(push)) == again
 
-    def test_only_one_of_two_failed_jobs_with_the_same_key_is_retried(self, driver: HoldsKeys) -> None:
-        if not isinstance(driver, StoresFailedJobs):
-            pytest.skip("The driver keeps no failed jobs.")
-        for _ in range(2):
-            driver.push([keyed()])
-            driver.settle([fail(pop_one(driver))])
-        driver.push([keyed("invoice:8")])
-        driver.settle([fail(pop_one(driver))])
+    def test_only_one_of_two_failed_jobs_with_the_same_key_is_retried(self, driver: _Capable) -> None:
+        skip_unless(driver, StoresFailedJobs)
+        push_and_fail(driver, keyed(), keyed(), keyed("invoice:8"))
 
         upto, retried = driver.newest_failed(), 0
         while chunk := driver.retry_many(new_id, upto=upto, limit=1):
