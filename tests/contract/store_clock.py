@@ -53,7 +53,7 @@ class TimedLocks:
 
     def test_a_lock_expires_with_the_lease_of_its_holder(self, driver, second):
         contract.support.push(driver)
-        first = contract.support.next_job_holder(driver)
+        first = contract.stores.next_job_holder(driver)
         start = time.time()
         driver.store.acquire("k", first, seconds=0)
 

@@ -10,11 +10,11 @@ import pytest
 
 from ..._internal.ids import new_id
 from ...driver import Clearable, Driver, Inspectable, RunsBatches, StoresFailedJobs
-from ...driver.envelope import Ack, After, Key, Reservation, Ties
+from ...driver.envelope import NOW, Ack, After, Key, Reservation, Ties
 from ...driver.pushes import BatchPush, Push, Pushed, Role
 from ...driver.stored import StoredBatch
 from .arranging import ack_held, existing, outcomes
-from .support import Advance, Contract, envelope, fail, pop, pop_one, release, room_for
+from .support import Advance, Contract, envelope, fail, pop, pop_one, release, room_for, settle
 
 CALLBACKS = {Role.THEN: "shop.then", Role.CATCH: "shop.catch", Role.FINALLY: "shop.finally"}
 _KEY = Key("k" * 64, "invoice:7")
@@ -40,9 +40,14 @@ class _Batches(RunsBatches, StoresFailedJobs, Inspectable, Clearable):
     """A driver that runs batches, and has the capabilities that the tests use to retry and remove members."""
 
 
-def _push_batch(driver: RunsBatches, size: int, *, allow_failures: bool = False) -> BatchPush:
+def _push_batch(
+    driver: RunsBatches, size: int, *, failed: int = 0, done: int = 0, allow_failures: bool = False
+) -> BatchPush:
+    """Push a batch. Then fail its first `failed` members and ack the next `done` ones, one at a time."""
     plan = batch(size, allow_failures=allow_failures)
     driver.push_batch(plan)
+    for kind in ["fail"] * failed + ["ack"] * done:
+        driver.settle([settle(kind, pop_one(driver), due=NOW)])
     return plan
 
 
@@ -70,11 +75,9 @@ class PruningContract(Contract):
     """Tests of pruning, which deletes only finished batches that are no longer needed."""
 
     def test_pruning_keeps_batches_that_are_running_or_have_pending_callbacks(self, driver: _Batches) -> None:
-        finished = _push_batch(driver, 1)
-        driver.settle([Ack(pop_one(driver))])
+        finished = _push_batch(driver, 1, done=1)
         _run_callbacks(driver)
-        waiting = _push_batch(driver, 1)
-        driver.settle([Ack(pop_one(driver))])
+        waiting = _push_batch(driver, 1, done=1)
         running = _push_batch(driver, 2)
 
         too_recent = driver.prune_batches(older_than=self.delay)
@@ -104,12 +107,11 @@ class PruningContract(Contract):
         assert driver.prune_batches(older_than=0) == 1
 
     def test_a_batch_is_kept_while_a_failed_member_may_be_retried(self, driver: _Batches) -> None:
-        plan = _push_batch(driver, 1)
-        driver.settle([fail(failed := pop_one(driver))])
+        plan = _push_batch(driver, 1, failed=1)
         _run_callbacks(driver)
 
         kept = driver.prune_batches(older_than=0)
-        driver.retry(failed.envelope.id, new_id())
+        driver.retry(plan.members[0].envelope.id, new_id())
         kept_for_the_retry = driver.prune_batches(older_than=0)
         driver.settle([Ack(pop_one(driver))])
 
@@ -118,12 +120,10 @@ class PruningContract(Contract):
         assert driver.prune_batches(older_than=0) == 1
 
     def test_a_batch_can_be_pruned_once_its_failed_members_are_deleted(self, driver: _Batches) -> None:
-        _push_batch(driver, 2, allow_failures=True)
-        driver.settle([fail(failed := pop_one(driver))])
-        driver.settle([fail(pop_one(driver))])
+        plan = _push_batch(driver, 2, failed=2, allow_failures=True)
         _run_callbacks(driver)
 
-        driver.forget(failed.envelope.id)
+        driver.forget(plan.members[0].envelope.id)
         kept = driver.prune_batches(older_than=0)
         driver.flush()
         _run_callbacks(driver)
@@ -133,8 +133,7 @@ class PruningContract(Contract):
 
     @pytest.mark.parametrize("how", ["all", "by age", "by id"])
     def test_flushing_the_last_failed_member_discards_the_then_callback(self, driver: _Batches, how: str) -> None:
-        plan = _push_batch(driver, 1, allow_failures=True)
-        driver.settle([fail(pop_one(driver))])
+        plan = _push_batch(driver, 1, failed=1, allow_failures=True)
 
         if how == "by id":
             assert driver.flush_job(plan.members[0].envelope.id)
@@ -146,8 +145,7 @@ class PruningContract(Contract):
         assert driver.prune_batches(older_than=0) == 1
 
     def test_flushing_a_failed_member_skips_the_then_callback_but_not_other_members(self, driver: _Batches) -> None:
-        plan = _push_batch(driver, 2, allow_failures=True)
-        driver.settle([fail(pop_one(driver))])
+        plan = _push_batch(driver, 2, failed=1, allow_failures=True)
 
         driver.flush()
         driver.settle([Ack(pop_one(driver))])
@@ -156,8 +154,7 @@ class PruningContract(Contract):
         assert _run_callbacks(driver) == ["shop.catch", "shop.finally"]
 
     def test_flushing_a_failed_callback_keeps_the_then_callback(self, driver: _Batches) -> None:
-        plan = _push_batch(driver, 1, allow_failures=True)
-        driver.settle([fail(pop_one(driver))])
+        plan = _push_batch(driver, 1, failed=1, allow_failures=True)
         driver.settle([fail(pop(driver, "callbacks").reservations[0])])
         driver.retry(plan.members[0].envelope.id, new_id())
 
@@ -237,9 +234,7 @@ class RunsBatchesContract(PruningContract):
         assert _counts(driver, plan) == (1, 0, 0, 0)
 
     def test_the_first_failure_cancels_the_batch_and_pushes_the_catch_callback_once(self, driver: _Batches) -> None:
-        plan = _push_batch(driver, 3)
-        for _ in range(2):
-            driver.settle([fail(pop_one(driver))])
+        plan = _push_batch(driver, 3, failed=2)
         before = _run_callbacks(driver)
         driver.settle([Ack(pop_one(driver), skipped=True)])
 
@@ -249,17 +244,14 @@ class RunsBatchesContract(PruningContract):
         assert _run_callbacks(driver) == ["shop.finally"]
 
     def test_an_allowed_failure_skips_the_then_callback_but_does_not_cancel_the_batch(self, driver: _Batches) -> None:
-        plan = _push_batch(driver, 2, allow_failures=True)
-        driver.settle([fail(pop_one(driver))])
-        driver.settle([Ack(pop_one(driver))])
+        plan = _push_batch(driver, 2, failed=1, done=1, allow_failures=True)
 
         assert _stored(driver, plan).cancelled_at is None
         assert _counts(driver, plan) == (0, 1, 1, 0)
         assert _run_callbacks(driver) == ["shop.catch", "shop.finally"]
 
     def test_a_member_that_succeeds_after_retries_is_counted_once_as_done(self, driver: _Batches) -> None:
-        plan = _push_batch(driver, 1, allow_failures=True)
-        driver.settle([fail(pop_one(driver))])
+        plan = _push_batch(driver, 1, failed=1, allow_failures=True)
         assert _run_callbacks(driver) == ["shop.catch", "shop.finally"]
 
         driver.retry(plan.members[0].envelope.id, again := new_id())
@@ -273,9 +265,7 @@ class RunsBatchesContract(PruningContract):
         assert _run_callbacks(driver) == ["shop.then"]
 
     def test_cancelled_cleared_and_deleted_members_count_as_skipped(self, driver: _Batches) -> None:
-        plan = _push_batch(driver, 4, allow_failures=True)
-        driver.settle([fail(pop_one(driver))])
-        driver.settle([fail(pop_one(driver))])
+        plan = _push_batch(driver, 4, failed=2, allow_failures=True)
         driver.forget(plan.members[0].envelope.id)
         driver.forget(plan.members[1].envelope.id)
         driver.cancel(plan.members[2].envelope.id)
@@ -304,8 +294,7 @@ class RunsBatchesContract(PruningContract):
         assert _run_callbacks(driver) == ["shop.then", "shop.finally"]
 
     def test_a_repeated_push_stores_the_batch_once(self, driver: _Batches) -> None:
-        plan = _push_batch(driver, 2)
-        driver.settle([Ack(pop_one(driver))])
+        plan = _push_batch(driver, 2, done=1)
 
         results = driver.push_batch(plan)
 

@@ -8,18 +8,9 @@ from dataclasses import replace
 
 import pytest
 
+from ... import driver as port
 from ..._internal.ids import new_id
-from ...driver import (
-    Clearable,
-    Driver,
-    HoldsKeys,
-    Inspectable,
-    RunsBatches,
-    RunsChains,
-    RunsLines,
-    RunsPartitions,
-    StoresFailedJobs,
-)
+from ...driver import Clearable, Driver, HoldsKeys, Inspectable, RunsPartitions, StoresFailedJobs
 from ...driver.envelope import Ack, After, Key, Partition, Reservation, Ties
 from ...driver.operator_capabilities import FindsStoppedPartitions, MeasuresQueues, RetriesInPlace, SpreadsRetries
 from ...driver.pushes import BatchPush, ChainPush, Push, Role
@@ -66,7 +57,7 @@ class RunsPartitionsContract(LinesContract):
     """The tests for the capability `RunsPartitions`, and for `RunsLines` if the driver has it."""
 
     capability = RunsPartitions
-    extensions = (FindsStoppedPartitions, RetriesInPlace, RunsLines)
+    extensions = (FindsStoppedPartitions, RetriesInPlace, port.RunsLines)
 
     def test_the_next_job_in_a_partition_waits_until_the_first_is_acked(self, driver: Driver, second: Driver) -> None:
         ids = _push_partition(driver, 2) + _push_partition(second, 1)
@@ -192,9 +183,9 @@ class RunsPartitionsContract(LinesContract):
         driver.settle([fail(pop_one(driver))])
         if isinstance(driver, StoresFailedJobs):
             driver.retry(ids[0], again := new_id())
-            assert run_all(driver) == [*ids[1:], again]
-        else:
-            assert run_all(driver) == ids[1:]
+            ids.append(again)
+
+        assert run_all(driver) == ids[1:]
 
     @pytest.mark.parametrize("many", [False, True])
     def test_a_blocked_partition_waits_until_its_failed_job_is_retried(
@@ -320,8 +311,8 @@ class RunsPartitionsContract(LinesContract):
         assert run_all(driver) == [jobs[0].envelope.id, jobs[2].envelope.id]
         assert driver.holder(key.digest) is None
 
-    def test_a_chain_link_joins_its_partition_only_when_it_is_queued(self, driver: RunsChains) -> None:
-        skip_unless(driver, RunsChains)
+    def test_a_chain_link_joins_its_partition_only_when_it_is_queued(self, driver: port.RunsChains) -> None:
+        skip_unless(driver, port.RunsChains)
         chain = new_id()
         links = [partitioned(ties=Ties(chain=chain, link=position)) for position in (1, 2)]
         driver.push_chain(ChainPush(chain, tuple(links)))
@@ -329,8 +320,8 @@ class RunsPartitionsContract(LinesContract):
 
         assert run_all(driver) == [links[0].envelope.id, single, links[1].envelope.id]
 
-    def test_the_members_of_a_batch_run_in_their_partitions_and_are_counted(self, driver: RunsBatches) -> None:
-        skip_unless(driver, RunsBatches)
+    def test_the_members_of_a_batch_run_in_their_partitions_and_are_counted(self, driver: port.RunsBatches) -> None:
+        skip_unless(driver, port.RunsBatches)
         batch = new_id()
         members = [partitioned(ties=Ties(batch=batch)) for _ in range(3)]
         after = Push(envelope(ties=Ties(batch=batch, is_callback=True)))

@@ -198,10 +198,12 @@ class WaitContract(Contract):
 
         assert 0.05 <= seconds_waited(driver, timeout=0.05) < TIMEOUT / 2
 
-    def test_wait_returns_immediately_if_a_job_is_ready(self, driver: Driver) -> None:
-        push(driver)
+    @pytest.mark.parametrize("delay", [0.0, 0.1], ids=["ready", "delayed"])
+    def test_wait_returns_as_soon_as_a_job_is_due(self, driver: Driver, delay: float) -> None:
+        push(driver, due=After(delay))
 
         assert seconds_waited(driver, timeout=TIMEOUT) < TIMEOUT / 2
+        assert pop(driver).reservations
 
     def test_a_push_wakes_a_waiting_worker(self, driver: Driver, second: Driver) -> None:
         waiting = _start_waiting(second)
@@ -209,12 +211,6 @@ class WaitContract(Contract):
 
         assert waiting.result() < TIMEOUT / 2
         assert pop(second).reservations
-
-    def test_wait_returns_when_a_delayed_job_becomes_due(self, driver: Driver) -> None:
-        push(driver, due=After(0.1))
-
-        assert seconds_waited(driver, timeout=TIMEOUT) < TIMEOUT / 2
-        assert pop(driver).reservations
 
     def test_wait_returns_when_a_job_pushed_during_the_wait_becomes_due(self, driver: Driver, second: Driver) -> None:
         waiting = _start_waiting(second)

@@ -12,24 +12,9 @@ import pytest
 from ... import clock
 from ... import driver as port
 from ..._internal import ids
-from ...driver import Driver, KeepsLocks, operator_capabilities
-from ...driver.envelope import (
-    NOW,
-    Ack,
-    Counters,
-    Entry,
-    Envelope,
-    ErrorRecord,
-    Event,
-    Fail,
-    Popped,
-    Release,
-    Reservation,
-    Room,
-    Settlement,
-    Ties,
-    When,
-)
+from ...driver import Driver, operator_capabilities
+from ...driver import envelope as values
+from ...driver.envelope import NOW, Envelope, ErrorRecord, Popped, Reservation, Room, Settlement, Ties, When
 from ...driver.locks import Granted, Holder, Store, Turn
 from ...driver.pushes import Push
 from ...driver.rate_limits import Quota
@@ -134,23 +119,23 @@ def id_list(reservations: Iterable[Reservation]) -> list[str]:
     return [reservation.envelope.id for reservation in reservations]
 
 
-def release(reservation: Reservation, due: When, *, counters: Counters | None = None) -> Release:
+def release(reservation: Reservation, due: When, *, counters: values.Counters | None = None) -> values.Release:
     """Build a settlement that releases the job and adds a history entry."""
-    entry = Entry(Event.RELEASED, reservation.now, reservation.attempt, "the customer is busy")
-    return Release(reservation, due, counters or reservation.counters, entry)
+    entry = values.Entry(values.Event.RELEASED, reservation.now, reservation.attempt, "the customer is busy")
+    return values.Release(reservation, due, counters or reservation.counters, entry)
 
 
-def fail(reservation: Reservation, error: ErrorRecord = ERROR) -> Fail:
+def fail(reservation: Reservation, error: ErrorRecord = ERROR) -> values.Fail:
     """Build a settlement that fails the job permanently."""
-    entry = Entry(Event.ERROR, reservation.now, reservation.attempt, "ValueError: no such customer")
-    return Fail(reservation, error, reservation.counters, entry)
+    entry = values.Entry(values.Event.ERROR, reservation.now, reservation.attempt, "ValueError: no such customer")
+    return values.Fail(reservation, error, reservation.counters, entry)
 
 
 def settle(kind: str, reservation: Reservation, *, due: When) -> Settlement:
     """Build a settlement of the given kind."""
     match kind:
         case "ack":
-            return Ack(reservation)
+            return values.Ack(reservation)
         case "release":
             return release(reservation, due)
         case "fail":
@@ -239,12 +224,6 @@ OWNER = ids.new_id()
 def holder() -> Holder:
     """Build a lock holder that has no reservation, so its locks expire only by TTL."""
     return Holder(ids.new_id(), ids.new_id())
-
-
-def next_job_holder(driver: KeepsLocks, *, token: str | None = None) -> Holder:
-    """Pop the next job, and return its reservation as a lock holder."""
-    (reservation,) = pop(driver, token=token).reservations
-    return Holder(reservation.envelope.id, reservation.receipt, reservation)
 
 
 def book(
