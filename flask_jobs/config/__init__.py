@@ -162,7 +162,7 @@ class Config:
             return self.connections[key]
         except (KeyError, TypeError):
             raise InvalidArgument(
-                f"There is no connection {masked_repr(key)}; the choices are {_listed(self.connections)}."
+                f"There is no connection {masked_repr(key)}; the choices are {', '.join(self.connections)}."
             ) from None
 
 
@@ -175,7 +175,7 @@ def read(source: Mapping[str, Any], driver_keys: DriverKeys) -> Config:
     if default not in connections:
         raise ConfigurationError(
             f"JOBS_DEFAULT names the connection {masked_repr(default)}, which JOBS_CONNECTIONS lacks; the choices are "
-            f"{_listed(connections)}."
+            f"{', '.join(connections)}."
         )
     return Config(
         default=default,
@@ -222,7 +222,7 @@ def _store(value: object, connections: Mapping[str, ConnectionSettings]) -> str 
     if value is None or value == MEMORY or value in known:
         return value
     raise ConfigurationError(
-        f"JOBS_STORE names the store {masked_repr(value)}: give the name of a connection ({_listed(known)}), "
+        f"JOBS_STORE names the store {masked_repr(value)}: give the name of a connection ({', '.join(known)}), "
         f"{MEMORY!r}, or None to use each job's own connection."
     )
 
@@ -234,7 +234,7 @@ def _reject_misspelled(source: Mapping[str, Any]) -> None:
     for key in source:
         if key not in KEYS and (meant := next((known for known in strict if _is_misspelling(key, known)), None)):
             raise ConfigurationError(
-                f"There is no setting {key}. Did you mean {meant!r}? The choices are {_listed(KEYS)}."
+                f"There is no setting {key}. Did you mean {meant!r}? The choices are {', '.join(KEYS)}."
             )
 
 
@@ -286,18 +286,16 @@ def _connection(
         if key not in COMMON and key != "driver" and key not in own:
             known = [*COMMON, "driver", *sorted(own)]
             raise ConfigurationError(
-                f"{where} has no setting {key!r}.{did_you_mean(key, known)} The choices are {_listed(known)}."
+                f"{where} has no setting {key!r}.{did_you_mean(key, known)} The choices are {', '.join(known)}."
             )
     return _settings(name, where, merged, own)
 
 
 def _settings(name: str, where: str, merged: Mapping[str, Any], own: Collection[str]) -> ConnectionSettings:
     if merged["clock"] not in ("store", "local", None):
-        raise ConfigurationError(f'{where}[\'clock\'] must be "store" or "local", not {masked_repr(merged["clock"])}.')
+        raise _invalid(f"{where}['clock']", '"store" or "local"', merged["clock"])
     if merged["push_failed"] not in ("raise", "log"):
-        raise ConfigurationError(
-            f'{where}[\'push_failed\'] must be "raise" or "log", not {masked_repr(merged["push_failed"])}.'
-        )
+        raise _invalid(f"{where}['push_failed']", '"raise" or "log"', merged["push_failed"])
     keep_failed, prefetch_rows = merged["keep_failed"], merged["prefetch_rows"]
     retry_after = _duration(merged["retry_after"], f"{where}['retry_after']")
     if retry_after <= 0:
@@ -321,6 +319,10 @@ def _settings(name: str, where: str, merged: Mapping[str, Any], own: Collection[
     )
 
 
+def _invalid(what: str, expected: str, value: object) -> ConfigurationError:
+    return ConfigurationError(f"{what} must be {expected}, not {masked_repr(value)}.")
+
+
 def _checked(check: Callable[..., Any], value: object, what: str) -> Any:
     try:
         return check(value, what=what)
@@ -331,9 +333,7 @@ def _checked(check: Callable[..., Any], value: object, what: str) -> Any:
 
 def _duration(value: object, what: str) -> float:
     if isinstance(value, str):
-        raise ConfigurationError(
-            f"{what} must be a number of seconds or a duration such as '1h30m', not {masked_repr(value)}."
-        )
+        raise _invalid(what, "a number of seconds or a duration such as '1h30m'", value)
     return float(_checked(seconds, value, what))
 
 
@@ -342,15 +342,13 @@ def _prefetch(value: object, what: str) -> int | None:
         return None
     if isinstance(value, int) and not isinstance(value, bool) and value >= 1:
         return value
-    raise ConfigurationError(
-        f'{what} must be "auto" or the number of short jobs to prefetch, not {masked_repr(value)}.'
-    )
+    raise _invalid(what, '"auto" or the number of short jobs to prefetch', value)
 
 
 def _flag(value: object, what: str) -> bool:
     if isinstance(value, bool):
         return value
-    raise ConfigurationError(f"{what} must be True or False, not {masked_repr(value)}.")
+    raise _invalid(what, "True or False", value)
 
 
 def _late_after(value: object) -> float | Mapping[str, float]:
@@ -362,9 +360,7 @@ def _late_after(value: object) -> float | Mapping[str, float]:
 def _version(value: object) -> str | None:
     if value is None or (isinstance(value, str) and 0 < len(value) <= 100):
         return value
-    raise ConfigurationError(
-        f"JOBS_VERSION must be a string of 1 to 100 characters, such as a commit, not {masked_repr(value)}."
-    )
+    raise _invalid("JOBS_VERSION", "a string of 1 to 100 characters, such as a commit", value)
 
 
 def _trace(value: object) -> Literal["link", "parent"] | None:
@@ -373,7 +369,7 @@ def _trace(value: object) -> Literal["link", "parent"] | None:
             return None
         case "link" | "parent":
             return value
-    raise ConfigurationError(f'JOBS_TRACE must be "link", "parent" or False, not {masked_repr(value)}.')
+    raise _invalid("JOBS_TRACE", '"link", "parent" or False', value)
 
 
 def _trace_url(value: object) -> str | None:
@@ -381,9 +377,7 @@ def _trace_url(value: object) -> str | None:
         return None
     if isinstance(value, str) and value.startswith(("http://", "https://")) and "{trace}" in value:
         return value
-    raise ConfigurationError(
-        f"JOBS_TRACE_URL must be a URL like 'https://traces.example/{{trace}}', not {masked_repr(value)}."
-    )
+    raise _invalid("JOBS_TRACE_URL", "a URL like 'https://traces.example/{trace}'", value)
 
 
 def _maintenance(value: object) -> Callable[[], bool]:
@@ -391,10 +385,8 @@ def _maintenance(value: object) -> Callable[[], bool]:
         return _always if value else _never
     if callable(value) and not inspect.iscoroutinefunction(value) and _takes_no_arguments(value):
         return value
-    raise ConfigurationError(
-        "JOBS_MAINTENANCE must be True, False, or a plain function without arguments that returns a boolean, not "
-        f"{masked_repr(value)}."
-    )
+    expected = "True, False, or a plain function without arguments that returns a boolean"
+    raise _invalid("JOBS_MAINTENANCE", expected, value)
 
 
 def _timezone(value: Any) -> str:
@@ -419,8 +411,4 @@ def _base_url(value: object) -> str | None:
         parts = urlsplit(value) if isinstance(value, str) else None
         if parts is not None and parts.scheme in ("http", "https") and parts.hostname:
             return str(value)
-    raise ConfigurationError(f"JOBS_BASE_URL must be a URL like 'https://shop.example', not {masked_repr(value)}.")
-
-
-def _listed(names: Collection[str]) -> str:
-    return ", ".join(names)
+    raise _invalid("JOBS_BASE_URL", "a URL like 'https://shop.example'", value)
