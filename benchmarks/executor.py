@@ -23,8 +23,7 @@ from flask_jobs.drivers.memory.driver import MemoryDriver
 from flask_jobs.execution.attempt_log import AttemptLog
 from flask_jobs.execution.runner import HeldJob, JobRunner
 from flask_jobs.execution.timeouts import SignalTimer
-from flask_jobs.scoreboard.ring import RING_SIZE, MessageRing
-from flask_jobs.scoreboard.scoreboard import Scoreboard
+from flask_jobs.scoreboard.scoreboard import RING_SIZE, MessageRing, Scoreboard
 from flask_jobs.scoreboard.writer import ScoreboardWriter
 from flask_jobs.worker.context import WorkerContext
 from flask_jobs.worker.settings import WorkerSettings

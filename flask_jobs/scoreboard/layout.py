@@ -8,8 +8,8 @@ A scoreboard is a header and one section for each worker thread:
   threads that are held back;
 - section: small fields (the token of the pending pop, the running job, renewals), then two records. A record holds the
   jobs of one pop. The thread writes the unused record and then switches `CURRENT`, so one is always complete;
-- after the sections: the worker's messages (see `ring`), then each thread's database backends, provided that both
-  processes support them.
+- after the sections: the worker's messages (see `MessageRing`), then each thread's database backends, provided that
+  both processes support them.
 
 A checksum precedes each field that is longer than a byte, so that the reader can detect a torn write.
 """
@@ -102,11 +102,6 @@ class JobStage(IntEnum):
     SETTLED = 5
     """The outcome has been stored."""
 
-    @property
-    def is_open(self) -> bool:
-        """Whether the job has no outcome yet."""
-        return self in (JobStage.HELD, JobStage.ENTERED, JobStage.STARTED)
-
 
 class ProcessStatus(IntEnum):
     """The lifecycle stage of a worker process."""
@@ -182,10 +177,7 @@ class ThreadView:
     @property
     def current_job(self) -> HeldEntry | None:
         """The job that the thread has started and not yet finished."""
-        for held in self.held:
-            if held.stage in (JobStage.ENTERED, JobStage.STARTED):
-                return held
-        return None
+        return next((held for held in self.held if held.stage in (JobStage.ENTERED, JobStage.STARTED)), None)
 
     @property
     def running_job(self) -> HeldEntry | None:

@@ -5,56 +5,26 @@ from __future__ import annotations
 import json
 import mmap
 import os
+import struct
 import zlib
 
 from .._internal.portability import open_shared_memory
-from .layout import (
-    BACKENDS_SIZE,
-    BUSY,
-    CHECKSUM,
-    COUNT,
-    CURRENT,
-    DRAIN_REASON,
-    FLAGS,
-    HEADER_SIZE,
-    HELD_BACK,
-    HOOK_CALLS,
-    MAGIC,
-    MAX_JOBS,
-    MAX_OPTIONS_LENGTH,
-    NOT_FETCHING,
-    PENDING,
-    RECORD,
-    RECORD_SIZE,
-    RECORDS,
-    RENEWAL,
-    RENEWED,
-    RENEWED_HERE,
-    RUN,
-    RUNNING,
-    SECTION_SIZE,
-    STAGES,
-    STATUS,
-    STOP_REASON,
-    STOPPED_TIMER,
-    TEXT,
-    TIMER_STOPPED,
-    TIMESTAMPS,
-    TOKEN,
-    ControlFlag,
-    HeldEntry,
-    JobStage,
-    Memory,
-    ProcessStatus,
-    Running,
-    ThreadView,
-    checksum,
-)
-from .ring import RING_SIZE, MessageRing
+from . import layout
+from .layout import ControlFlag, HeldEntry, JobStage, Memory, ProcessStatus, Running, ThreadView, checksum
 from .writer import ScoreboardWriter
 
 PopRecord = tuple[str, float, list[tuple[str, str, str, str, int]]]
 """A pop's token, the time it was sent, and each job's id, receipt, queue, name and attempt."""
+
+RING_SIZE = 262_144
+"""The size of a ring in bytes. A busy worker fills it in a few tenths of a second."""
+
+# The total bytes written and read. Only the writer updates the first number, and only the reader the second.
+_POSITIONS = struct.Struct("<QQ")
+_POSITION = struct.Struct("<Q")
+
+# The header of each message, which holds its checksum and length.
+_HEAD = struct.Struct("<II")
 
 
 class Scoreboard:
@@ -76,10 +46,10 @@ class Scoreboard:
     @classmethod
     def create(cls, threads: int) -> tuple[Scoreboard, int]:
         """Create an empty scoreboard, and return it with its file descriptor. The caller must close the descriptor."""
-        size = _size(threads) + RING_SIZE + threads * BACKENDS_SIZE
+        size = _size(threads) + RING_SIZE + threads * layout.BACKENDS_SIZE
         descriptor = open_shared_memory(size)
         memory = mmap.mmap(descriptor, size)
-        memory[: len(MAGIC)] = MAGIC
+        memory[: len(layout.MAGIC)] = layout.MAGIC
         return cls(memory, threads), descriptor
 
     @classmethod
@@ -87,7 +57,7 @@ class Scoreboard:
         """Open the scoreboard that the supervisor created. Called in the worker process."""
         # A supervisor from an earlier release allocates no space for messages or backends.
         memory = mmap.mmap(descriptor, os.fstat(descriptor).st_size)
-        if memory[: len(MAGIC)] != MAGIC:
+        if memory[: len(layout.MAGIC)] != layout.MAGIC:
             raise ValueError("The shared memory has an incompatible scoreboard version. Restart the supervisor.")
         return cls(memory, threads)
 
@@ -104,78 +74,78 @@ class Scoreboard:
 
     def ready(self) -> None:
         """Record that the worker process is ready to fetch jobs."""
-        self._memory[STATUS] = ProcessStatus.READY
+        self._memory[layout.STATUS] = ProcessStatus.READY
 
     def leaving(self, reason: int) -> None:
         """Record that the worker process is exiting. `reason` is the index of its `StopReason`."""
-        self._memory[STOP_REASON] = reason
-        self._memory[STATUS] = ProcessStatus.LEAVING
+        self._memory[layout.STOP_REASON] = reason
+        self._memory[layout.STATUS] = ProcessStatus.LEAVING
 
     def draining(self, reason: int) -> None:
         """Record that one thread has stopped and the others are finishing their jobs. `reason` is a `StopReason`
         index.
         """
-        self._memory[DRAIN_REASON] = reason + 1
+        self._memory[layout.DRAIN_REASON] = reason + 1
 
     def is_held_back(self, number: int) -> bool:
         """Whether this thread must not fetch jobs yet."""
-        return bool(number and number + COUNT.unpack_from(self._memory, HELD_BACK)[0] >= self._threads)
+        return bool(number and number + layout.COUNT.unpack_from(self._memory, layout.HELD_BACK)[0] >= self._threads)
 
     def count_hook_call(self) -> None:
         """Record that the worker has called a requested `failed()` hook."""
-        self._memory[HOOK_CALLS : HOOK_CALLS + COUNT.size] = COUNT.pack(self.hook_calls + 1)
+        self._memory[layout.HOOK_CALLS : layout.HOOK_CALLS + layout.COUNT.size] = layout.COUNT.pack(self.hook_calls + 1)
 
     def has_flag(self, flag: ControlFlag) -> bool:
         """Whether the supervisor has set the flag."""
-        return bool(self._memory[FLAGS] & flag)
+        return bool(self._memory[layout.FLAGS] & flag)
 
     def has_any_flag(self) -> bool:
         """Whether the supervisor has set any flag."""
-        return self._memory[FLAGS] != 0
+        return self._memory[layout.FLAGS] != 0
 
     # Written by the supervisor
 
     def set_flag(self, flag: ControlFlag, *, enabled: bool = True) -> None:
         """Set or clear a control flag."""
-        flags = self._memory[FLAGS]
-        self._memory[FLAGS] = flags | flag if enabled else flags & ~flag
+        flags = self._memory[layout.FLAGS]
+        self._memory[layout.FLAGS] = flags | flag if enabled else flags & ~flag
 
     def hold_back(self, threads: int) -> None:
         """Stop the last `threads` threads from fetching jobs. The first thread is never held back."""
-        self._memory[HELD_BACK : HELD_BACK + COUNT.size] = COUNT.pack(threads)
+        self._memory[layout.HELD_BACK : layout.HELD_BACK + layout.COUNT.size] = layout.COUNT.pack(threads)
 
     def record_renewal(self, view: ThreadView, sent: float) -> None:
         """Tell the worker that this thread's leases were renewed. `sent` is the time when the renewal was sent."""
-        at = HEADER_SIZE + view.number * SECTION_SIZE + RENEWED
+        at = layout.HEADER_SIZE + view.number * layout.SECTION_SIZE + layout.RENEWED
         for copy in (0, 1):
-            start = at + copy * RENEWAL.size
-            self._memory[start : start + RENEWAL.size] = RENEWAL.pack(view.serial, sent)
+            start = at + copy * layout.RENEWAL.size
+            self._memory[start : start + layout.RENEWAL.size] = layout.RENEWAL.pack(view.serial, sent)
 
     @property
     def status(self) -> ProcessStatus:
         """The lifecycle stage of the worker process."""
-        return ProcessStatus(self._memory[STATUS])
+        return ProcessStatus(self._memory[layout.STATUS])
 
     @property
     def stop_reason(self) -> int:
         """The index of the `StopReason` that the worker process recorded."""
-        return self._memory[STOP_REASON]
+        return self._memory[layout.STOP_REASON]
 
     @property
     def hook_calls(self) -> int:
         """How many of the requested `failed()` hooks the worker process has called."""
-        return int(COUNT.unpack_from(self._memory, HOOK_CALLS)[0])
+        return int(layout.COUNT.unpack_from(self._memory, layout.HOOK_CALLS)[0])
 
     @property
     def drain_reason(self) -> int | None:
         """The index of the `StopReason` for which the process is draining, or None."""
-        return self._memory[DRAIN_REASON] - 1 if self._memory[DRAIN_REASON] else None
+        return self._memory[layout.DRAIN_REASON] - 1 if self._memory[layout.DRAIN_REASON] else None
 
     def backends(self) -> list[str]:
         """Read the database backends that the threads of a dead process were using."""
         backends = []
         for at in filter(None, map(self._backends_at, range(self._threads))):
-            text = self._memory[at + CHECKSUM.size : at + BACKENDS_SIZE].partition(b"\0")[0]
+            text = self._memory[at + layout.CHECKSUM.size : at + layout.BACKENDS_SIZE].partition(b"\0")[0]
             if self._is_intact(at, text):
                 backends += text.decode().split()
         return backends
@@ -194,17 +164,17 @@ class Scoreboard:
         return self._views.get(number) or ThreadView(number)
 
     def _read(self, number: int) -> ThreadView | None:
-        memory, start = self._memory, HEADER_SIZE + number * SECTION_SIZE
-        current = memory[start + CURRENT]
-        record = start + RECORDS + current * RECORD_SIZE
-        serial, count = RECORD.unpack_from(memory, record)[1:3]
-        stages = memory[record + STAGES : record + STAGES + min(count, MAX_JOBS)]
-        pending, running, is_busy = self._pending_token(start), self._running(start), bool(memory[start + BUSY])
-        not_fetching_at = self._timestamp(start + NOT_FETCHING)
+        memory, start = self._memory, layout.HEADER_SIZE + number * layout.SECTION_SIZE
+        current = memory[start + layout.CURRENT]
+        record = start + layout.RECORDS + current * layout.RECORD_SIZE
+        serial, count = layout.RECORD.unpack_from(memory, record)[1:3]
+        stages = memory[record + layout.STAGES : record + layout.STAGES + min(count, layout.MAX_JOBS)]
+        pending, running, is_busy = self._pending_token(start), self._running(start), bool(memory[start + layout.BUSY])
+        not_fetching_at = self._timestamp(start + layout.NOT_FETCHING)
         if serial == 0:
             return ThreadView(number, pending_token=pending, is_busy=is_busy, not_fetching_at=not_fetching_at)
         pop = self._pop(number, record)
-        is_same = memory[start + CURRENT] == current and RECORD.unpack_from(memory, record)[1] == serial
+        is_same = memory[start + layout.CURRENT] == current and layout.RECORD.unpack_from(memory, record)[1] == serial
         if not is_same or pop is None or len(pop[2]) != len(stages):
             return None
         token, sent, jobs = pop
@@ -213,18 +183,19 @@ class Scoreboard:
             for (job_id, receipt, queue, name, attempt, *_), stage in zip(jobs, stages, strict=True)
         )
         pending = None if pending == token else pending
-        renewed_at = self._timestamp(start + RENEWED_HERE)
+        renewed_at = self._timestamp(start + layout.RENEWED_HERE)
         return ThreadView(
             number, serial, pending, token, sent, held, running, is_busy, renewed_at, not_fetching_at=not_fetching_at
         )
 
     def _pop(self, number: int, record: int) -> PopRecord | None:
         """Read the jobs that the thread last popped. Return None if a write is in progress."""
-        stored_sum, serial, _, length = RECORD.unpack_from(self._memory, record)
+        stored_sum, serial, _, length = layout.RECORD.unpack_from(self._memory, record)
         known = self._pops.get(number)
         if known is not None and known[0] == serial:
             return known[1]
-        text = self._memory[record + TEXT : record + TEXT + length] if length <= RECORD_SIZE - TEXT else b""
+        at = record + layout.TEXT
+        text = self._memory[at : at + length] if length <= layout.RECORD_SIZE - layout.TEXT else b""
         if stored_sum != zlib.crc32(text, serial):
             return None
         token, sent, jobs, *_ = json.loads(text)
@@ -232,33 +203,84 @@ class Scoreboard:
         return token, sent, jobs
 
     def _backends_at(self, number: int) -> int | None:
-        at = _size(self._threads) + RING_SIZE + number * BACKENDS_SIZE
+        at = _size(self._threads) + RING_SIZE + number * layout.BACKENDS_SIZE
         return at if at < len(self._memory) else None
 
     def _timestamp(self, at: int) -> float:
-        first, second = TIMESTAMPS.unpack_from(self._memory, at)
+        first, second = layout.TIMESTAMPS.unpack_from(self._memory, at)
         return float(first) if first == second else 0.0
 
     def _pending_token(self, start: int) -> str | None:
-        at = start + PENDING + CHECKSUM.size
-        _, length = TOKEN.unpack_from(self._memory, at)
-        body = self._memory[at : at + TOKEN.size + length]
-        return body[TOKEN.size :].decode() if length and self._is_intact(start + PENDING, body) else None
+        at = start + layout.PENDING + layout.CHECKSUM.size
+        _, length = layout.TOKEN.unpack_from(self._memory, at)
+        body = self._memory[at : at + layout.TOKEN.size + length]
+        return body[layout.TOKEN.size :].decode() if length and self._is_intact(start + layout.PENDING, body) else None
 
     def _running(self, start: int) -> Running | None:
         # Read this first. If the timer stops during this method, the old limit does no harm; if a new run begins, its
         # timer must not be mistaken for a stopped one.
-        stopped_run = self._memory[start + STOPPED_TIMER]
-        at = start + RUNNING + CHECKSUM.size
-        run, position, began, limit, length = RUN.unpack_from(self._memory, at)
-        body = self._memory[at : at + RUN.size + length]
-        if length > MAX_OPTIONS_LENGTH or not self._is_intact(start + RUNNING, body):
+        stopped_run = self._memory[start + layout.STOPPED_TIMER]
+        at = start + layout.RUNNING + layout.CHECKSUM.size
+        run, position, began, limit, length = layout.RUN.unpack_from(self._memory, at)
+        body = self._memory[at : at + layout.RUN.size + length]
+        if length > layout.MAX_OPTIONS_LENGTH or not self._is_intact(start + layout.RUNNING, body):
             return None
-        return Running(position, began, TIMER_STOPPED if stopped_run == run else limit, body[RUN.size :].decode())
+        limit = layout.TIMER_STOPPED if stopped_run == run else limit
+        return Running(position, began, limit, body[layout.RUN.size :].decode())
 
     def _is_intact(self, at: int, body: bytes | bytearray) -> bool:
-        return bool(CHECKSUM.unpack_from(self._memory, at)[0] == checksum(body))
+        return bool(layout.CHECKSUM.unpack_from(self._memory, at)[0] == checksum(body))
 
 
 def _size(threads: int) -> int:
-    return HEADER_SIZE + threads * SECTION_SIZE
+    return layout.HEADER_SIZE + threads * layout.SECTION_SIZE
+
+
+class MessageRing:
+    """A non-blocking ring buffer of messages, for one writer (the worker) and one reader (its supervisor).
+
+    It occupies `RING_SIZE` bytes of the memory, from offset `start`.
+    """
+
+    def __init__(self, memory: Memory, start: int = 0) -> None:
+        self._memory = memory
+        self._start = start
+        self._first = start + _POSITIONS.size
+        self._size = RING_SIZE - _POSITIONS.size
+
+    def write(self, message: bytes) -> bool:
+        """Append a message. Return False if there is no room for it."""
+        written, read = _POSITIONS.unpack_from(self._memory, self._start)
+        body = _HEAD.pack(zlib.crc32(message), len(message)) + message
+        if len(body) > self._size - (written - read):
+            return False
+        offset = written % self._size
+        fitting = body[: self._size - offset]
+        self._memory[self._first + offset : self._first + offset + len(fitting)] = fitting
+        if rest := body[len(fitting) :]:
+            self._memory[self._first : self._first + len(rest)] = rest
+        # Updated last, so that the reader never sees a partial message from a worker that died while writing.
+        _POSITION.pack_into(self._memory, self._start, written + len(body))
+        return True
+
+    def read(self) -> list[bytes]:
+        """Remove and return all messages."""
+        written, read = _POSITIONS.unpack_from(self._memory, self._start)
+        if written == read:
+            return []
+        messages = []
+        while read < written:
+            checksum, length = _HEAD.unpack(self._bytes(read, _HEAD.size))
+            message = self._bytes(read + _HEAD.size, min(length, self._size))
+            if zlib.crc32(message) != checksum:  # a job has corrupted this memory
+                read = written
+                break
+            messages.append(message)
+            read += _HEAD.size + length
+        _POSITION.pack_into(self._memory, self._start + _POSITION.size, read)
+        return messages
+
+    def _bytes(self, position: int, length: int) -> bytes:
+        offset = position % self._size
+        first = bytes(self._memory[self._first + offset : self._first + min(offset + length, self._size)])
+        return first + bytes(self._memory[self._first : self._first + length - len(first)])

@@ -8,39 +8,10 @@ from collections.abc import Sequence
 
 from .. import clock
 from ..driver.envelope import Reservation
-from .layout import (
-    BACKENDS_SIZE,
-    BUSY,
-    CHECKSUM,
-    CURRENT,
-    HEADER_SIZE,
-    MAX_ID_LENGTH,
-    MAX_JOBS,
-    MAX_NAME_LENGTH,
-    MAX_OPTIONS_LENGTH,
-    MAX_TOKEN_LENGTH,
-    NOT_FETCHING,
-    PENDING,
-    RECORD,
-    RECORD_SIZE,
-    RECORDS,
-    RENEWAL,
-    RENEWED,
-    RENEWED_HERE,
-    RUN,
-    RUNNING,
-    SECTION_SIZE,
-    STAGES,
-    STOPPED_TIMER,
-    TEXT,
-    TIMESTAMPS,
-    TOKEN,
-    JobStage,
-    Memory,
-    with_checksum,
-)
+from . import layout
+from .layout import JobStage, Memory, with_checksum
 
-_NO_CHECKSUM = bytes(CHECKSUM.size)
+_NO_CHECKSUM = bytes(layout.CHECKSUM.size)
 
 
 class NullWriter:
@@ -107,7 +78,7 @@ class ScoreboardWriter(NullWriter):
     def __init__(self, memory: Memory, number: int, backends_at: int | None = None) -> None:
         self._memory = memory
         self._backends_at = backends_at
-        self._start = HEADER_SIZE + number * SECTION_SIZE
+        self._start = layout.HEADER_SIZE + number * layout.SECTION_SIZE
         self._stages = 0
         self._position = 0
         self._serial = 0
@@ -116,52 +87,52 @@ class ScoreboardWriter(NullWriter):
 
     def fetching(self, token: str) -> None:
         text = token.encode()
-        if len(text) > MAX_TOKEN_LENGTH:
-            raise ValueError(f"The token of a pop has {len(text)} bytes; the maximum is {MAX_TOKEN_LENGTH}.")
-        at, now = self._start + PENDING, clock.monotonic()
-        body = with_checksum(TOKEN.pack(now, len(text)) + text)
+        if len(text) > layout.MAX_TOKEN_LENGTH:
+            raise ValueError(f"The token of a pop has {len(text)} bytes; the maximum is {layout.MAX_TOKEN_LENGTH}.")
+        at, now = self._start + layout.PENDING, clock.monotonic()
+        body = with_checksum(layout.TOKEN.pack(now, len(text)) + text)
         self._memory[at : at + len(body)] = body
 
     def fetched(self, token: str, reservations: Sequence[Reservation]) -> None:
-        sent = TOKEN.unpack_from(self._memory, self._start + PENDING + CHECKSUM.size)[0]
+        sent = layout.TOKEN.unpack_from(self._memory, self._start + layout.PENDING + layout.CHECKSUM.size)[0]
         jobs = [
-            [job.id[:MAX_ID_LENGTH], held.receipt, job.queue, job.name[:MAX_NAME_LENGTH], held.attempt]
+            [job.id[: layout.MAX_ID_LENGTH], held.receipt, job.queue, job.name[: layout.MAX_NAME_LENGTH], held.attempt]
             for held in reservations
             for job in (held.envelope,)
         ]
         text = json.dumps([token, sent, jobs]).encode()
-        if len(jobs) > MAX_JOBS or len(text) > RECORD_SIZE - TEXT:
-            raise ValueError(f"The scoreboard has no room for {len(jobs)} jobs; a pop has at most {MAX_JOBS}.")
+        if len(jobs) > layout.MAX_JOBS or len(text) > layout.RECORD_SIZE - layout.TEXT:
+            raise ValueError(f"The scoreboard has no room for {len(jobs)} jobs; a pop has at most {layout.MAX_JOBS}.")
         self._serial = (self._serial + 1) & 0xFFFFFFFF
-        unused = 1 - self._memory[self._start + CURRENT]
-        at = self._start + RECORDS + unused * RECORD_SIZE
+        unused = 1 - self._memory[self._start + layout.CURRENT]
+        at = self._start + layout.RECORDS + unused * layout.RECORD_SIZE
         memory = self._memory
-        memory[at + STAGES : at + TEXT] = bytes(MAX_JOBS)
-        memory[at + TEXT : at + TEXT + len(text)] = text
-        head = RECORD.pack(zlib.crc32(text, self._serial), self._serial, len(jobs), len(text))
+        memory[at + layout.STAGES : at + layout.TEXT] = bytes(layout.MAX_JOBS)
+        memory[at + layout.TEXT : at + layout.TEXT + len(text)] = text
+        head = layout.RECORD.pack(zlib.crc32(text, self._serial), self._serial, len(jobs), len(text))
         memory[at : at + len(head)] = head
-        self._stages = at + STAGES
-        memory[self._start + CURRENT] = unused
+        self._stages = at + layout.STAGES
+        memory[self._start + layout.CURRENT] = unused
 
     def clear(self) -> None:
-        length = CHECKSUM.size + TOKEN.size
-        self._memory[self._start + PENDING : self._start + PENDING + length] = bytes(length)
+        length = layout.CHECKSUM.size + layout.TOKEN.size
+        self._memory[self._start + layout.PENDING : self._start + layout.PENDING + length] = bytes(length)
         self.fetched("", ())
 
     def busy(self) -> None:
-        self._memory[self._start + BUSY] = 1
+        self._memory[self._start + layout.BUSY] = 1
 
     def job_entered(self, position: int) -> None:
         memory, start = self._memory, self._start
-        memory[start + BUSY] = 1
+        memory[start + layout.BUSY] = 1
         # Invalidate the previous job's time limit and options. A valid checksum is never 0.
-        memory[start + RUNNING : start + RUNNING + CHECKSUM.size] = _NO_CHECKSUM
+        memory[start + layout.RUNNING : start + layout.RUNNING + layout.CHECKSUM.size] = _NO_CHECKSUM
         memory[self._stages + position] = JobStage.ENTERED
         self._position = position
 
     def timer_started(self, limit: float, options: str) -> None:
         text = options.encode()
-        self._options = text if len(text) <= MAX_OPTIONS_LENGTH else b""
+        self._options = text if len(text) <= layout.MAX_OPTIONS_LENGTH else b""
         self.limit_changed(limit)
 
     def body_started(self) -> None:
@@ -170,13 +141,13 @@ class ScoreboardWriter(NullWriter):
     def limit_changed(self, seconds: float) -> None:
         self._run = (self._run + 1) & 0xFF
         text = self._options
-        body = with_checksum(RUN.pack(self._run, self._position, clock.monotonic(), seconds, len(text)) + text)
-        at = self._start + RUNNING
+        body = with_checksum(layout.RUN.pack(self._run, self._position, clock.monotonic(), seconds, len(text)) + text)
+        at = self._start + layout.RUNNING
         self._memory[at : at + len(body)] = body
 
     def timer_stopped(self) -> None:
         # Write the run number, so that this cannot apply to the next run.
-        self._memory[self._start + STOPPED_TIMER] = self._run
+        self._memory[self._start + layout.STOPPED_TIMER] = self._run
 
     def job_done(self, *, skipped: bool = False) -> None:
         self._memory[self._stages + self._position] = JobStage.SKIPPED if skipped else JobStage.DONE
@@ -185,28 +156,28 @@ class ScoreboardWriter(NullWriter):
         self._memory[self._stages + position] = JobStage.SETTLED
 
     def idle(self) -> None:
-        self._memory[self._start + BUSY] = 0
+        self._memory[self._start + layout.BUSY] = 0
 
     def leases_renewed(self, sent: float) -> None:
-        self._write_timestamp(RENEWED_HERE, sent)
+        self._write_timestamp(layout.RENEWED_HERE, sent)
 
     def not_fetching(self) -> None:
-        self._write_timestamp(NOT_FETCHING, clock.monotonic())
+        self._write_timestamp(layout.NOT_FETCHING, clock.monotonic())
 
     def backends_changed(self, backends: str) -> None:
         at, body = self._backends_at, with_checksum(backends.encode()) + b"\0"
-        if at is not None and len(body) <= BACKENDS_SIZE:
+        if at is not None and len(body) <= layout.BACKENDS_SIZE:
             self._memory[at : at + len(body)] = body
 
     @property
     def supervisor_renewed_at(self) -> float:
-        at = self._start + RENEWED
-        first = RENEWAL.unpack_from(self._memory, at)
-        if first != RENEWAL.unpack_from(self._memory, at + RENEWAL.size) or first[0] != self._serial:
+        at = self._start + layout.RENEWED
+        first = layout.RENEWAL.unpack_from(self._memory, at)
+        if first != layout.RENEWAL.unpack_from(self._memory, at + layout.RENEWAL.size) or first[0] != self._serial:
             return float("-inf")
         return float(first[1])
 
     def _write_timestamp(self, offset: int, timestamp: float) -> None:
         at = self._start + offset
         # Written twice, so that the reader can detect a torn write.
-        self._memory[at : at + TIMESTAMPS.size] = TIMESTAMPS.pack(timestamp, timestamp)
+        self._memory[at : at + layout.TIMESTAMPS.size] = layout.TIMESTAMPS.pack(timestamp, timestamp)

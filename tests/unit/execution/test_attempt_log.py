@@ -24,7 +24,7 @@ from flask_jobs.execution.attempt_log import AttemptLog, EndedAttempt, read_atte
 from flask_jobs.execution.executor import Attempt
 from flask_jobs.execution.outcome import Done
 from flask_jobs.registry.options import WorkerDefaults, resolve
-from flask_jobs.scoreboard.ring import RING_SIZE, MessageRing
+from flask_jobs.scoreboard.scoreboard import RING_SIZE, MessageRing
 
 
 def settlements() -> list[Settlement]:

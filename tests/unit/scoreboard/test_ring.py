@@ -4,8 +4,7 @@ import os
 from tempfile import TemporaryFile
 
 from flask_jobs.scoreboard.layout import HEADER_SIZE, MAGIC, SECTION_SIZE
-from flask_jobs.scoreboard.ring import RING_SIZE, MessageRing
-from flask_jobs.scoreboard.scoreboard import Scoreboard
+from flask_jobs.scoreboard.scoreboard import RING_SIZE, MessageRing, Scoreboard
 
 
 def test_messages_are_read_once_and_in_order_across_wraparound() -> None:
