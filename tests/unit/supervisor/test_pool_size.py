@@ -5,7 +5,14 @@ from __future__ import annotations
 import pytest
 
 from flask_jobs.execution.attempt_log import EndedAttempt
-from flask_jobs.supervisor.scaling import Backlog, BusyThread, MeanRunTimes, desired_processes, saturating_jobs, share
+from flask_jobs.supervisor.autoscaler import (
+    Backlog,
+    BusyThread,
+    MeanRunTimes,
+    desired_processes,
+    saturating_jobs,
+    share,
+)
 from flask_jobs.worker.settings import PoolRules
 
 BY_TIME = PoolRules(1, 20, clear_in=30)
