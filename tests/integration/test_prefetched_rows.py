@@ -22,7 +22,7 @@ from flask_jobs import ModelNotFound, WithoutOverlapping
 from flask_jobs.cli.pools import build_settings, plan_pools, select_pools
 from flask_jobs.cli.target import CommandTarget
 from flask_jobs.cli.work import work
-from flask_jobs.worker import recent_writes
+from flask_jobs.worker import row_loader
 from tests.support.apps import InProcessShop, Order, Ship, note
 from tests.support.databases import POSTGRESQL
 from tests.support.prefetching import prefetching_worker
@@ -127,7 +127,7 @@ def test_a_row_that_has_waited_too_long_is_read_again(shop, worker, orders):
     worker.run_next()
     change_elsewhere(shop, 2)
 
-    with mock.patch.object(recent_writes, "MAX_AGE", 0):
+    with mock.patch.object(row_loader, "MAX_AGE", 0):
         worker.run_next()
 
     assert shop.noted == ["ship new", "ship changed"]

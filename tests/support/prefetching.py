@@ -8,7 +8,7 @@ from flask_jobs._internal.ids import new_id
 from flask_jobs.driver.envelope import Room
 from flask_jobs.execution.runner import HeldJob
 from flask_jobs.testing.run import run_attempt
-from flask_jobs.worker import recent_writes
+from flask_jobs.worker import row_loader
 from flask_jobs.worker.row_loader import RowLoader
 
 
@@ -40,5 +40,5 @@ class PrefetchingWorker:
 def prefetching_worker(app):
     """Yield a worker whose prefetched rows do not expire, however busy the machine is."""
     worker = PrefetchingWorker(app.extensions["flask_jobs"])
-    with mock.patch.object(recent_writes, "MAX_AGE", 3_600), worker.loader.writes.listening():
+    with mock.patch.object(row_loader, "MAX_AGE", 3_600), worker.loader.writes.listening():
         yield worker
