@@ -7,7 +7,6 @@ import logging
 import os
 import signal
 import threading
-from collections import deque
 from collections.abc import Callable
 from queue import SimpleQueue
 from typing import Any, Self
@@ -129,8 +128,7 @@ class CallThread:
     """
 
     def __init__(self, name: str, *, blocks_signals: bool = False) -> None:
-        self._calls: deque[Callable[[], object]] = deque()
-        self._wake: SimpleQueue[bool] = SimpleQueue()
+        self._calls: SimpleQueue[Callable[[], object] | None] = SimpleQueue()
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
         self._blocks_signals = blocks_signals
 
@@ -143,19 +141,18 @@ class CallThread:
 
     def call(self, function: Callable[[], object]) -> None:
         """Queue a call to run after the pending calls. Safe to use in a signal handler."""
-        self._calls.append(function)
-        self._wake.put(True)
+        self._calls.put(function)
 
     def stop(self, seconds: float) -> None:
         """Stop the thread after the pending calls, waiting up to `seconds` for it to exit."""
-        self._wake.put(False)
+        self._calls.put(None)
         if self._thread.is_alive():
             self._thread.join(seconds)
 
     def _run(self) -> None:
-        while self._wake.get():
+        while (function := self._calls.get()) is not None:
             try:
-                self._calls.popleft()()
+                function()
             except Exception:  # a bug in one call must not prevent the later ones
                 log.exception(logger, "Unexpected error in a background thread; continuing.")
 

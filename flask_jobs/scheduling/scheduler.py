@@ -236,8 +236,7 @@ class _Entry:
     @property
     def next_tick(self) -> float:
         """The time of the next tick, or infinity if the stored timing differs from this process's timing."""
-        is_own = self.stored is not None and self.stored.timing == str(self.timing)
-        return self.stored.next if is_own and self.stored is not None else math.inf
+        return self.stored.next if self.stored is not None and self.stored.timing == str(self.timing) else math.inf
 
     def is_idle(self, now: float) -> bool:
         """Whether the schedule has nothing to do until its next tick."""
@@ -392,8 +391,7 @@ class Scheduler:
     """
 
     def __init__(self, make: Callable[[Callable[[Push, Pushed], None]], ScheduleKeeper], events: JobEvents) -> None:
-        self._events = events
-        self._keeper = make(self._report)
+        self._keeper = make(lambda push, result: self._reports.call(partial(report_tick, events, push, result)))
         self._has_polled = threading.Event()
         self._lacks_tables = False
         # Both threads call application code, which may start subprocesses that would inherit blocked signals.
@@ -434,6 +432,3 @@ class Scheduler:
         finally:
             if not self._keeper.is_building:
                 self._has_polled.set()
-
-    def _report(self, push: Push, result: Pushed) -> None:
-        self._reports.call(partial(report_tick, self._events, push, result))
