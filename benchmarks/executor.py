@@ -27,7 +27,7 @@ from flask_jobs.scoreboard.scoreboard import RING_SIZE, MessageRing, Scoreboard
 from flask_jobs.scoreboard.writer import ScoreboardWriter
 from flask_jobs.worker.context import WorkerContext
 from flask_jobs.worker.settings import WorkerSettings
-from flask_jobs.worker.worker import build_worker
+from flask_jobs.worker.worker import Worker
 
 from .app import create_app, nothing
 from .app import jobs as queue
@@ -65,7 +65,7 @@ def memory_driver(state: AppState, jobs: int) -> float:
         context = WorkerContext(writer, attempt_log=attempt_log)
         settings = WorkerSettings(queues=(QUEUE,), stop_when_empty=True)
         executor, events = state.executor(name), state.events(name)
-        worker = build_worker(driver, executor, events=events, settings=settings, context=context)
+        worker = Worker(driver, executor, events=events, settings=settings, context=context)
         began = time.process_time()
         worker.run()
         return time.process_time() - began

@@ -111,13 +111,8 @@ class JobEvents:
 
     def dispatched(self, envelope: Envelope, *, delay: float | None = None) -> None:
         """Report a stored job. `delay` is the requested delay in seconds, if any."""
-        details = {"delay": delay}
-        if delay is None:
-            self._report(job_dispatched, logging.DEBUG, envelope, 0, details, "dispatched")
-        else:
-            self._report(
-                job_dispatched, logging.DEBUG, envelope, 0, details, "dispatched, due in %.12g s", round(delay, 2)
-            )
+        message, args = ("dispatched", ()) if delay is None else ("dispatched, due in %.12g s", (round(delay, 2),))
+        self._report(job_dispatched, logging.DEBUG, envelope, 0, {"delay": delay}, message, *args)
 
     def discarded(self, envelopes: Sequence[Envelope], *, reason: str, lacks_commit: bool = False) -> None:
         """Report jobs that were discarded before being stored. Logs a single line and sends one signal per job."""
@@ -304,13 +299,12 @@ class ConnectionEvents:
         """Report a stop signal, such as ``SIGTERM``, and the number of running jobs. Logs nothing."""
         self._report(worker_interrupted, {"queues": tuple(queues), "signal": signal, "running": running}, None)
 
-    def workers_paused(self, queues: Sequence[str], *, reason: str) -> None:
-        """Report that workers have paused. Sends a signal and logs nothing."""
-        self._report(worker_paused, {"queues": tuple(queues), "reason": reason}, None)
-
-    def workers_resumed(self, queues: Sequence[str]) -> None:
-        """Report that workers have resumed after a pause. Sends a signal and logs nothing."""
-        self._report(worker_resumed, {"queues": tuple(queues)}, None)
+    def pause_changed(self, queues: Sequence[str], *, is_paused: bool, reason: str) -> None:
+        """Report that workers have paused for this reason, or have resumed. Sends a signal and logs nothing."""
+        if is_paused:
+            self._report(worker_paused, {"queues": tuple(queues), "reason": reason}, None)
+        else:
+            self._report(worker_resumed, {"queues": tuple(queues)}, None)
 
     def stopping(self, queues: Sequence[str], *, reason: str, description: str = "") -> None:
         """Report that a worker has stopped fetching jobs. `description` replaces `reason` in the log."""

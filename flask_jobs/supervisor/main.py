@@ -25,20 +25,12 @@ from ..operations.health.checks import check_clock, check_jobs, check_pool_grace
 from ..operations.health.metrics import expected_series, metrics, pool_name
 from ..operations.notes.heartbeats import QueueHeartbeat, SupervisorHeartbeat, SupervisorReport
 from ..operations.notes.stats import Stats
+from ..worker import main as worker_main
 from ..worker import stopping
 from ..worker.context import WorkerContext
-from ..worker.main import (
-    WORKER_NAME,
-    create_scheduler,
-    create_statement_canceller,
-    create_threads,
-    maintenance_check,
-    memory_limit,
-    set_process_title,
-)
 from ..worker.outage import Outage, sleep
 from ..worker.settings import WorkerSettings, WorkSettings
-from ..worker.signals import BusyFlag, PauseSignals, SignalReporter
+from ..worker.signals import BusyFlag, SignalReporter, handle_pause_signals
 from ..worker.stopping import StopReason
 from .leader import LeaderTasks
 from .pool import Pool
@@ -134,7 +126,7 @@ def _run_supervisor(
     pools: Sequence[WorkSettings],
 ) -> int:
     """Supervise worker processes until shutdown, and return the exit code."""
-    set_process_title(f"flask jobs: supervisor of {bound.name}")
+    worker_main.set_process_title(f"flask jobs: supervisor of {bound.name}")
     recorder = _recorder(bound)
     supervisor = Supervisor(
         bound.driver,
@@ -147,7 +139,7 @@ def _run_supervisor(
         probes=probes,
         record=(lambda message: True) if recorder is None else recorder.add,
         fork_server=fork_server,
-        cancel_statements=create_statement_canceller(bound).cancel_backends,
+        cancel_statements=worker_main.create_statement_canceller(bound).cancel_backends,
     )
     leader = LeaderTasks(bound)
     probes.metrics = lambda: metrics(
@@ -163,7 +155,7 @@ def _run_supervisor(
             if isinstance(bound.driver, KeepsNotes):
                 stack.enter_context(SupervisorHeartbeat(bound.driver, report))
         with (
-            nullcontext() if settings.reload else create_scheduler(bound),  # see `worker.main.run`
+            nullcontext() if settings.reload else worker_main.create_scheduler(bound),  # see `worker.main.run`
             leader.join_election(),
             recorder or nullcontext(),
         ):
@@ -187,15 +179,16 @@ def _run_standalone_worker(bound: BoundConnection, settings: WorkSettings) -> in
     events = bound.events.of_connection
     recorder = _recorder(bound)
     attempt_log = None if recorder is None else AttemptLog(recorder.add, keep_fields=bound.settings.keep_fields)
-    memory, restart, maintenance = memory_limit(settings), _restart_request(bound), maintenance_check(bound, settings)
+    memory, restart = worker_main.memory_limit(settings), _restart_request(bound)
+    maintenance = worker_main.maintenance_check(bound, settings)
     reporter = SignalReporter(events, settings.worker.queues, running=lambda: sum(flag.is_busy for flag in flags))
     with (
         closing(reporter),
         # Broker drivers receive messages in a thread. A closed driver reconnects on its next use.
         closing(bound.driver) if bound.settings.driver in ("rabbitmq", "sqs") else nullcontext(),
-        PauseSignals(reporter.report_pause) as pauses,
+        handle_pause_signals(reporter.report_pause) as is_paused,
         _queue_heartbeat(bound, settings, lambda: restart() is None),
-        create_scheduler(bound),
+        worker_main.create_scheduler(bound),
         LeaderTasks(bound).join_election(),
         recorder or nullcontext(),
     ):
@@ -203,14 +196,14 @@ def _run_standalone_worker(bound: BoundConnection, settings: WorkSettings) -> in
             WorkerContext(
                 flag,
                 stop_reason=lambda: restart() or memory(),
-                is_paused=lambda: pauses.is_paused() or maintenance(),
+                is_paused=lambda: is_paused() or maintenance(),
                 on_stop_signal=reporter.report_stop,
                 attempt_log=attempt_log,
             )
             for flag in flags
         ]
-        with create_threads(bound, settings, contexts) as threads:
-            stop = threads.run(settings.name or WORKER_NAME)
+        with worker_main.create_threads(bound, settings, contexts) as threads:
+            stop = threads.run(settings.name or worker_main.WORKER_NAME)
     return stop.exit_code
 
 
@@ -218,12 +211,9 @@ def _queue_heartbeat(
     bound: BoundConnection, settings: WorkSettings, is_serving: Callable[[], bool]
 ) -> AbstractContextManager[object]:
     """Return a heartbeat that marks the queues as having a worker, if the driver supports it."""
-    driver = bound.driver
-    return (
-        QueueHeartbeat(driver.store, settings.worker.queues, is_serving)
-        if isinstance(driver, KeepsLocks)
-        else nullcontext()
-    )
+    if not isinstance(bound.driver, KeepsLocks):
+        return nullcontext()
+    return QueueHeartbeat(bound.driver.store, settings.worker.queues, is_serving)
 
 
 def _recorder(bound: BoundConnection) -> Recorder | None:

@@ -14,15 +14,8 @@ from .._internal import log
 from ..driver import Driver, KeepsNotes
 from ..errors import ConnectionLost, StoreRefused
 from ..operations.formatting import plain
-from ..operations.notes.control_commands import (
-    EVERY_SUPERVISOR,
-    Commands,
-    ControlCommand,
-    ReceivedCommand,
-    find_stopped_jobs,
-    follow_up_stops,
-    read_commands,
-)
+from ..operations.notes import control_commands
+from ..operations.notes.control_commands import EVERY_SUPERVISOR, Commands, ControlCommand, ReceivedCommand
 from ..operations.notes.heartbeats import supervisor_key
 from ..scoreboard.layout import TIMER_STOPPED, HeldEntry, ThreadView
 from ..worker.settings import WorkSettings
@@ -65,11 +58,11 @@ class RemoteControl:
         with suppress(ConnectionLost, StoreRefused):  # the workers hit the same error and log it
             # Measured first, so that a slow response cannot make a command from before startup look recent.
             uptime = clock.monotonic() - self._started_at
-            commands = read_commands(self._driver)
-            jobs = find_stopped_jobs(self._driver, commands)
+            commands = control_commands.read_commands(self._driver)
+            jobs = control_commands.find_stopped_jobs(self._driver, commands)
             self._last_result = replace(commands, stops={job_id: commands.stops[job_id] for job_id in jobs}), uptime
             # Do this last, because on SQLite these writes may be blocked by the job that is being stopped.
-            follow_up_stops(self._driver, jobs.values(), ended=commands.stops.keys() - jobs.keys())
+            control_commands.follow_up_stops(self._driver, jobs.values(), ended=commands.stops.keys() - jobs.keys())
             return True
         return False
 

@@ -231,23 +231,18 @@ class Rescuer:
         # The server may still execute a pop whose client is dead, so the recovery is repeated later.
         self._unanswered_pops.add(token)
 
-    def _request_missed_hook(self, job: HeldEntry) -> None:
-        if job.id not in self._requested_hooks and self._is_hook_pending(job):
-            self._request_hook_once(job.id)
-
     def _request_hook_once(self, job_id: str) -> None:
         self._requested_hooks.add(job_id)
         self._request_hook(job_id)
 
-    def _is_hook_pending(self, job: HeldEntry) -> bool:
-        """Whether this attempt failed the job permanently and `failed()` has yet to be called."""
-        if not isinstance(self._driver, StoresFailedJobs):
-            return False
+    def _request_missed_hook(self, job: HeldEntry) -> None:
+        """Request `failed()` if this attempt failed the job permanently and the hook has yet to be called."""
+        if job.id in self._requested_hooks or not isinstance(self._driver, StoresFailedJobs):
+            return
         failed_job = self._driver.find_failed(job.id)
-        if failed_job is None or failed_job.hook is not Hook.PENDING:
-            return False
         # If there was a later attempt, its worker is responsible for `failed()` and may be running it now.
-        return failed_job.counters.attempts <= job.attempt
+        if failed_job is not None and failed_job.hook is Hook.PENDING and failed_job.counters.attempts <= job.attempt:
+            self._request_hook_once(job.id)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, eq=False, repr=False)
@@ -300,13 +295,6 @@ class DeadWorker:
                 return Interrupted(f"the worker process {self.cause}")
             case _:
                 return None
-
-    def views(self) -> Sequence[ThreadView]:
-        """Return the final snapshot of each thread, so that its leases are renewed until its jobs are settled."""
-        return self.threads
-
-    def record_renewal(self, view: ThreadView, sent: float, lost: Sequence[HeldEntry]) -> None:
-        """Do nothing, because the store rejects the settlement of a job whose lease is lost."""
 
 
 def _may_miss_hook(view: ThreadView, job: HeldEntry) -> bool:

@@ -191,9 +191,8 @@ class WorkerStarter:
 
     def _handle_spawn_error(self, slot: ProcessSlot, error: Exception) -> None:
         """Log the first of consecutive spawn errors. Stop the command if no workers remain and retrying is futile."""
-        is_system_error = isinstance(
-            error, OSError | MemoryError
-        )  # out of memory, processes or files; may be temporary
+        # The system may be out of memory, processes or files only temporarily.
+        is_system_error = isinstance(error, OSError | MemoryError)
         if not self._spawn_errors:
             traceback = None if is_system_error else error
             log.write(logger, logging.WARNING, "Could not start a worker process: %s", error, error=traceback)

@@ -19,8 +19,8 @@ from ..events import JobEvents
 from ..execution.attempt_log import AttemptLog
 from ..operations.notes.control_commands import ControlCommand
 from ..operations.notes.heartbeats import SupervisorReport, WorkerDeath
-from ..scoreboard.layout import ControlFlag, ThreadView
-from ..worker.leases import LeaseHolder, ProcessLeaseRenewer
+from ..scoreboard.layout import ControlFlag
+from ..worker.leases import STOP_TIMEOUT, renewal_thread
 from ..worker.outage import sleep
 from ..worker.settings import WorkSettings
 from ..worker.signals import PAUSE_SIGNAL, REPORT_SECONDS, STOP_SIGNALS, pause_message
@@ -34,8 +34,8 @@ from .shutdown import LAST_RESCUE_SECONDS, Shutdown
 from .slots import ProcessSlot, Restart, WorkerStarter, next_restart
 from .spawn.fork_server import ForkServer
 from .system import AdoptedProcesses, OomKillCounter, SupervisorSignals, SystemdNotifier
-from .watchdog import HealthRules, KillReason, has_timed_out, reason_to_kill
-from .worker_process import ProcessExit, WorkerProcess, running_jobs
+from .watchdog import HealthRules, KillReason, has_timed_out
+from .worker_process import ProcessExit, WorkerProcess, renew_leases, running_jobs
 
 logger = logging.getLogger(__name__)
 
@@ -122,15 +122,9 @@ class Supervisor:
         self._cancel_statements = cancel_statements
         self._cancellations = CallThread("cancellations")
         self._rescuer = Rescuer(
-            driver,
-            events,
-            request_hook=self._hook_queue.add,
-            reports=self._reports,
-            attempt_log=AttemptLog(record),
+            driver, events, request_hook=self._hook_queue.add, reports=self._reports, attempt_log=AttemptLog(record)
         )
-        self._lease_renewer = (
-            ProcessLeaseRenewer(driver, self._lease_holders) if worker.renew and isinstance(driver, Renewable) else None
-        )
+        self._renewable = driver if worker.renew and isinstance(driver, Renewable) else None
         self.pools: list[Pool] = []
         self._slots: list[ProcessSlot] = []
         for position, own in enumerate(pools or [settings]):
@@ -138,7 +132,7 @@ class Supervisor:
             self._slots += self.pools[-1].slots
         self._restart: PendingRestart | None = None
         self._signals = SupervisorSignals()
-        self._systemd = SystemdNotifier.from_environment()
+        self._systemd = SystemdNotifier()
         self._shutdown = Shutdown(self._processes, self._systemd, grace=settings.grace)
         self._starter = WorkerStarter(
             self._slots,
@@ -162,11 +156,13 @@ class Supervisor:
         """Supervise workers until there is a reason to stop, and return the exit code of the command."""
         self._started_at = clock.monotonic()
         with ExitStack() as stack:
-            stack.enter_context(self._signals)
+            stack.enter_context(self._signals.handling())
             self._poller.start()
             stack.callback(self._poller.stop)
-            if self._lease_renewer is not None:
-                stack.enter_context(self._lease_renewer)
+            if self._renewable is not None:
+                renewals = renewal_thread(partial(self._renew_leases, self._renewable), lease=self._rules.retry_after)
+                renewals.start()
+                stack.callback(renewals.stop, timeout=STOP_TIMEOUT)
             self._reports.start()
             self._cancellations.start()
             self._rescuer.start()
@@ -290,8 +286,7 @@ class Supervisor:
             process.kill(KillReason.NOT_READY)
         rules = replace(self._rules, timeout=pool.settings.worker.defaults.timeout or 0.0)
         for view in process.views():
-            reason = self._reason_to_kill(process, view, rules)
-            if reason is not None:
+            if (reason := process.reason_to_kill(view, rules)) is not None:
                 process.kill(reason)
         if self._remote_control.stop_jobs(process, grace=self._rules.overtime):
             process.kill(KillReason.STOPPED_JOB)
@@ -362,18 +357,6 @@ class Supervisor:
             return f"{exited}, which the kernel does when memory runs out"
         return str(exited)
 
-    def _reason_to_kill(self, process: WorkerProcess, view: ThreadView, rules: HealthRules) -> KillReason | None:
-        job = view.current_job
-        return reason_to_kill(
-            view,
-            rules,
-            now=clock.monotonic(),
-            lease_began=process.lease_began(view),
-            unchanged_for=process.unchanged_for(view),
-            has_lost_lease=job is not None and process.has_lost_lease(job),
-            is_suspended=process.is_suspended,
-        )
-
     def _on_ready(self) -> None:
         if not self._starter.has_been_ready:
             self._systemd.notify_ready()
@@ -426,14 +409,12 @@ class Supervisor:
     def _report_pause(self, is_paused: bool, reason: str, name: str | None = None) -> None:
         pools = [pool.settings for pool in self.pools if name in (None, pool.settings.name)]
         queues = tuple(dict.fromkeys(queue for pool in pools for queue in pool.worker.queues))
-        if is_paused:
-            self._reports.call(lambda: self._connection_events.workers_paused(queues, reason=reason))
-        else:
-            self._reports.call(lambda: self._connection_events.workers_resumed(queues))
+        self._reports.call(lambda: self._connection_events.pause_changed(queues, is_paused=is_paused, reason=reason))
 
     def _is_finished(self) -> bool:
         """Whether no worker is running or due to start, and all job recovery has finished or timed out."""
-        if self._processes() or not (self._shutdown.reason is not None or self._needs_no_more_workers):
+        is_closed = any(slot.is_closed for slot in self._slots) and not any(slot.needs_worker for slot in self._slots)
+        if self._processes() or not (self._shutdown.reason is not None or is_closed):
             return False
         self._without_workers_since = min(self._without_workers_since, clock.monotonic())
         has_waited = clock.monotonic() - self._without_workers_since > RESCUE_SECONDS
@@ -441,21 +422,13 @@ class Supervisor:
         has_waited = has_waited or self._shutdown.reason is StopReason.STORE_UNAVAILABLE
         return self._shutdown.is_immediate or has_waited or not (self._hook_queue or self._rescuer.dead_workers)
 
-    @property
-    def _needs_no_more_workers(self) -> bool:
-        """Whether at least one slot is closed and no slot needs a worker."""
-        return any(slot.is_closed for slot in self._slots) and not any(slot.needs_worker for slot in self._slots)
-
     def _finish_rescue(self) -> None:
         # The supervisor has already waited for the store, unless the stop was immediate.
         must_wait = self._shutdown.is_immediate and self._shutdown.reason is not StopReason.STORE_UNAVAILABLE
         sleep(LAST_RESCUE_SECONDS if must_wait else _LAST_TRY_SECONDS, until=lambda: not self._rescuer.dead_workers)
         if self._rescuer.dead_workers:
-            log.write(
-                logger,
-                logging.ERROR,
-                "Could not settle the jobs of dead workers; they become available when their leases expire.",
-            )
+            message = "Could not settle the jobs of dead workers; they become available when their leases expire."
+            log.write(logger, logging.ERROR, message)
             self._shutdown.exit_code = self._shutdown.exit_code or 1
             self._rescuer.give_up()
         self._reports.stop(REPORT_SECONDS)
@@ -463,9 +436,10 @@ class Supervisor:
         if self._hook_queue:
             _warn("failed() was not called for %d failed job(s): no workers remained.", len(self._hook_queue))
 
-    def _lease_holders(self) -> list[LeaseHolder]:
-        """Return the workers, live or dead, whose leases must be renewed. Suspended processes are excluded."""
-        return [*(process for process in self._processes() if not process.is_suspended), *self._rescuer.dead_workers]
+    def _renew_leases(self, driver: Renewable) -> None:
+        """Renew the leases of all workers, live or dead. Suspended processes are excluded."""
+        processes = [process for process in self._processes() if not process.is_suspended]
+        renew_leases(driver, processes, [view for worker in self._rescuer.dead_workers for view in worker.threads])
 
 
 def _warn(message: str, *args: object) -> None:

@@ -8,9 +8,8 @@ import os
 import select
 import signal
 import socket
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterator
 from types import FrameType
-from typing import Any
 
 from .. import clock
 from .._internal.threads import install_handler, restore_handler
@@ -27,25 +26,20 @@ class SupervisorSignals:
         self.first_stop = 0
         """The number of the first stop signal, or 0 if none has arrived."""
         self.is_paused = False
-        self._previous: dict[int, Any] = {}
-        self._reading, self._writing = -1, -1
-        self._previous_wakeup = -1
+        self._reading = -1
 
-    def __enter__(self) -> SupervisorSignals:
-        self._reading, self._writing = os.pipe()
-        for descriptor in (self._reading, self._writing):
-            os.set_blocking(descriptor, False)
-        self._previous_wakeup = signal.set_wakeup_fd(self._writing, warn_on_full_buffer=False)
-        for number in (*handled_stop_signals(), signal.SIGUSR2, signal.SIGCONT, signal.SIGCHLD):
-            self._previous[number] = install_handler(number, self._receive)
-        return self
-
-    def __exit__(self, *exception: object) -> None:
-        for number, handler in self._previous.items():
-            restore_handler(number, handler)
-        signal.set_wakeup_fd(self._previous_wakeup)
-        os.close(self._reading)
-        os.close(self._writing)
+    @contextlib.contextmanager
+    def handling(self) -> Iterator[None]:
+        """Handle the signals during the `with` block."""
+        with contextlib.ExitStack() as stack:
+            self._reading, writing = os.pipe()
+            for descriptor in (self._reading, writing):
+                stack.callback(os.close, descriptor)
+                os.set_blocking(descriptor, False)
+            stack.callback(signal.set_wakeup_fd, signal.set_wakeup_fd(writing, warn_on_full_buffer=False))
+            for number in (*handled_stop_signals(), signal.SIGUSR2, signal.SIGCONT, signal.SIGCHLD):
+                stack.callback(restore_handler, number, install_handler(number, self._receive))
+            yield
 
     def wait(self, seconds: float) -> None:
         """Wait up to `seconds` for a signal, including the SIGCHLD of an exiting child."""
@@ -73,23 +67,17 @@ _START_EXTENSION, _EXTEND_EVERY = 60.0, 10.0
 class SystemdNotifier:
     """Reports the service's state to systemd. Does nothing unless systemd started this process.
 
-    systemd restarts the service after `watchdog` seconds without a heartbeat.
+    systemd restarts the service after `WATCHDOG_USEC` microseconds without a heartbeat.
     """
 
-    def __init__(self, address: str | None = None, *, watchdog: float | None = None) -> None:
-        self._address = address
+    def __init__(self) -> None:
+        self._address = os.environ.get("NOTIFY_SOCKET")
+        span = os.environ.get("WATCHDOG_USEC", "")
+        is_for_us = os.environ.get("WATCHDOG_PID", str(os.getpid())) == str(os.getpid())
         # Twice as often as systemd requires, as its manual advises.
-        self._heartbeat_every = None if watchdog is None else watchdog / 2
+        self._heartbeat_every = int(span) / 1_000_000 / 2 if span.isdigit() and is_for_us else None
         self._last_heartbeat = 0.0
         self._last_extension = float("-inf")
-
-    @classmethod
-    def from_environment(cls, environment: Mapping[str, str] = os.environ) -> SystemdNotifier:
-        """Return a notifier configured from systemd's environment variables."""
-        span = environment.get("WATCHDOG_USEC", "")
-        is_for_us = environment.get("WATCHDOG_PID", str(os.getpid())) == str(os.getpid())
-        watchdog = int(span) / 1_000_000 if span.isdigit() and is_for_us else None
-        return cls(environment.get("NOTIFY_SOCKET"), watchdog=watchdog)
 
     def notify_ready(self) -> None:
         """Report that the service has started."""

@@ -14,10 +14,12 @@ from dataclasses import dataclass
 
 from .. import clock
 from .._internal import log
+from ..driver import Renewable
 from ..execution.attempt_log import count_done
 from ..operations.notes.heartbeats import RunningJob, WorkerReport
 from ..scoreboard.layout import ControlFlag, HeldEntry, ProcessStatus, ThreadView
 from ..scoreboard.scoreboard import Scoreboard
+from ..worker.leases import reservation_of
 from ..worker.memory import memory_of
 from ..worker.process import VARIABLE, SupervisorHandle, stop_request
 from ..worker.stopping import StopReason
@@ -26,7 +28,7 @@ from .spawn.command import INITIAL_ENVIRONMENT, initial_directory
 from .spawn.early import start_early_worker
 from .spawn.fork_server import FORK_SERVER_VARIABLE, ForkedProcess, ForkServer
 from .system import SYSTEMD_VARIABLES
-from .watchdog import KillReason
+from .watchdog import HealthRules, KillReason, reason_to_kill
 
 logger = logging.getLogger(__name__)
 
@@ -43,6 +45,7 @@ class WorkerProcess:
 
     def __init__(self, slot: int, process: StartedProcess, scoreboard: Scoreboard, pipe: int) -> None:
         self.slot = slot
+        self.pid = process.pid
         self.scoreboard = scoreboard
         self.started_at = clock.monotonic()
         self.kill_reason: KillReason | None = None
@@ -89,11 +92,6 @@ class WorkerProcess:
             os.close(memory)
             os.close(reading)
         return cls(slot, process, scoreboard, writing)
-
-    @property
-    def pid(self) -> int:
-        """The process id."""
-        return self._process.pid
 
     @property
     def has_been_ready(self) -> bool:
@@ -249,15 +247,19 @@ class WorkerProcess:
         self._renewals[view.number] = view.serial, sent
         self.scoreboard.record_renewal(view, sent)
 
-    def lease_began(self, view: ThreadView) -> float:
-        """Return when the current leases of this thread began, on the monotonic clock."""
-        serial, sent = self._renewals.get(view.number, (0, 0.0))
-        # The worker renews its leases itself while this process is suspended.
-        return max(view.fetched_at, view.renewed_at, sent if serial == view.serial else 0.0)
-
-    def has_lost_lease(self, job: HeldEntry) -> bool:
-        """Whether the store has reported that this worker no longer holds the job."""
-        return (job.id, job.receipt) in self._lost_leases
+    def reason_to_kill(self, view: ThreadView, rules: HealthRules) -> KillReason | None:
+        """Return why this thread's state requires killing the process, or None if the thread is healthy."""
+        job, (serial, sent) = view.current_job, self._renewals.get(view.number, (0, 0.0))
+        return reason_to_kill(
+            view,
+            rules,
+            now=clock.monotonic(),
+            # The worker renews its leases itself while the supervisor is suspended.
+            lease_began=max(view.fetched_at, view.renewed_at, sent if serial == view.serial else 0.0),
+            unchanged_for=self.unchanged_for(view),
+            has_lost_lease=job is not None and (job.id, job.receipt) in self._lost_leases,
+            is_suspended=self.is_suspended,
+        )
 
     def unchanged_for(self, view: ThreadView) -> float:
         """Return the seconds since this thread's scoreboard entry last changed."""
@@ -304,6 +306,19 @@ def _start_command(command: Sequence[str], handle: SupervisorHandle, fork_server
 def _running_job(job: HeldEntry, view: ThreadView, now: float) -> RunningJob:
     began, limit = (now, 0.0) if view.running is None else (view.running.began, max(view.running.limit, 0.0))
     return RunningJob(job.id, job.name, job.queue, job.attempt, now - began, limit)
+
+
+def renew_leases(driver: Renewable, processes: Iterable[WorkerProcess], dead: Iterable[ThreadView]) -> None:
+    """Renew the leases of the unsettled jobs of these processes, and of the threads of `dead` workers."""
+    live = [(process, view) for process in processes for view in process.views()]
+    reservations = [reservation_of(job) for view in (*(view for _, view in live), *dead) for job in view.unsettled]
+    if not reservations:
+        return
+    sent = clock.monotonic()
+    lost = {(reservation.envelope.id, reservation.receipt) for reservation in driver.renew(reservations)}
+    # A dead worker needs no record, because the store rejects the settlement of a job whose lease is lost.
+    for process, view in live:
+        process.record_renewal(view, sent, [job for job in view.unsettled if (job.id, job.receipt) in lost])
 
 
 def running_jobs(processes: Iterable[WorkerProcess]) -> list[HeldEntry]:

@@ -12,15 +12,8 @@ from .. import clock
 from ..control import JobInterrupted, JobTimeout
 from ..execution.timeouts import JobTimer
 from ..scoreboard.writer import NullWriter
+from . import subprocesses
 from .query_cancellation import HeldConnections, StatementCanceller
-from .subprocesses import (
-    Process,
-    find_children_of_thread,
-    find_pids_on_stack,
-    find_process_trees,
-    is_child_of_this_thread,
-    kill_processes,
-)
 
 # Seconds after which an interrupted thread that has not advanced counts as blocked in native code.
 _BLOCKED_AFTER = 0.25
@@ -38,7 +31,7 @@ class AbortingTimer:
         self._connections = HeldConnections(scoreboard.backends_changed)
         self._thread = self._native_id = 0
         self._began = 0.0
-        self._subprocesses: list[Process] = []
+        self._subprocesses: list[subprocesses.Process] = []
         timer.on_interrupt = self._on_interrupt
 
     def __call__(self, limit: float, body: Callable[[], None], *, grace: float = 0) -> None:
@@ -47,7 +40,7 @@ class AbortingTimer:
         try:
             self._timer(limit, body, grace=grace)
         except (JobTimeout, JobInterrupted):
-            self._collect_subprocesses(is_child_of_this_thread)
+            self._collect_subprocesses(subprocesses.is_child_of_this_thread)
             self._abort()
             raise
 
@@ -59,7 +52,8 @@ class AbortingTimer:
     def _on_interrupt(self) -> None:
         # Collect them now: on an error `subprocess.run` kills only its direct child, orphaning the rest of the tree.
         self._subprocesses = []
-        pids = {*find_children_of_thread(self._native_id), *find_pids_on_stack(self._position()[0])}
+        pids = set(subprocesses.find_children_of_thread(self._native_id))
+        pids.update(subprocesses.find_pids_on_stack(self._position()[0]))
         self._collect_subprocesses(pids.__contains__)
         if threading.get_ident() != self._thread:
             check = threading.Timer(_BLOCKED_AFTER, self._abort_if_blocked, [self._position()])
@@ -76,11 +70,11 @@ class AbortingTimer:
         return frame, 0 if frame is None else frame.f_lasti
 
     def _collect_subprocesses(self, belongs_to_job: Callable[[int], bool]) -> None:
-        for pid, tree in find_process_trees(os.getpid(), since=self._began).items():
+        for pid, tree in subprocesses.find_process_trees(os.getpid(), since=self._began).items():
             if belongs_to_job(pid):
                 self._subprocesses += tree
 
     def _abort(self) -> None:
         # Cancel statements first, because the job may send new ones once its subprocess has exited.
         self._statements.cancel_held(self._connections)
-        kill_processes(self._subprocesses)
+        subprocesses.kill_processes(self._subprocesses)

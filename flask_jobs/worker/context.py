@@ -71,8 +71,8 @@ class WorkerContext:
         self,
         scoreboard: NullWriter | None = None,
         *,
-        stop_reason: Callable[[], StopReason | None] | None = None,
-        is_paused: Callable[[], bool] | None = None,
+        stop_reason: Callable[[], StopReason | None] = lambda: None,
+        is_paused: Callable[[], bool] = lambda: False,
         on_stop_signal: Callable[[int], None] = lambda number: None,
         attempt_log: AttemptLog | None = None,
     ) -> None:
@@ -86,11 +86,11 @@ class WorkerContext:
 
     def is_paused(self) -> bool:
         """Whether the worker must not fetch jobs for now."""
-        return self._is_paused is not None and self._is_paused()
+        return self._is_paused()
 
     def stop_reason(self) -> StopReason | None:
         """Return why the worker must stop after its current job, or None if it may continue."""
-        return None if self._stop_reason is None else self._stop_reason()
+        return self._stop_reason()
 
     def signal_reason(self) -> StopReason:
         """Return the reason to report when a signal stops the worker."""

@@ -18,7 +18,7 @@ import heapq
 import math
 import threading
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from queue import SimpleQueue
 
@@ -212,10 +212,8 @@ class _CpuUsage:
     def is_saturated(self) -> bool:
         if (elapsed := clock.monotonic() - self._measured_at) >= 0.1:
             before, self._cpu_seconds = self._cpu_seconds, time.process_time()
-            self._measured_at, self._is_saturated = (
-                self._measured_at + elapsed,
-                self._cpu_seconds - before > elapsed / 2,
-            )
+            self._measured_at += elapsed
+            self._is_saturated = self._cpu_seconds - before > elapsed / 2
         return self._is_saturated
 
 
@@ -269,21 +267,13 @@ _ALONE = Room(limit=1)
 
 
 class RunTimes:
-    """The mean run time of each job name, and the resulting prefetch limit. Thread-safe.
+    """The mean run time of each job name, and the resulting prefetch limit. Thread-safe."""
 
-    `max_jobs` is how many jobs one pop may reserve.
-    """
-
-    def __init__(self, max_jobs: int = MAX_PREFETCH) -> None:
-        self._max_jobs = max_jobs
+    def __init__(self) -> None:
         self._lock = threading.Lock()
         self._all: dict[str, float] = {}
+        # The means of the jobs that are short enough to be prefetched together.
         self._short: dict[str, float] = {}
-
-    @property
-    def short(self) -> Mapping[str, float]:
-        """The mean run times, in seconds, of jobs that are short enough to be prefetched together."""
-        return self._short
 
     def record(self, run_times: Sequence[tuple[str, float]]) -> None:
         """Record the names and run times, in seconds, of finished jobs."""
@@ -310,7 +300,7 @@ class RunTimes:
         with self._lock:
             means = dict(self._short) if workers == 1 else {name: self.expected(name) for name in self._all}
         box = _ALONE.box * workers - _SLACK
-        limit, fastest = min(self._max_jobs, max_jobs), min(means.values(), default=math.inf)
+        limit, fastest = min(MAX_PREFETCH, max_jobs), min(means.values(), default=math.inf)
         if limit * fastest > box:
             limit = math.ceil(_ALONE.box / fastest) * workers
         return Room(limit, box, means) if limit > 1 else _ALONE

@@ -8,16 +8,16 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Protocol
 
 from .. import clock
 from .._internal import log
-from .._internal.threads import PeriodicThread, RunsPeriodically
+from .._internal.threads import PeriodicThread
 from ..driver import Driver, Renewable
 from ..driver.envelope import Counters, Envelope, Reservation
 from ..events import log_fields
 from ..execution.runner import HeldJob
-from ..scoreboard.layout import HeldEntry, ThreadView
+from ..scoreboard.layout import HeldEntry
+from ..scoreboard.writer import NullWriter
 
 logger = logging.getLogger(__name__)
 
@@ -32,27 +32,19 @@ class LeaseRenewer:
 
     A job that has lost its lease is logged once and not renewed again.
 
-    Under a supervisor (`is_supervised`) this class renews a lease only if the supervisor's renewal is overdue, or after
-    `take_over_leases`. `supervisor_renewed_at` returns the monotonic time of the supervisor's last renewal.
-    `on_renewed` is called with the time of each renewal by this class, once the store has confirmed it.
+    Under a supervisor this class renews a lease only if the supervisor's renewal is overdue, or after
+    `take_over_leases`. Both sides record their confirmed renewals on the `scoreboard`.
     """
 
     def __init__(
-        self,
-        driver: Driver,
-        *,
-        is_enabled: bool,
-        retry_after: float,
-        is_supervised: bool = False,
-        supervisor_renewed_at: Callable[[], float] = lambda: float("-inf"),
-        on_renewed: Callable[[float], None] = lambda sent: None,
+        self, driver: Driver, *, is_enabled: bool, retry_after: float, scoreboard: NullWriter | None = None
     ) -> None:
         self._driver = driver if is_enabled and isinstance(driver, Renewable) else None
-        self._is_supervised = is_supervised
-        self._on_renewed = on_renewed
+        self._scoreboard = NullWriter() if scoreboard is None else scoreboard
+        self._is_supervised = self._scoreboard.is_supervised
         self._retry_after = driver.retry_after if isinstance(driver, Renewable) else retry_after
         self._held: list[HeldJob] = []
-        self._renewed_until = lambda: supervisor_renewed_at() + self._retry_after
+        self._renewed_until = lambda: self._scoreboard.supervisor_renewed_at + self._retry_after
         self._thread: PeriodicThread | None = None
 
     def __enter__(self) -> LeaseRenewer:
@@ -62,19 +54,19 @@ class LeaseRenewer:
 
     def __exit__(self, *exception: object) -> None:
         if self._thread is not None:
-            self._thread.stop(timeout=_STOP_TIMEOUT)
+            self._thread.stop(timeout=STOP_TIMEOUT)
 
     def take_over_leases(self) -> None:
         """Renew all leases from now on, because the supervisor has exited."""
         self._is_supervised = False
         if self._driver is not None and self._thread is not None:
-            self._thread.stop(timeout=_STOP_TIMEOUT)
+            self._thread.stop(timeout=STOP_TIMEOUT)
             self._start(self._driver, at_once=True)
 
     def _start(self, driver: Renewable, *, at_once: bool = False) -> None:
         # A supervised worker checks twice as often as the supervisor renews, to notice an overdue renewal in time.
         lease = self._retry_after / 2 if self._is_supervised else self._retry_after
-        thread = _renewal_thread(partial(self._renew, driver), lease=lease, at_once=at_once)
+        thread = renewal_thread(partial(self._renew, driver), lease=lease, at_once=at_once)
         thread.start()
         self._thread = thread  # assigned last, because another thread may stop it at any time
 
@@ -97,7 +89,7 @@ class LeaseRenewer:
             return
         lost = driver.renew([held_job.reservation for held_job in held])
         if not lost:
-            self._on_renewed(sent)
+            self._scoreboard.leases_renewed(sent)
         self._record_renewal(held, {reservation.receipt for reservation in lost}, sent + self._retry_after)
 
     def _must_renew(self, held_job: HeldJob) -> bool:
@@ -115,14 +107,8 @@ class LeaseRenewer:
 def _log_lost(reservation: Reservation) -> None:
     # Log at INFO level, because the rejected settlement will already cause a warning.
     envelope = reservation.envelope
-    log.write(
-        logger,
-        logging.INFO,
-        "[job:%s] %s lost its lease while running; its settlement will be refused.",
-        envelope.id,
-        envelope.name,
-        fields=log_fields(reservation),
-    )
+    message = "[job:%s] %s lost its lease while running; its settlement will be refused."
+    log.write(logger, logging.INFO, message, envelope.id, envelope.name, fields=log_fields(reservation))
 
 
 # Renewals per lease, so that a single failed renewal does no harm.
@@ -131,11 +117,11 @@ _RENEWALS = 3
 # After a failed renewal, the normal interval is divided by this.
 _RETRY_DIVISOR = 10
 
-# How long to wait for an in-flight renewal at shutdown, in seconds. The store may never respond.
-_STOP_TIMEOUT = 5.0
+STOP_TIMEOUT = 5.0
+"""How long to wait for an in-flight renewal at shutdown, in seconds. The store may never respond."""
 
 
-def _renewal_thread(renew: Callable[[], None], *, lease: float, at_once: bool = False) -> PeriodicThread:
+def renewal_thread(renew: Callable[[], None], *, lease: float, at_once: bool = False) -> PeriodicThread:
     """Return a thread that calls `renew` three times per lease period, and retries sooner after an error."""
     every = lease / _RENEWALS
     return PeriodicThread(
@@ -146,43 +132,6 @@ def _renewal_thread(renew: Callable[[], None], *, lease: float, at_once: bool = 
         pause_after_error=every / _RETRY_DIVISOR,
         at_once=at_once,
     )
-
-
-class LeaseHolder(Protocol):
-    """A worker process that holds jobs. A dead process remains a holder until its jobs are settled."""
-
-    def views(self) -> Sequence[ThreadView]:
-        """Return a snapshot of each thread's jobs."""
-
-    def record_renewal(self, view: ThreadView, sent: float, lost: Sequence[HeldEntry]) -> None:
-        """Record that the store has renewed this thread's leases, except for the `lost` ones.
-
-        `sent` is the monotonic time when the renewal was sent.
-        """
-
-
-class ProcessLeaseRenewer(RunsPeriodically):
-    """Renews the leases of worker processes' unsettled jobs from a background thread.
-
-    `holders` is called before each renewal to list the processes. It omits any whose leases should expire.
-    """
-
-    _stop_timeout = _STOP_TIMEOUT
-
-    def __init__(self, driver: Renewable, holders: Callable[[], Sequence[LeaseHolder]]) -> None:
-        self._driver = driver
-        self._holders = holders
-        self._thread = _renewal_thread(self._renew, lease=driver.retry_after)
-
-    def _renew(self) -> None:
-        held = [(holder, view, view.unsettled) for holder in self._holders() for view in holder.views()]
-        reservations = [reservation_of(job) for _, _, jobs in held for job in jobs]
-        if not reservations:
-            return
-        sent = clock.monotonic()
-        lost = {(reservation.envelope.id, reservation.receipt) for reservation in self._driver.renew(reservations)}
-        for holder, view, jobs in held:
-            holder.record_renewal(view, sent, [job for job in jobs if (job.id, job.receipt) in lost])
 
 
 def reservation_of(job: HeldEntry) -> Reservation:

@@ -22,10 +22,10 @@ from .memory import over_fair_share, over_memory_limit
 from .process import SupervisedProcess, SupervisorHandle
 from .query_cancellation import StatementCanceller
 from .settings import WorkSettings
-from .signals import PauseSignals
+from .signals import handle_pause_signals
 from .stopping import StopReason, code_changed
 from .threads import WorkerThreads
-from .worker import build_worker
+from .worker import Worker
 
 logger = logging.getLogger(__name__)
 
@@ -37,6 +37,7 @@ _CHECK_MAINTENANCE_EVERY = 1.0
 
 _MAINTENANCE_BEGINS = "The app is in maintenance mode (JOBS_MAINTENANCE): workers fetch no jobs until it ends."
 _MAINTENANCE_ENDS = "Maintenance has ended: workers are resuming."
+_MAINTENANCE_FAILED = "The JOBS_MAINTENANCE function failed; workers fetch no jobs until it succeeds."
 
 
 def run(bound: BoundConnection, settings: WorkSettings, handle: SupervisorHandle) -> int:
@@ -55,7 +56,7 @@ def run(bound: BoundConnection, settings: WorkSettings, handle: SupervisorHandle
     fetcher = Fetcher(bound.driver, worker.queues, worker.shares)
     # The supervisor never reloads its code, so with --reload the workers fire the schedules.
     scheduler = create_scheduler(bound) if settings.reload else contextlib.nullcontext()
-    with PauseSignals(), create_threads(bound, settings, contexts, fetcher) as threads, scheduler:
+    with handle_pause_signals(), create_threads(bound, settings, contexts, fetcher) as threads, scheduler:
         stop = process.run(threads, settings.name or WORKER_NAME)
     process.end()
     return stop.exit_code
@@ -107,7 +108,7 @@ def create_threads(
             fetcher.on_popped = rows.expect
             stack.enter_context(rows.writes.listening())
     make = partial(
-        build_worker,
+        Worker,
         bound.driver,
         executor,
         events=events,
@@ -150,19 +151,11 @@ def maintenance_check(bound: BoundConnection, settings: WorkSettings) -> Callabl
             is_on, has_succeeded = bool(is_in_maintenance()), True
         except Exception as error:  # application code; running no jobs is safer than running one during maintenance
             if has_succeeded:  # logged once, not every second
-                log.write(
-                    logger,
-                    logging.ERROR,
-                    "The JOBS_MAINTENANCE function failed; workers fetch no jobs until it succeeds.",
-                    error=error,
-                )
+                log.write(logger, logging.ERROR, _MAINTENANCE_FAILED, error=error)
             is_on, has_succeeded = True, False
         if is_on is not was_on:
             log.write(logger, logging.INFO, _MAINTENANCE_BEGINS if is_on else _MAINTENANCE_ENDS)
-            if is_on:
-                events.workers_paused(queues, reason="maintenance")
-            else:
-                events.workers_resumed(queues)
+            events.pause_changed(queues, is_paused=is_on, reason="maintenance")
         was_on = is_on
         return is_on
 

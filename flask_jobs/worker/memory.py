@@ -51,9 +51,7 @@ def over_fair_share(processes: int) -> Callable[[], StopReason | None]:
 
 def memory_used() -> int:
     """Return this process's resident memory in bytes, or its peak usage if the current value is unavailable."""
-    if (resident := memory_of("self")) is not None:
-        return resident
-    return read_peak_memory() or 0
+    return memory_of("self") or read_peak_memory() or 0
 
 
 def memory_of(pid: int | str) -> int | None:

@@ -152,8 +152,7 @@ class BufferWatchdog:
 
     def end(self) -> None:
         """Stop the thread."""
-        with self.lock:
-            self._due = math.inf
+        self.cancel()
         self._is_stopped = True
         self._wake.set()
         if self._thread is not None:

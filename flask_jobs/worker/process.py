@@ -11,6 +11,7 @@ import threading
 from collections import deque
 from collections.abc import Callable, MutableMapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 
 from .._internal import log
 from .._internal.threads import start_with_signals_blocked
@@ -105,16 +106,12 @@ class SupervisorPipe:
     def __init__(self, descriptor: int) -> None:
         self.hook_requests: deque[str] = deque()
         self.stop_requests: dict[str, str] = {}
+        self.is_closed = False
+        """Whether the supervisor has exited."""
         self.on_stop_request: Callable[[], None] = lambda: None
         self._descriptor = descriptor
         self._buffer = b""
-        self._is_closed = False
         self._read_available()
-
-    @property
-    def is_closed(self) -> bool:
-        """Whether the supervisor has exited."""
-        return self._is_closed
 
     def watch(self, when_closed: Callable[[], None]) -> None:
         """Keep reading in a background thread, which calls `when_closed` when the supervisor exits."""
@@ -122,7 +119,7 @@ class SupervisorPipe:
         def read() -> None:
             while self._read():
                 pass
-            self._is_closed = True
+            self.is_closed = True
             when_closed()
 
         start_with_signals_blocked(threading.Thread(target=read, name="supervisor-pipe", daemon=True))
@@ -163,9 +160,9 @@ class SupervisedContext(WorkerContext):
         pipe: SupervisorPipe,
         number: int,
         *,
-        stop_reason: Callable[[], StopReason | None] | None = None,
-        is_paused: Callable[[], bool] | None = None,
-        attempt_log: AttemptLog | None = None,
+        stop_reason: Callable[[], StopReason | None],
+        is_paused: Callable[[], bool],
+        attempt_log: AttemptLog | None,
     ) -> None:
         super().__init__(board.writer(number), stop_reason=stop_reason, is_paused=is_paused, attempt_log=attempt_log)
         self._board = board
@@ -216,28 +213,15 @@ class SupervisedProcess:
         self._grace = grace
 
     def contexts(
-        self,
-        *,
-        stop_reason: Callable[[], StopReason | None],
-        is_paused: Callable[[], bool],
-        keep_fields: bool = False,
+        self, *, stop_reason: Callable[[], StopReason | None], is_paused: Callable[[], bool], keep_fields: bool
     ) -> Sequence[WorkerContext]:
         """Return one context per thread. If `keep_fields` is set, finished jobs' payloads are sent to the
         supervisor.
         """
         ring = self._scoreboard.messages
         attempt_log = None if ring is None else AttemptLog(ring.write, keep_fields=keep_fields)
-        return [
-            SupervisedContext(
-                self._scoreboard,
-                self._pipe,
-                number,
-                stop_reason=stop_reason,
-                is_paused=is_paused,
-                attempt_log=attempt_log,
-            )
-            for number in range(self._threads)
-        ]
+        create = partial(SupervisedContext, stop_reason=stop_reason, is_paused=is_paused, attempt_log=attempt_log)
+        return [create(self._scoreboard, self._pipe, number) for number in range(self._threads)]
 
     def run(self, workers: WorkerThreads, name: str) -> StopReason:
         """Run the workers, and record on the scoreboard when they are ready and why they stopped."""
@@ -258,7 +242,7 @@ class SupervisedProcess:
         """Renew the running jobs' leases for the grace period, then interrupt any remaining jobs and exit."""
         log.write(logger, logging.WARNING, "The supervisor has exited; this worker will stop after its current job.")
         for worker in workers.workers:
-            worker.take_over_leases()
+            worker.leases.take_over_leases()
         sleep(self._grace)
         self._scoreboard.set_flag(ControlFlag.STOP_NOW)
         os.kill(os.getpid(), signal.SIGTERM)

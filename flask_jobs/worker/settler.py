@@ -46,7 +46,7 @@ class Settler:
         self._attempt_log = attempt_log
         self._finished: list[FinishedJob] = []
         self._left_to_supervisor: list[FinishedJob] = []
-        # Settled by the buffer's watchdog while a job was running, and not reported yet.
+        # Settled and not reported yet. The buffer's watchdog adds to this while a job is running.
         self._unreported: list[tuple[Sequence[AttemptAndSettlement], Settled]] = []
         self.was_cut_short = False
         self.report_seconds = 0.0
@@ -95,23 +95,14 @@ class Settler:
     def settle_during_job(self) -> None:
         """Settle finished jobs from another thread while a job runs. The worker's own thread reports them later."""
         if self._finished:
-            settled = self._driver.settle(self.settlements)
-            self._record_settled(self._finished)
-            ended = _ended_attempts(self._finished)
-            self._log_attempts(ended, settled)
-            self._unreported.append((ended, settled))
-            self._finished = []
+            self._record_settled(self._driver.settle(self.settlements))
 
     def mark_settled(self, settled: Settled, *, is_recorded: bool = False) -> None:
         """Report the outcomes that the store has confirmed. Set `is_recorded` if the scoreboard already shows them."""
-        finished, self._finished = self._finished, []
-        if finished and not is_recorded:
-            self._record_settled(finished)
-        ended = _ended_attempts(finished)
-        self._log_attempts(ended, settled)
+        if self._finished:
+            self._record_settled(settled, is_recorded=is_recorded)
         # Report only after settling: a signal receiver that exits the process must not change the outcome.
         self._report_unreported()
-        self._report(ended, settled)
 
     def give_up_expired(self) -> None:
         """Abandon jobs whose leases have expired, or all jobs if the worker must exit immediately."""
@@ -130,13 +121,16 @@ class Settler:
             self._reporter.report_lost(finished.attempt, finished.settlement, reason, known=False)
         self._finished = kept
 
-    def _record_settled(self, jobs: Sequence[FinishedJob]) -> None:
-        for finished in jobs:
-            self._scoreboard.job_settled(finished.held_job.position)
-
-    def _log_attempts(self, ended: Sequence[AttemptAndSettlement], settled: Settled) -> None:
-        if self._attempt_log is not None and ended:
+    def _record_settled(self, settled: Settled, *, is_recorded: bool = False) -> None:
+        """Record the confirmed settlements for the supervisor, and queue their outcomes for reporting."""
+        jobs, self._finished = self._finished, []
+        if not is_recorded:
+            for finished in jobs:
+                self._scoreboard.job_settled(finished.held_job.position)
+        ended = [(finished.attempt, finished.settlement) for finished in jobs]
+        if self._attempt_log is not None:
             self._attempt_log.add(ended, settled)
+        self._unreported.append((ended, settled))
 
     def _report_unreported(self) -> None:
         while self._unreported:
@@ -144,8 +138,6 @@ class Settler:
 
     def _report(self, ended: Sequence[AttemptAndSettlement], settled: Settled) -> None:
         """Call `failed()`, send signals and log the outcome for these jobs."""
-        if not ended:
-            return
         began = clock.monotonic()
         self._scoreboard.busy()
         try:
@@ -161,7 +153,3 @@ class Settler:
             self._outage.record_failure(error)
         else:
             log.exception(logger, "Settling failed; trying again.")
-
-
-def _ended_attempts(jobs: Sequence[FinishedJob]) -> Sequence[AttemptAndSettlement]:
-    return [(finished.attempt, finished.settlement) for finished in jobs]

@@ -5,7 +5,8 @@ from __future__ import annotations
 import logging
 import signal
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from types import FrameType
 from typing import Any
@@ -80,36 +81,25 @@ class StopSignals:
             self._stop_now()
 
 
-class PauseSignals:
-    """Pauses the worker on SIGUSR2 until SIGCONT. The signal handler calls `on_change` on each change.
+@contextmanager
+def handle_pause_signals(on_change: Callable[[bool], None] = lambda is_paused: None) -> Iterator[Callable[[], bool]]:
+    """Yield a function that returns True from SIGUSR2 until SIGCONT. The handler calls `on_change` on each change.
 
-    A supervisor handles these signals itself. In a supervised worker, this class only prevents them from killing the
-    process.
+    A supervisor handles these signals itself. In a supervised worker, this only prevents them from killing the process.
     """
+    is_paused = False
 
-    def __init__(self, on_change: Callable[[bool], None] = lambda is_paused: None) -> None:
-        self._on_change = on_change
-        self._is_paused = False
-        self._previous: dict[int, Any] = {}
+    def receive(number: int, frame: FrameType | None) -> None:
+        nonlocal is_paused
+        before, is_paused = is_paused, number == signal.SIGUSR2
+        if is_paused is not before:
+            on_change(is_paused)
 
-    def __enter__(self) -> PauseSignals:
+    with ExitStack() as handlers:
         if threading.current_thread() is threading.main_thread():
             for number in find_signals("SIGUSR2", "SIGCONT"):
-                self._previous[number] = install_handler(number, self._receive)
-        return self
-
-    def __exit__(self, *exception: object) -> None:
-        for number, handler in self._previous.items():
-            restore_handler(number, handler)
-
-    def is_paused(self) -> bool:
-        """Whether the worker must not fetch jobs."""
-        return self._is_paused
-
-    def _receive(self, number: int, frame: FrameType | None) -> None:
-        before, self._is_paused = self._is_paused, number == signal.SIGUSR2
-        if self._is_paused is not before:
-            self._on_change(self._is_paused)
+                handlers.callback(restore_handler, number, install_handler(number, receive))
+        yield lambda: is_paused
 
 
 def stop_message(jobs: int, *, grace: float | None = None, why: str = "", again: bool = True) -> str:
@@ -183,7 +173,4 @@ class SignalReporter:
 
     def _report_pause(self, is_paused: bool) -> None:
         log.write(logger, logging.INFO, pause_message(is_paused))
-        if is_paused:
-            self._events.workers_paused(self._queues, reason=PAUSE_SIGNAL)
-        else:
-            self._events.workers_resumed(self._queues)
+        self._events.pause_changed(self._queues, is_paused=is_paused, reason=PAUSE_SIGNAL)

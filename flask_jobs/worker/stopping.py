@@ -9,7 +9,6 @@ import sys
 import sysconfig
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from dataclasses import dataclass
 from enum import Enum
 from pathlib import Path
 
@@ -79,43 +78,40 @@ _DESCRIPTIONS = {
 }
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class WorkerState:
-    """The inputs that decide whether a worker stops.
+def reason_to_stop(
+    settings: WorkerSettings,
+    *,
+    signal: StopReason | None = None,
+    request: StopReason | None = None,
+    jobs: int = 0,
+    age: float = 0.0,
+    outage: float = 0.0,
+    needs_new_process: bool = False,
+    has_fetched: bool = False,
+    is_idle: bool = False,
+) -> StopReason | None:
+    """Return why the worker must stop after its current job, or None if it may continue.
 
     `signal` is the reason to report after a stop signal. `request` is a stop reason from the process or supervisor.
     `jobs` counts the jobs that the process has run. `age` and `outage` are the seconds since the worker started and
     since the store became unavailable. `needs_new_process` means that a job timed out or was stopped by an operator.
     """
-
-    signal: StopReason | None = None
-    request: StopReason | None = None
-    jobs: int = 0
-    age: float = 0.0
-    outage: float = 0.0
-    needs_new_process: bool = False
-    has_fetched: bool = False
-    is_idle: bool = False
-
-
-def reason_to_stop(state: WorkerState, settings: WorkerSettings) -> StopReason | None:
-    """Return why the worker must stop after its current job, or None if it may continue."""
     # A process that exceeds its memory limit from the start would otherwise never run a job.
-    is_too_early = state.request is StopReason.MEMORY and not state.jobs
-    is_finished = settings.once and state.has_fetched
+    is_too_early = request is StopReason.MEMORY and not jobs
+    is_finished = settings.once and has_fetched
     reasons = (
-        (StopReason.MAX_JOBS, _is_reached(settings.max_jobs, state.jobs)),
-        (StopReason.MAX_TIME, _is_reached(settings.max_time, state.age)),
-        (StopReason.RECYCLED, _is_reached(settings.recycle_after, state.jobs)),
-        (StopReason.TIMED_OUT, state.needs_new_process),
-        (state.request, not is_too_early),
-        (StopReason.STORE_UNAVAILABLE, _is_reached(settings.give_up_after, state.outage)),
+        (StopReason.MAX_JOBS, _is_reached(settings.max_jobs, jobs)),
+        (StopReason.MAX_TIME, _is_reached(settings.max_time, age)),
+        (StopReason.RECYCLED, _is_reached(settings.recycle_after, jobs)),
+        (StopReason.TIMED_OUT, needs_new_process),
+        (request, not is_too_early),
+        (StopReason.STORE_UNAVAILABLE, _is_reached(settings.give_up_after, outage)),
         (StopReason.ONCE, is_finished),
-        (StopReason.EMPTY, settings.stop_when_empty and state.is_idle),
+        (StopReason.EMPTY, settings.stop_when_empty and is_idle),
     )
     found = (reason for reason, applies in reasons if applies and reason is not None)
     # With --once, do not ask for a replacement process, because it would fetch a second time.
-    return state.signal or next((reason for reason in found if not (is_finished and reason.needs_new_process)), None)
+    return signal or next((reason for reason in found if not (is_finished and reason.needs_new_process)), None)
 
 
 def _is_reached(limit: float | None, value: float) -> bool:

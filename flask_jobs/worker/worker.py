@@ -1,6 +1,6 @@
 """The worker loop: fetch jobs, run them one at a time, and settle them.
 
-`Worker._run_once` is one iteration of the loop. `build_worker` assembles a worker from its components.
+`Worker._run_once` is one iteration of the loop.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from .query_cancellation import StatementCanceller
 from .settings import WorkerSettings
 from .settler import Settler
 from .signals import StopSignals
-from .stopping import StopReason, WorkerState, reason_to_stop
+from .stopping import StopReason, reason_to_stop
 
 logger = logging.getLogger(__name__)
 
@@ -51,45 +51,75 @@ class Worker:
     - The lease renewer keeps the reservations alive from a background thread.
 
     In the main thread the worker handles SIGTERM, SIGINT, SIGQUIT and SIGHUP. An unavailable store does not stop the
-    worker, unless `give_up_after` is set.
+    worker, unless `give_up_after` is set. The workers of a process share `budget`, and may share `fetcher`.
     """
 
     def __init__(
         self,
-        runner: JobRunner,
-        fetcher: Fetcher,
-        buffer: PrefetchBuffer,
-        settler: Settler,
-        leases: LeaseRenewer,
+        driver: Driver,
+        executor: Executor,
         *,
-        hooks: FailedHooks,
-        outage: Outage,
-        timer: JobTimer,
         events: JobEvents,
-        context: WorkerContext,
-        budget: JobBudget,
         settings: WorkerSettings,
-        max_prefetch: int,
-        on_start: Callable[[], None],
+        context: WorkerContext | None = None,
+        budget: JobBudget | None = None,
+        timer: JobTimer | None = None,
+        fetcher: Fetcher | None = None,
+        statements: StatementCanceller | None = None,
+        jitter: Callable[[], float] = random.random,
     ) -> None:
         self.is_stopping = False
-        self._runner = runner
-        self._fetcher = fetcher
-        self._buffer = buffer
-        self._settler = settler
-        self._leases = leases
-        self._hooks = hooks
-        self._outage = outage
-        self._timer = timer
         self._events = events
         self._connection_events = events.of_connection
-        self._context = context
-        self._budget = budget
-        self._scoreboard = context.scoreboard
         self._settings = settings
-        self._max_prefetch = max_prefetch
-        self._on_start = on_start
-        self._signals = StopSignals(self._on_stop_signal, timer.interrupt, context.must_interrupt)
+        self._context = context = WorkerContext() if context is None else context
+        self._budget = JobBudget.of(settings) if budget is None else budget
+        self._timer = SignalTimer() if timer is None else timer
+        self._timer.stopped_by = self._stopped_by
+        self._scoreboard = scoreboard = context.scoreboard
+        self._outage = Outage()
+        self._signals = StopSignals(self._on_stop_signal, self._timer.interrupt, context.must_interrupt)
+        self.leases = LeaseRenewer(
+            driver, is_enabled=settings.renew, retry_after=settings.retry_after, scoreboard=scoreboard
+        )
+        self._aborting_timer = AbortingTimer(self._timer, statements or StatementCanceller(), scoreboard)
+        job_timer = with_fork_exit(self._aborting_timer)
+        self._runner = JobRunner(
+            driver,
+            executor,
+            jitter=jitter,
+            defaults=settings.defaults,
+            timer=job_timer,
+            is_stopping=lambda: self.is_stopping,
+            scoreboard=scoreboard,
+            announced_stops=context.stop_requests,
+        )
+        self._hooks = FailedHooks(
+            driver,
+            executor,
+            timer=job_timer,
+            defaults=settings.defaults,
+            scoreboard=scoreboard,
+            requests=context.hook_requests,
+            on_call=context.hook_called,
+        )
+        reporter = OutcomeReporter(events, self._hooks.call)
+        self._settler = Settler(
+            driver,
+            scoreboard,
+            reporter,
+            self._outage,
+            is_interrupted=lambda: self._timer.is_interrupted,
+            attempt_log=context.attempt_log,
+        )
+        self._buffer = PrefetchBuffer(driver, scoreboard, self._settler, self._budget)
+        # Only a supervisor can tell which of several prefetched jobs a dead worker had finished.
+        can_prefetch = scoreboard.is_supervised and not settings.once
+        self._max_prefetch = min(MAX_PREFETCH, settings.prefetch or MAX_PREFETCH) if can_prefetch else 1
+        if fetcher is None or self._max_prefetch == 1:
+            # A worker that fetches one job at a time must not share fetches with other threads.
+            fetcher = Fetcher(driver, settings.queues, settings.shares)
+        self._fetcher = fetcher
         self._request: StopReason | None = None
         self._started_at = 0.0
         # The name and duration of each job since the last fetch.
@@ -100,7 +130,6 @@ class Worker:
         self._has_interrupted = False
         self._needs_new_process = False
         self._running_receipt: str | None = None
-        timer.stopped_by = self._stopped_by
 
     def stop(self) -> None:
         """Stop after the current job. Safe to call from any thread and any signal handler."""
@@ -115,15 +144,11 @@ class Worker:
         self.is_stopping = True
         self._timer.interrupt()
 
-    def take_over_leases(self) -> None:
-        """Renew the leases of this worker's jobs from now on, because the supervisor has exited."""
-        self._leases.take_over_leases()
-
     def run(self) -> StopReason:
         """Fetch and run jobs until there is a reason to stop, and return the reason. Call this only once."""
         self._started_at = clock.monotonic()
-        self._on_start()
-        with self._timer, self._leases, self._signals, shared_event_loop():
+        self._aborting_timer.watch_this_thread()
+        with self._timer, self.leases, self._signals, shared_event_loop():
             self._connection_events.started(self._settings.queues)
             try:
                 while (reason := self._reason_to_stop()) is None:
@@ -209,7 +234,7 @@ class Worker:
         reservations = result.popped.reservations
         try:
             self._scoreboard.fetched(token, reservations)
-            return self._leases.hold(reservations, sent=sent)
+            return self.leases.hold(reservations, sent=sent)
         except Exception:  # after any error, requeue the jobs instead of waiting for their leases to expire
             self._buffer.return_later(token, keep=result.other_ids)
             raise
@@ -290,7 +315,8 @@ class Worker:
 
     def _reason_to_stop(self) -> StopReason | None:
         context = self._context
-        state = WorkerState(
+        return reason_to_stop(
+            self._settings,
             signal=context.signal_reason() if self.is_stopping else None,
             request=self._request or context.stop_reason(),
             jobs=self._budget.jobs,
@@ -300,7 +326,6 @@ class Worker:
             has_fetched=self._has_fetched,
             is_idle=self._is_idle,
         )
-        return reason_to_stop(state, self._settings)
 
     @property
     def _has_given_up(self) -> bool:
@@ -330,84 +355,3 @@ class Worker:
 def _was_aborted(outcome: Outcome) -> bool:
     """Whether the attempt was interrupted at its time limit or by an operator."""
     return isinstance(outcome, TimedOut) or (isinstance(outcome, Unretryable) and isinstance(outcome.error, JobStopped))
-
-
-def build_worker(
-    driver: Driver,
-    executor: Executor,
-    *,
-    events: JobEvents,
-    settings: WorkerSettings,
-    context: WorkerContext | None = None,
-    budget: JobBudget | None = None,
-    timer: JobTimer | None = None,
-    fetcher: Fetcher | None = None,
-    statements: StatementCanceller | None = None,
-    jitter: Callable[[], float] = random.random,
-) -> Worker:
-    """Create a worker with all its parts. The workers of a process share `budget`, and may share `fetcher`."""
-    context = WorkerContext() if context is None else context
-    budget = JobBudget.of(settings) if budget is None else budget
-    timer = SignalTimer() if timer is None else timer
-    scoreboard, defaults, outage = context.scoreboard, settings.defaults, Outage()
-    leases = LeaseRenewer(
-        driver,
-        is_enabled=settings.renew,
-        retry_after=settings.retry_after,
-        is_supervised=scoreboard.is_supervised,
-        supervisor_renewed_at=lambda: scoreboard.supervisor_renewed_at,
-        on_renewed=scoreboard.leases_renewed,
-    )
-    aborting_timer = AbortingTimer(timer, statements or StatementCanceller(), scoreboard)
-    job_timer = with_fork_exit(aborting_timer)
-    runner = JobRunner(
-        driver,
-        executor,
-        jitter=jitter,
-        defaults=defaults,
-        timer=job_timer,
-        is_stopping=lambda: worker.is_stopping,  # called only while the worker runs, when `worker` below is set
-        scoreboard=scoreboard,
-        announced_stops=context.stop_requests,
-    )
-    hooks = FailedHooks(
-        driver,
-        executor,
-        timer=job_timer,
-        defaults=defaults,
-        scoreboard=scoreboard,
-        requests=context.hook_requests,
-        on_call=context.hook_called,
-    )
-    reporter = OutcomeReporter(events, hooks.call)
-    settler = Settler(
-        driver,
-        scoreboard,
-        reporter,
-        outage,
-        is_interrupted=lambda: timer.is_interrupted,
-        attempt_log=context.attempt_log,
-    )
-    # Only a supervisor can tell which of several prefetched jobs a dead worker had finished.
-    can_prefetch = scoreboard.is_supervised and not settings.once
-    max_prefetch = min(MAX_PREFETCH, settings.prefetch or MAX_PREFETCH) if can_prefetch else 1
-    if fetcher is None or max_prefetch == 1:
-        # A worker that fetches one job at a time must not share fetches with other threads.
-        fetcher = Fetcher(driver, settings.queues, settings.shares)
-    worker = Worker(
-        runner,
-        fetcher,
-        PrefetchBuffer(driver, scoreboard, settler, budget),
-        settler,
-        leases,
-        hooks=hooks,
-        outage=outage,
-        timer=timer,
-        events=events,
-        context=context,
-        budget=budget,
-        settings=settings,
-        max_prefetch=max_prefetch,
-        on_start=aborting_timer.watch_this_thread,
-    )
-    return worker

@@ -24,7 +24,7 @@ from flask_jobs.registry.options import WorkerDefaults
 from flask_jobs.worker.context import WorkerContext
 from flask_jobs.worker.settings import WorkerSettings
 from flask_jobs.worker.stopping import StopReason
-from flask_jobs.worker.worker import Worker, build_worker
+from flask_jobs.worker.worker import Worker
 
 KINDS = ("flask_sqlalchemy", "flask_sqlalchemy_lite", "scoped_session")
 
@@ -254,7 +254,7 @@ def worker(
         sleep=sleep,
         **options,
     )
-    return build_worker(
+    return Worker(
         state.connections.driver(name),
         state.executor(name),
         events=state.events(name),

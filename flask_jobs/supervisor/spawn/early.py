@@ -14,7 +14,7 @@ from contextlib import suppress
 
 from ...worker.process import SupervisorHandle
 from .fork_safety import detach_from_parent, flush_streams, list_descriptors
-from .fork_server import ForkedProcess, receive_request
+from .fork_server import ForkedProcess, receive_handle
 
 # The pid of the child that is waiting to start, if there is one, and the connection to it.
 _waiting: list[tuple[int, socket.socket]] = []
@@ -71,9 +71,6 @@ def _wait_for_handle(connection: socket.socket, served: socket.socket) -> Superv
         for descriptor in filter(os.get_inheritable, list_descriptors()):
             os.close(descriptor)  # inherited from the supervisor's parent, such as a lock file
         detach_from_parent()
-        request, descriptors = receive_request(served)
-        if not request:
-            os._exit(0)
-        return SupervisorHandle.parse(request.decode()).with_descriptors(descriptors)
+        return receive_handle(served)
     except BaseException:  # the child must never continue as a second supervisor
         os._exit(1)

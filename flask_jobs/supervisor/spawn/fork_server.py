@@ -6,7 +6,6 @@ worker. The server exits with the supervisor.
 
 from __future__ import annotations
 
-import contextlib
 import ctypes
 import errno
 import gc
@@ -147,9 +146,7 @@ def _serve(connection: socket.socket) -> SupervisorHandle:
         reopen_files()
         connection.send(str(os.getpid()).encode())
         while True:
-            request, descriptors = receive_request(connection)
-            if not request:
-                os._exit(0)
+            handle = receive_handle(connection)
             try:
                 pid = _fork()
             except OSError as error:  # out of memory or processes; may be temporary
@@ -157,23 +154,23 @@ def _serve(connection: socket.socket) -> SupervisorHandle:
             if pid == 0:
                 reopen_files()
                 break
-            for descriptor in descriptors:
-                os.close(descriptor)
+            handle.close()
             connection.send(str(pid).encode())
     except BaseException:  # never return into the parent's code
         traceback.print_exc()
         os._exit(1)
     signal.pthread_sigmask(signal.SIG_SETMASK, before)
     renew_random_state()
-    return SupervisorHandle.parse(request.decode()).with_descriptors(descriptors)
+    return handle
 
 
-def receive_request(connection: socket.socket) -> tuple[bytes, list[int]]:
-    """Receive a serialized `SupervisorHandle` and its file descriptors. Both are empty if the peer disconnected."""
+def receive_handle(connection: socket.socket) -> SupervisorHandle:
+    """Receive a `SupervisorHandle` with its file descriptors. Exit this process if the peer has disconnected."""
     with suppress(ConnectionError):
         request, descriptors, _, _ = socket.recv_fds(connection, _LONGEST, _FILES, socket.MSG_CMSG_CLOEXEC)
-        return request, descriptors
-    return b"", []
+        if request:
+            return SupervisorHandle.parse(request.decode()).with_descriptors(descriptors)
+    os._exit(0)
 
 
 def _fork() -> int:
@@ -193,7 +190,7 @@ def _fork() -> int:
             os.waitpid(parent, 0)
     finally:
         for descriptor in (reading, writing):
-            with contextlib.suppress(OSError):
+            with suppress(OSError):
                 os.close(descriptor)
     pid = int(answer or -errno.EAGAIN)
     if pid < 0:

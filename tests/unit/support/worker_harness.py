@@ -20,7 +20,7 @@ from flask_jobs.worker.context import JobBudget, WorkerContext
 from flask_jobs.worker.fetcher import Fetcher
 from flask_jobs.worker.settings import WorkerSettings
 from flask_jobs.worker.stopping import StopReason
-from flask_jobs.worker.worker import Worker, build_worker
+from flask_jobs.worker.worker import Worker
 
 from .app import App, job
 from .values import NOW
@@ -123,7 +123,7 @@ class WorkerHarness:
     ) -> Worker:
         """Create a worker that by default stops when no job is due."""
         settings = {"queues": ("default",), "stop_when_empty": True, **settings}
-        return build_worker(
+        return Worker(
             self.store,
             self.app.executor,
             events=self.app.events,

@@ -10,7 +10,7 @@ from flask_jobs.driver.envelope import After, Counters
 from flask_jobs.driver.stored import Sizes
 from flask_jobs.job import Job
 from flask_jobs.worker.settings import WorkerSettings
-from flask_jobs.worker.stopping import StopReason, WorkerState, reason_to_stop
+from flask_jobs.worker.stopping import StopReason, reason_to_stop
 from flask_jobs.worker.worker import Worker
 from tests.support.processes import wait_until
 from tests.unit.support.worker_harness import WorkerHarness, start_in_thread
@@ -19,9 +19,7 @@ SETTINGS = WorkerSettings(("default",))
 
 
 def test_worker_without_limits_keeps_running() -> None:
-    assert (
-        reason_to_stop(WorkerState(jobs=1_000, age=1e9, outage=1e9, is_idle=True, has_fetched=True), SETTINGS) is None
-    )
+    assert reason_to_stop(SETTINGS, jobs=1_000, age=1e9, outage=1e9, is_idle=True, has_fetched=True) is None
 
 
 @pytest.mark.parametrize(
@@ -42,19 +40,23 @@ def test_a_worker_stops_when_a_limit_is_reached(
 ) -> None:
     settings = WorkerSettings(("default",), **limit)  # type: ignore[arg-type]
 
-    assert reason_to_stop(WorkerState(**before), settings) is None  # type: ignore[arg-type]
-    assert reason_to_stop(WorkerState(**reached), settings) is reason  # type: ignore[arg-type]
+    assert reason_to_stop(settings, **before) is None  # type: ignore[arg-type]
+    assert reason_to_stop(settings, **reached) is reason  # type: ignore[arg-type]
 
 
 def test_worker_over_the_memory_limit_runs_one_job_before_it_is_replaced() -> None:
-    assert reason_to_stop(WorkerState(request=StopReason.MEMORY), SETTINGS) is None
-    assert reason_to_stop(WorkerState(request=StopReason.MEMORY, jobs=1), SETTINGS) is StopReason.MEMORY
+    assert reason_to_stop(SETTINGS, request=StopReason.MEMORY) is None
+    assert reason_to_stop(SETTINGS, request=StopReason.MEMORY, jobs=1) is StopReason.MEMORY
 
 
 def test_signal_takes_precedence_over_other_stop_reasons() -> None:
-    state = WorkerState(signal=StopReason.SIGNAL, request=StopReason.MEMORY, jobs=9, needs_new_process=True)
+    settings = WorkerSettings(("default",), max_jobs=1)
 
-    assert reason_to_stop(state, WorkerSettings(("default",), max_jobs=1)) is StopReason.SIGNAL
+    reason = reason_to_stop(
+        settings, signal=StopReason.SIGNAL, request=StopReason.MEMORY, jobs=9, needs_new_process=True
+    )
+
+    assert reason is StopReason.SIGNAL
 
 
 def test_once_mode_runs_a_single_job(harness: WorkerHarness) -> None:
