@@ -6,77 +6,142 @@ import pytest
 
 from ... import clock
 from ...driver import Clearable, Inspectable, KeepsLocks, Renewable, StoresFailedJobs
-from ...driver.envelope import Ack, After
-from ...driver.locks import Held, InspectableStore, Store, Taken, Turn, stored_key
+from ...driver.envelope import NOW, Ack, After
+from ...driver.locks import Held, Holder, InspectableStore, Store, Taken, stored_key
+from ...errors import InvalidArgument
 from ...worker import stopping
-from .arranging import existing, skip_unless
-from .limits import LimitContract
-from .locks import LockContract
-from .support import (
-    KINDS,
-    OWNER,
-    THREADS,
-    Advance,
-    Contract,
-    StoreFixtures,
-    book,
-    fail,
-    holder,
-    id_list,
-    in_parallel,
-    next_job_holder,
-    pop_one,
-    push,
-    release,
-    settle,
-)
+from .arranging import each_kind, existing, skip_unless
+from .limits import CountContract, LimitContract, book_turn
+from .support import OWNER, Advance, Contract, StoreFixtures, book, holder, in_parallel, pop, pop_one, push, settle
 
 
-class CountContract(StoreFixtures):
-    """Counters lose no increments, and expire after their TTL."""
+class LockContract(StoreFixtures):
+    """A lock has at most one holder per slot, and a holder whose lock has expired cannot release it."""
 
-    def test_a_counter_increments_until_it_expires_and_then_restarts_at_zero(
+    def test_acquiring_a_held_lock_reports_the_job_that_holds_it(self, store: Store, other: Store) -> None:
+        first, second = holder(), holder()
+
+        results = [one.acquire("k", who, seconds=self.hold) for one, who in ((store, first), (other, second))]
+
+        assert results[0] == Held()
+        assert isinstance(results[1], Taken)
+        assert results[1].job_id == first.job_id
+        assert abs(results[1].until - clock.now() - self.hold) < self.hold / 2
+
+    def test_the_holder_can_acquire_its_lock_again(self, store: Store, other: Store) -> None:
+        first = holder()
+
+        results = [one.acquire("k", first, seconds=self.hold) for one in (store, other)]
+
+        assert results == [Held(), Held()]
+
+    @pytest.mark.parametrize("same_job", [False, True], ids=["another job", "another delivery"])
+    def test_a_lock_is_released_only_by_its_holder(self, store: Store, other: Store, same_job: bool) -> None:
+        first = holder()
+        second = Holder(first.job_id, "another receipt") if same_job else holder()
+        store.acquire("k", first, seconds=self.hold)
+
+        assert not other.release("k", second)
+        assert isinstance(other.acquire("k", second, seconds=self.hold), Taken)
+        assert store.release("k", first)
+        assert other.acquire("k", second, seconds=self.hold) == Held()
+
+    def test_a_stale_holder_cannot_release_a_lock_after_expiry(
         self, store: Store, other: Store, advance: Advance
     ) -> None:
-        first, second = (one.tally("errors", seconds=self.hold) for one in (store, other))
-        unchanged = other.tally("errors", 0, seconds=self.hold)
+        late, successor = holder(), holder()
+        store.acquire("k", late, seconds=self.hold)
         advance(self.hold + 0.01)
-        expired = store.tally("errors", 0, seconds=self.hold)
-        restarted = other.tally("errors", 2, seconds=self.hold)
 
-        assert [first.count, second.count, unchanged.count, expired.count, restarted.count] == [1, 2, 2, 0, 2]
-        assert first.ends == second.ends == unchanged.ends
-        assert restarted.ends > first.ends
-        assert 0 < unchanged.left <= second.left <= first.left <= self.hold
+        taken_over = other.acquire("k", successor, seconds=self.hold)
+        released = store.release("k", late)
 
-    def test_a_counter_can_be_cleared(self, store: Store, other: Store) -> None:
-        store.tally("errors", 5, seconds=self.hold)
+        assert taken_over == Held()
+        assert not released
+        assert not store.extend("k", late, seconds=self.hold)
+        assert isinstance(store.acquire("k", late, seconds=self.hold), Taken)
 
-        assert other.clear("errors")
-        assert not other.clear("errors")
-        assert store.tally("errors", 0, seconds=self.hold).count == 0
+    def test_extending_a_lock_postpones_its_expiry(self, store: Store, other: Store, advance: Advance) -> None:
+        first = holder()
+        store.acquire("k", first, seconds=self.hold)
+        advance(0.6 * self.hold)
 
-    def test_several_counters_are_read_in_one_call(self, store: Store, other: Store, advance: Advance) -> None:
-        store.tally("over", seconds=self.hold)
+        extended = store.extend("k", first, seconds=self.hold)
+        advance(0.6 * self.hold)
+
+        assert extended
+        assert isinstance(other.acquire("k", holder(), seconds=self.hold), Taken)
+
+    def test_an_expired_lock_cannot_be_extended(self, store: Store, other: Store, advance: Advance) -> None:
+        late = holder()
+        store.acquire("k", late, seconds=self.hold)
         advance(self.hold + 0.01)
-        store.tally("a long key " * 20, 3, seconds=self.hold)
 
-        assert other.counts(["over", "a long key " * 20, "unknown"]) == {"over": 0, "a long key " * 20: 3, "unknown": 0}
-        assert other.counts([]) == {}
+        assert not store.extend("k", late, seconds=self.hold)
+        assert other.acquire("k", holder(), seconds=self.hold) == Held()
 
-    def test_a_counter_can_be_decremented(self, store: Store, other: Store) -> None:
-        store.tally("workers", 5, seconds=self.hold)
+    def test_a_lock_with_n_slots_admits_n_holders(self, store: Store, other: Store) -> None:
+        holders = [holder() for _ in range(4)]
 
-        assert other.tally("workers", -3, seconds=self.hold).count == 2
-        assert store.tally("workers", 0, seconds=self.hold).count == 2
+        results = [other.acquire("k", one, places=3, seconds=self.hold) for one in holders]
+        store.release("k", holders[1])
 
-    def test_concurrent_increments_are_not_lost(self, store: Store, other: Store) -> None:
-        def add(one: Store) -> list[int]:
-            return [one.tally("errors", seconds=60).count for _ in range(10)]
+        assert results[:3] == [Held()] * 3
+        assert isinstance(results[3], Taken)
+        assert results[3].job_id == holders[0].job_id
+        assert other.acquire("k", holders[3], places=3, seconds=self.hold) == Held()
+        assert isinstance(other.acquire("k", holder(), places=3, seconds=self.hold), Taken)
 
-        counts = [count for some in in_parallel(store, other, add) for count in some]
+    @pytest.mark.parametrize(
+        ("key", "similar"),
+        [
+            ("invoice", "Invoice"),
+            ("invoice", "invoice "),
+            ("ä", "a"),
+            ("Straße", "Strasse"),
+            ("漢字", "漢"),
+            ("x" * 300 + "1", "x" * 300 + "2"),
+            ("a\x00", "a"),
+            ("a%", "a_"),
+        ],
+    )
+    def test_lock_keys_are_compared_exactly(self, store: Store, other: Store, key: str, similar: str) -> None:
+        store.acquire(key, holder(), seconds=self.hold)
 
-        assert sorted(counts) == list(range(1, THREADS * 10 + 1))
+        assert isinstance(other.acquire(key, holder(), seconds=self.hold), Taken)
+        assert other.acquire(similar, holder(), seconds=self.hold) == Held()
+
+    def test_an_empty_lock_key_is_rejected(self, store: Store) -> None:
+        with pytest.raises(InvalidArgument, match="must be a non-empty string"):
+            store.acquire("", holder(), seconds=self.hold)
+
+    @pytest.mark.parametrize("places", [1, 3])
+    def test_each_slot_has_one_holder_when_a_lock_is_acquired_concurrently(
+        self, store: Store, other: Store, places: int
+    ) -> None:
+        def acquire_all(one: Store) -> list[Held | Taken]:
+            return [one.acquire(key, holder(), places=places, seconds=60) for key in "abcdef"]
+
+        results = in_parallel(store, other, acquire_all)
+
+        assert [of_key.count(Held()) for of_key in zip(*results, strict=True)] == [places] * 6
+
+    def test_a_contended_lock_never_has_two_holders(self, store: Store, other: Store) -> None:
+        inside: list[int] = []
+
+        def acquire_and_release(one: Store) -> int:
+            entered = 0
+            for _ in range(10):
+                mine = holder()
+                if one.acquire("k", mine, seconds=60) == Held():
+                    inside.append(1)
+                    assert len(inside) == 1
+                    inside.pop()
+                    entered += one.release("k", mine)
+            return entered
+
+        assert sum(in_parallel(store, other, acquire_and_release)) > 0
+        assert store.acquire("k", holder(), seconds=self.hold) == Held()
 
 
 class RestartContract(StoreFixtures):
@@ -113,6 +178,12 @@ class StoreContract(LockContract, LimitContract, CountContract, RestartContract)
     """The tests that every store must pass."""
 
 
+def next_job_holder(driver: KeepsLocks, *, token: str | None = None) -> Holder:
+    """Pop the next job, and return its reservation as a lock holder."""
+    (reservation,) = pop(driver, token=token).reservations
+    return Holder(reservation.envelope.id, reservation.receipt, reservation)
+
+
 class KeepsLocksContract(StoreContract, Contract):
     """Tests of a driver's store. Locks end with their holder's lease, and removed or failed jobs free rate limit
     slots.
@@ -127,10 +198,6 @@ class KeepsLocksContract(StoreContract, Contract):
     @pytest.fixture
     def other(self, second: KeepsLocks) -> Store:
         return second.store
-
-    @pytest.fixture
-    def advance(self) -> Advance:
-        raise NotImplementedError(f"{type(self).__name__} must override the fixture `advance`.")
 
     def test_a_lock_expires_with_the_lease_of_its_holder(
         self, driver: KeepsLocks, second: KeepsLocks, advance: Advance
@@ -163,13 +230,13 @@ class KeepsLocksContract(StoreContract, Contract):
         assert isinstance(second.store.acquire("k", holder(), seconds=60), Taken)
         assert driver.store.extend("k", first, seconds=0)
 
-    @pytest.mark.parametrize("ending", KINDS)
-    def test_settling_a_job_releases_its_lock(self, driver: KeepsLocks, second: KeepsLocks, ending: str) -> None:
+    @each_kind
+    def test_settling_a_job_releases_its_lock(self, driver: KeepsLocks, second: KeepsLocks, kind: str) -> None:
         push(driver)
         first = next_job_holder(driver)
         driver.store.acquire("k", first, seconds=0)
 
-        driver.settle([settle(ending, existing(first.delivery), due=After(60.0))])
+        driver.settle([settle(kind, existing(first.delivery), due=After(60.0))])
 
         assert second.store.acquire("k", holder(), seconds=60) == Held()
 
@@ -200,7 +267,7 @@ class KeepsLocksContract(StoreContract, Contract):
     ) -> None:
         limit = self.exhausted_limit(driver.store, advance)
         (job_id,) = push(driver)
-        first = book(driver.store, limit, owner=job_id)
+        first = book_turn(driver.store, limit, owner=job_id)
 
         match ending:
             case "cancel":
@@ -212,26 +279,20 @@ class KeepsLocksContract(StoreContract, Contract):
             case "fail":
                 skip_unless(driver, StoresFailedJobs)
                 reservation = pop_one(driver)
-                assert id_list([reservation]) == [job_id]
-                driver.settle([fail(reservation)])
+                assert reservation.envelope.id == job_id
+                driver.settle([settle("fail", reservation, due=NOW)])
 
-        next_one = book(second.store, limit)
-        assert isinstance(first, Turn)
-        assert isinstance(next_one, Turn)
-        assert next_one.at == first.at
+        assert book_turn(second.store, limit).at == first.at
         assert not driver.store.give_back(job_id)
 
     def test_a_released_job_keeps_its_rate_limit_slot(self, driver: KeepsLocks, advance: Advance) -> None:
         limit = self.exhausted_limit(driver.store, advance)
         (job_id,) = push(driver)
-        first = book(driver.store, limit, owner=job_id)
+        first = book_turn(driver.store, limit, owner=job_id)
 
-        driver.settle([release(pop_one(driver), After(60.0))])
+        driver.settle([settle("release", pop_one(driver), due=After(60.0))])
 
-        assert isinstance(first, Turn)
-        again = book(driver.store, limit, owner=job_id)
-        assert isinstance(again, Turn)
-        assert again.at == first.at
+        assert book_turn(driver.store, limit, owner=job_id).at == first.at
 
 
 class InspectableStoreContract(StoreFixtures):
@@ -281,9 +342,9 @@ class InspectableStoreContract(StoreFixtures):
         book(store, limit)
         assert other.turns() == []
 
-        waiting = [book(store, limit, owner=owner) for owner in (OWNER, None)]
+        book_turn(store, limit, owner=OWNER)
+        book_turn(store, limit)
 
-        assert all(isinstance(turn, Turn) for turn in waiting)
         turns = other.turns()
         assert [turn.key for turn in turns] == [stored_key(limit.key)] * 2
         assert turns[0].job_id == OWNER
