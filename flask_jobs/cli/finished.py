@@ -76,7 +76,7 @@ def show_record(target: CommandTarget, job_id: str, *, as_json: bool) -> None:
 
 
 def _row(job: EndedJob, now: float) -> tuple[str, ...]:
-    return job.id, job.name, job.queue, relative(job.ended_at, now), short(job.seconds), job.host
+    return job.id, job.name, job.queue, relative(job.ended_at, now), short(job.run_seconds), job.host
 
 
 def _facts(job: EndedJob, now: float) -> Iterator[tuple[str, object]]:
@@ -89,5 +89,5 @@ def _facts(job: EndedJob, now: float) -> Iterator[tuple[str, object]]:
     yield "ended_at", iso(job.ended_at)
     if job.waited is not None:
         yield "waited", short(job.waited)
-    yield "ran", short(job.seconds)
+    yield "ran", short(job.run_seconds)
     yield "host", job.host

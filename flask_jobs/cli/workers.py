@@ -82,7 +82,7 @@ def _runs(report: SupervisorReport, worker: WorkerReport) -> str:
     jobs = [f"{job.name} {job.id} for {duration(job.seconds + report.seconds_ago)}" for job in worker.jobs]
     if worker.is_stopping:
         jobs.append("shutting down")
-    return "; ".join(jobs) or ("paused" if is_paused else "-")
+    return "; ".join(jobs) or ("paused" if is_paused else "maintenance mode" if worker.is_in_maintenance else "-")
 
 
 @workers.command()

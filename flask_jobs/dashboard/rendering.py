@@ -88,7 +88,9 @@ def next_step(finding: Finding) -> tuple[str, str] | None:
             return "View failure", f"{link('failures')}#{subject}"
         case "failing-attempts":
             return "View retries", link("retries", q=subject and f"name:{subject}")
-        case "long-job" | "stopped-partition" if subject:
+        case "stalled-jobs":
+            return "View retries", link("retries", q=subject and f"queue:{subject}")
+        case "long-job" | "stopped-partition" | "stalled-partition" if subject:
             return "View job", link("job", job_id=subject)
         case "silent-host" | "dying-workers" | "old-code":
             return "View workers", link("workers")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import asdict
+from functools import partial
 from itertools import groupby
 from typing import Any
 
@@ -15,11 +16,10 @@ from ..driver import Inspectable, KeepsNotes, Pausable, StoresFailedJobs, valida
 from ..driver.stored import State, StoredJob
 from ..operations import documents
 from ..operations.findings import worst_first
-from ..operations.health.attempts import check_attempts
 from ..operations.health.checks import check_server
 from ..operations.health.metrics import metrics_of_all_hosts
 from ..operations.health.partitions import check_queue_partitions
-from ..operations.health.status import STATUS_NOTES, read_status
+from ..operations.health.status import STATUS_NOTES, check_progress, read_status
 from ..operations.jobs.browsing import listed_jobs
 from ..operations.jobs.selection import Selection
 from ..operations.locks import read_lines, read_locks, read_turns
@@ -29,7 +29,7 @@ from ..operations.notes.heartbeats import SupervisorReport, read_heartbeats
 from ..operations.notes.kinds import DEPLOYS, NoteStore, store_time
 from ..operations.notes.queue_sizes import last_counted, read_rates
 from ..operations.notes.stats import HOUR, read_stats, sum_stats
-from ..operations.queues import QueueStatus, active_queues, check_queues, read_queue, read_queues
+from ..operations.queues import QueueStatus, active_queues, read_queue, read_queues
 from ..operations.schedules import read_outcomes, read_schedules
 from .charts import Hour
 from .responses import DashboardRequest
@@ -119,10 +119,10 @@ def queue(current: DashboardRequest, queue: str) -> Response:
         for job in worker.jobs
         if job.queue == name and not supervisor.is_silent
     ]
-    rates = read_rates(driver, now=upto, supervisors=supervisors)
+    rates = read_rates(driver, now=upto, supervisors=supervisors, backlogs={name: (status.size.ready, status.waiting)})
+    check = partial(check_progress, supervisors=supervisors, minutes=minutes, notes=NoteStore(driver), rates=rates)
     findings = [
-        *check_queues([status], late_after=current.state.config.queue_is_late_after, rates=rates),
-        *check_attempts(driver, [status], minutes, now=upto),
+        *check(current.bound, [status], now=upto),
         *check_queue_partitions(driver, status, now=upto),
     ]
     return current.show(

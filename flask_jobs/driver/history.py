@@ -12,6 +12,7 @@ from itertools import takewhile
 from .._internal.log import application_frames, needs_traceback
 from .._internal.redaction import redact, redact_error
 from .envelope import Entry, ErrorRecord, Event, Reservation
+from .holds import held_entries
 from .stored import FailedJob, StoredJob
 
 ENTRIES = 20
@@ -44,9 +45,12 @@ _RUN_TIME = re.compile(r"\x1fafter ([0-9]+[.][0-9]{3}) s\Z")
 def extended(history: Sequence[Entry], *entries: Entry) -> tuple[Entry, ...]:
     """Return the history with these entries appended, trimmed to the latest `ENTRIES`.
 
-    Only the latest failure keeps its traceback.
+    Only the latest failure keeps its traceback. The entry in which a job began to be held back is never dropped.
     """
-    kept = [*history, *entries][-ENTRIES:]
+    kept = [*history, *entries]
+    if len(kept) > ENTRIES:
+        held = held_entries(kept)
+        kept = [held[0], *kept[1 - ENTRIES :]] if len(held) > ENTRIES else kept[-ENTRIES:]
     latest = max((index for index, entry in enumerate(kept) if entry.event in _FAILURES), default=0)
     kept[:latest] = [replace(entry, traceback="") if entry.traceback else entry for entry in kept[:latest]]
     return tuple(kept)
@@ -105,6 +109,11 @@ def summary(error: BaseException) -> str:
 def latest_failure(history: Sequence[Entry]) -> str | None:
     """Return the reason for the most recent failed attempt, or None if the job has reached a wait since."""
     return next((entry.reason for entry in reversed(since_wait(history)) if entry.event in _FAILURES), None)
+
+
+def failing_since(history: Sequence[Entry]) -> float | None:
+    """Return the time of the first of the job's latest consecutive failures, or None if it did not just fail."""
+    return min((entry.at for entry in takewhile(lambda each: each.event in _FAILURES, reversed(history))), default=None)
 
 
 def first_start(job: Reservation | StoredJob | FailedJob) -> float | None:

@@ -8,8 +8,10 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import NamedTuple
 
+from ..driver import history
 from ..driver.causes import cause_of
 from ..driver.envelope import Ack, Event, Fail, Settled, Settlement
+from ..driver.holds import held_entries
 from ..driver.notes import LONGEST_NOTE
 from .executor import Attempt, AttemptAndSettlement
 
@@ -27,6 +29,8 @@ class EndedAttempt(NamedTuple):
 
     `due` and `started` are timestamps on the store's clock. `due` is 0 if unknown. `seconds` is the duration. `cause`
     is set for a permanent failure. `body` is empty unless the connection keeps job arguments.
+    `earlier_seconds` is the run time of the attempts that a resumed job continues. `postponed` is set if the job failed
+    or was held back, and will run again: it says since when that has been happening, and when the job is due.
     """
 
     id: str
@@ -39,12 +43,14 @@ class EndedAttempt(NamedTuple):
     seconds: float
     cause: str = ""
     body: str = ""
+    earlier_seconds: float = 0.0
+    postponed: tuple[float, float] | None = None
 
 
 # Equivalent to `EndedAttempt._make`, but twice as fast.
 _as_attempt = partial(tuple.__new__, EndedAttempt)
 
-_FIELD_COUNT = len(EndedAttempt._fields)
+_FIELD_COUNT, _BODY = len(EndedAttempt._fields), EndedAttempt._fields.index("body")
 
 
 class AttemptLog:
@@ -70,7 +76,8 @@ class AttemptLog:
             return
         with self._lock:
             # If the message is too large, retry without the job bodies before dropping any attempts.
-            if self._send_rows(rows) or (self._keep_fields and self._send_rows([(*row[:-1], "") for row in rows])):
+            without_bodies = ((*row[:_BODY], "", *row[_BODY + 1 :]) for row in rows)
+            if self._send_rows(rows) or (self._keep_fields and self._send_rows([*without_bodies])):
                 self._lost = 0
             else:
                 self._lost += len(rows)
@@ -82,8 +89,8 @@ class AttemptLog:
 def read_attempts(message: bytes) -> tuple[int, Sequence[EndedAttempt]]:
     """Parse a message into the number of attempts dropped for lack of space and the list of new attempts."""
     lost, rows, *_ = marshal.loads(message)
-    if max(map(len, rows), default=0) > _FIELD_COUNT:  # extra fields from a newer worker
-        rows = [row[:_FIELD_COUNT] for row in rows]
+    if {*map(len, rows)} != {_FIELD_COUNT}:  # from a worker of another release
+        return lost, [EndedAttempt(*row[:_FIELD_COUNT]) for row in rows]
     return lost, list(map(_as_attempt, rows))
 
 
@@ -94,7 +101,7 @@ def count_done(message: bytes) -> int:
 
 def _row(attempt: Attempt, settlement: Settlement, keep_fields: bool) -> tuple[object, ...]:
     held = settlement.reservation
-    job, cause = held.envelope, ""
+    job, cause, postponed = held.envelope, "", None
     match settlement:
         case Ack():
             outcome = SKIPPED if settlement.skipped else DONE
@@ -102,6 +109,9 @@ def _row(attempt: Attempt, settlement: Settlement, keep_fields: bool) -> tuple[o
             outcome, cause = FAILED, cause_of(job.name, settlement.error)
         case _:
             outcome = RETRIED if settlement.entry.event in _ERRORS else RELEASED
+            entries = [*held.history, settlement.entry]
+            if since := history.failing_since(entries) or next((entry.at for entry in held_entries(entries)), None):
+                postponed = since, settlement.entry.until or settlement.entry.at
     return (
         job.id,
         job.name,
@@ -113,4 +123,6 @@ def _row(attempt: Attempt, settlement: Settlement, keep_fields: bool) -> tuple[o
         attempt.seconds,
         cause,
         job.body if keep_fields and len(job.body) <= LONGEST_NOTE else "",
+        0.0 if attempt.checkpoints is None else attempt.checkpoints.earlier_seconds,
+        postponed,
     )

@@ -72,7 +72,7 @@ def finished_job(job: EndedJob) -> dict[str, Any]:
         "started_at": iso(job.started_at),
         "ended_at": iso(job.ended_at),
         "wait_seconds": None if job.waited is None else round(job.waited, 3),
-        "run_seconds": round(job.seconds, 3),
+        "run_seconds": round(job.run_seconds, 3),
         "host": job.host,
     }
 

@@ -9,8 +9,10 @@ from dataclasses import dataclass
 _URGENT = {
     "store": "The store needs attention",
     "unserved-queue": "A queue has no workers",
+    "stalled-jobs": "Jobs are not running",
     "failing-attempts": "Many attempts are failing",
     "stopped-partition": "A partition is stopped",
+    "stalled-partition": "A partition is held up",
     "new-failure": "New failure since the last deploy",
     "rising-failure": "Failures are spiking",
     "dying-workers": "Workers keep crashing",

@@ -55,7 +55,8 @@ class QueueStatus:
     worker serves the queue, and is None if the driver cannot tell. `paused_until` is None for an indefinite pause.
     `paused_by` says who paused the queue and why, if known. `has_paused_workers` is true if all of the queue's workers
     are paused, and `has_draining_workers` if some are finishing their last jobs. If the queue has no workers, `similar`
-    suggests a similarly named queue that does. `line` is the queue's oldest line, if it determines the latency.
+    suggests a similarly named queue that does. `line` is the queue's oldest line, if it determines the latency,
+    and `holders` are the jobs that hold its lock. `is_in_maintenance` is true if all workers are in maintenance mode.
     """
 
     name: str
@@ -69,6 +70,8 @@ class QueueStatus:
     similar: str | None = None
     has_draining_workers: bool = False
     line: StoredLine | None = None
+    holders: Sequence[str] = ()
+    is_in_maintenance: bool = False
 
     @property
     def has_latency(self) -> bool:
@@ -112,8 +115,9 @@ def _read(
             is_served=are_served[queue],
             is_paused=queue in paused,
             paused_until=paused[queue].until if queue in paused else None,
-            has_paused_workers=_are_paused(supervisors, queue),
+            has_paused_workers=_all_workers(supervisors, queue, lambda report: report.is_paused),
             has_draining_workers=queue in draining,
+            is_in_maintenance=_all_workers(supervisors, queue, lambda report: report.is_in_maintenance),
             paused_by=paused[queue].by if queue in paused else "",
             similar=similar_queue(queue, served_queues(supervisors)) if are_served[queue] is False else None,
         )
@@ -169,14 +173,18 @@ def _check_queue(queue: QueueStatus, late_after: float, rates: QueueRates | None
         problem, advice = f"Queue {name} is paused{by}, and {wait}.", f"Resume it with `flask jobs resume {name}`."
         return finding("paused-queue", problem, advice, title=f"Queue {name} is still paused")
     unserved = partial(finding, "unserved-queue", title=f"Queue {name} has no active workers")
-    if queue.has_paused_workers and queue.waiting >= UNSERVED_AFTER:
+    is_overdue = queue.waiting >= UNSERVED_AFTER or queue.waiting > late_after
+    if queue.is_in_maintenance and queue.waiting > late_after:
+        advice = "Turn JOBS_MAINTENANCE off. If it is a function, check the workers' log for its errors."
+        return unserved(f"The workers of queue {name} are in maintenance mode and take no jobs: {wait}.", advice)
+    if queue.has_paused_workers and is_overdue:
         advice = "Resume them with `flask jobs workers resume HOST`."
         return unserved(f"All workers of queue {name} are paused: {wait}.", advice)
     if queue.is_served is False and queue.has_draining_workers and queue.waiting >= DRAINING_AFTER:
         problem = f"All workers of queue {name} are shutting down and take no new jobs: {wait}."
         advice = "`flask jobs workers` shows the jobs they are waiting for. Start another worker, or stop those jobs."
         return unserved(problem, advice)
-    if queue.is_served is False and queue.waiting >= UNSERVED_AFTER:
+    if queue.is_served is False and is_overdue:
         worker = f"a worker with `flask jobs work --queue {name}`."
         advice = f"Start {worker}"
         if queue.similar is not None:
@@ -185,7 +193,8 @@ def _check_queue(queue: QueueStatus, late_after: float, rates: QueueRates | None
     if queue.waiting > late_after and queue.line is not None:
         line, count = queue.line.line, queue.line.waiting
         jobs = "1 job is" if count == 1 else f"{count:,} jobs are"
-        problem = f"Queue {name} is backed up: {wait}. {jobs} in line for a lock with a limit of {line.limit}."
+        held = f", held by job {queue.holders[0]}" if queue.holders else ""
+        problem = f"Queue {name} is backed up: {wait}. {jobs} in line for a lock with a limit of {line.limit}{held}."
         advice = "`flask jobs locks` shows the lock and its holders. Raise its limit, or start more workers."
         return finding("late-queue", problem, advice, title=f"High latency in queue {name}", affected=count)
     if queue.waiting > late_after:
@@ -197,9 +206,8 @@ def _check_queue(queue: QueueStatus, late_after: float, rates: QueueRates | None
 
 def _outlook(queue: QueueStatus, rates: QueueRates | None) -> str:
     """Describe when the backlog will clear, or say that it is growing. Return an empty string if unknown."""
-    if rates is None or rates.added is None:
+    if rates is None or (trend := rates.trend) is None:
         return ""
-    trend = rates.added - rates.ended if rates.trend is None else rates.trend
     if trend >= 0:
         return " The backlog is growing." if trend else " The backlog is not shrinking."
     return f" It will be empty in about {duration(queue.size.ready / -trend * 60)}."
@@ -235,8 +243,8 @@ def _are_served(
     return dict.fromkeys(reported, True) | {queue: None if marked is None else queue in marked for queue in others}
 
 
-def _are_paused(supervisors: Sequence[SupervisorReport], queue: str) -> bool:
-    of_queue = [report.is_paused for report in supervisors if queue in report.queues and not report.is_silent]
+def _all_workers(supervisors: Sequence[SupervisorReport], queue: str, test: Callable[[SupervisorReport], bool]) -> bool:
+    of_queue = [test(report) for report in supervisors if queue in report.queues and not report.is_silent]
     return bool(of_queue) and all(of_queue)
 
 

@@ -167,6 +167,11 @@ class Checkpoints:
         """Whether ending the job now would lose atomic work or leave some of its steps unfinished."""
         return not self._data.finished and (self._options.atomic or bool(self._data.steps or self._data.cursors))
 
+    @property
+    def earlier_seconds(self) -> float:
+        """How long earlier attempts worked on the checkpoints from which this one resumed."""
+        return self._record.earlier_seconds
+
     def reject_running_step(self) -> None:
         """Fail an async job that returns while a step is still running in a task, since the task will be cancelled."""
         if self._open_step is not None:
@@ -311,7 +316,8 @@ class Checkpoints:
         self._flush(what)
         steps = {**before.steps, name: self._encode(value, function, what)}
         blocking = [*before.blocking, name] if is_blocking else before.blocking
-        self._checkpoint(name, replace(before, steps=steps, blocking=blocking))
+        times = [*before.step_times, round(self._run.store_time(), 3)]
+        self._checkpoint(name, replace(before, steps=steps, blocking=blocking, step_times=times))
         if self._simulation.always_yields:
             self._yield_if_due()
 

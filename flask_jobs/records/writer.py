@@ -46,6 +46,7 @@ class RecordWriter:
     ending: tuple[Outcome, BaseException] | None = None
     unsaved: RecordData | None = None
     is_committing = False
+    earlier_seconds = 0.0
     _claim: Claim | None = None
     _has_checkpoints = False
 
@@ -80,6 +81,7 @@ class RecordWriter:
             self.end(NewerThanWorker(error), FailJob(error))
         except ConfigurationError as error:
             self.end(Raised(error), FailJob(error))
+        self.earlier_seconds = self.data.run_seconds if self.data.steps or self.data.cursors else 0.0
         if self.data.finished:
             self.end(Done(), DiscardJob("an earlier attempt finished the job"))
         return self._claim
@@ -197,6 +199,7 @@ class RecordWriter:
             queue=run.reservation.envelope.queue,
             started_at=started_at or history.first_start(run.reservation) or run.started_at,
             ended_at=run.store_time() if data.finished else None,
+            run_seconds=self.earlier_seconds + max(0.0, run.store_time() - run.started_at),
             meta=self._meta,
             meta_updates={**self.data.meta_updates, **self._meta_updates},
             name=self._name,

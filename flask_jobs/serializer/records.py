@@ -40,6 +40,8 @@ class RecordData:
 
     `meta` is the dispatch's metadata, and `meta_updates` holds the job's changes to it. `is_status_only` is true if the
     record was written before any step began. `end_reason` says why a job ended without running to completion.
+    `run_seconds` adds up the attempts that reached checkpoints. `step_times` says when the last of the `steps` ended;
+    earlier releases drop it.
     """
 
     name: str | None = None
@@ -62,6 +64,8 @@ class RecordData:
     meta_updates: Mapping[str, JSON] = field(default_factory=dict)
     is_status_only: bool = False
     end_reason: str | None = None
+    run_seconds: float = 0.0
+    step_times: Sequence[float] = ()
 
     @property
     def waits(self) -> dict[str, tuple[float, float]]:

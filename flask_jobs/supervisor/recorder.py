@@ -16,6 +16,7 @@ from ..errors import SchemaMissing
 from ..execution.attempt_log import EndedAttempt, read_attempts
 from ..operations.notes.finished import MAX_FINISHED, FinishedNotes
 from ..operations.notes.heartbeats import read_heartbeats
+from ..operations.notes.postponed import PostponedSample
 from ..operations.notes.stats import MINUTE, Stats, raw_note
 from ..operations.schedules import record_failed_runs
 
@@ -52,6 +53,7 @@ class Recorder(RunsPeriodically):
             if keep_finished
             else None
         )
+        self._postponed = PostponedSample(self._source)
         self._messages: deque[bytes] = deque()
         self._minutes: defaultdict[float, Stats] = defaultdict(Stats)
         self._unwritten: list[Note] = []
@@ -76,6 +78,7 @@ class Recorder(RunsPeriodically):
 
     def _record(self) -> None:
         attempts = self._drain_messages()
+        self._unwritten += self._postponed.add(attempts)
         if self._finished is not None and attempts:
             if clock.monotonic() >= self._count_due:
                 supervisors = sum(report.position == 0 for report in read_heartbeats(self._driver))

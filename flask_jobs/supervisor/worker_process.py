@@ -206,10 +206,11 @@ class WorkerProcess:
         jobs = [_running_job(job, view, now) for view in views if (job := view.current_job) is not None]
         is_paused = is_paused and self.scoreboard.has_flag(ControlFlag.PAUSE)  # a restart sets the flag too
         is_stopping = is_draining or self.scoreboard.has_flag(ControlFlag.STOP) or self.drain_reason is not None
-        memory = memory_of(self.pid)
-        return WorkerReport(
-            self.slot, self.pid, self.has_been_ready, tuple(jobs), is_paused, memory, self._done, is_stopping
-        )
+        # An idle worker that the supervisor has not held back has no other reason to stop fetching.
+        is_held_back = is_stopping or bool(jobs) or self.scoreboard.has_flag(ControlFlag.PAUSE)
+        is_in_maintenance = not is_held_back and any(view.not_fetching_at > view.fetched_at for view in views[:1])
+        counts, flags = (memory_of(self.pid), self._done), (is_stopping, is_in_maintenance)
+        return WorkerReport(self.slot, self.pid, self.has_been_ready, tuple(jobs), is_paused, *counts, *flags)
 
     def request_hook(self, job_id: str) -> bool:
         """Ask the worker to call this job's `failed()`. Return False if the pipe is full or the worker has exited."""

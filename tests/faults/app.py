@@ -31,6 +31,7 @@ from flask_jobs import (
     Jobs,
     Limit,
     RateLimited,
+    ReleaseJob,
     ThrottlesExceptions,
     WithoutOverlapping,
     current_job,
@@ -611,3 +612,46 @@ class Callback(Job):
 
 
 from . import hard_jobs as hard_jobs  # noqa: E402  (its jobs need the definitions above)
+
+
+class ReleasesUntilRepaired:
+    def handle(self, job: Job, call_next: Callable[[], None]) -> None:
+        if not is_repaired():
+            raise ReleaseJob(0.2, "not now")
+        call_next()
+
+
+def is_repaired() -> bool:
+    return Path(current_app.instance_path, "repaired").exists()
+
+
+@jobs.register("faults.stalling" if "FAULTS_UNKNOWN" not in os.environ else "faults.renamed")
+class Stalling(Job):
+    """Holds up the jobs behind it in the given `way`, until the file "repaired" exists."""
+
+    version = 1 if "FAULTS_OLD_CODE" in os.environ else 2
+    backoff = 3600
+    partition_stops = True
+
+    def __init__(self, way: str = "") -> None:
+        self.way = way
+
+    def partition_key(self) -> str | None:
+        return "one" if "partition" in self.way else None
+
+    def middleware(self) -> list[Any]:
+        return {
+            "circuit": [ThrottlesExceptions(max_exceptions=1, decay=3600, retry_after=0.2)],
+            "lock": [WithoutOverlapping(release_after=0.2)],
+            "line": [WithoutOverlapping()],
+            "middleware": [ReleasesUntilRepaired()],
+        }.get(self.way, [])
+
+    def handle(self) -> None:
+        if self.way == "stopped partition" and not is_repaired():
+            current_job.fail("rejected")
+        if self.way in ("circuit", "retrying partition") and not is_repaired():
+            raise ConnectionError
+        while self.way and not is_repaired():
+            time.sleep(0.05)
+        write_ledger("end")

@@ -50,7 +50,7 @@ def with_new_fields(kind: str, text: str) -> str:
     if kind in ("levels", "findings"):
         return json.dumps({key: [*row, 7] for key, row in document.items()})
     for row in document.get("jobs", ()):
-        row.append(7)
+        row += [0, 7] if kind == "finished" else [7]  # a finished job may have the time of earlier attempts
     return json.dumps({**document, "new": 7})
 
 

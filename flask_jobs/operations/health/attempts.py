@@ -6,15 +6,13 @@ import re
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any
 
-from ...driver import Inspectable, history
-from ...driver.stored import State, StoredJob
+from ...driver import history
 from ...execution.attempt_log import DONE, RETRIED
 from ..findings import Finding
-from ..jobs.browsing import PAGE, listed_jobs
 from ..notes.stats import MINUTE, OTHERS, Stats
 from ..queues import QueueStatus
+from .stalls import JobSample
 
 MIN_ATTEMPTS = 10
 """The minimum number of failed or successful attempts needed to evaluate a job."""
@@ -31,7 +29,7 @@ class _LatestAttempts:
 
 
 def check_attempts(
-    driver: Inspectable, queues: Sequence[QueueStatus], minutes: Mapping[float, Stats], *, now: float
+    sample: JobSample, queues: Sequence[QueueStatus], minutes: Mapping[float, Stats], *, now: float
 ) -> Iterator[Finding]:
     """Yield an alert for each job name whose recent attempts mostly failed and that may have retries pending."""
     failing = {
@@ -39,14 +37,12 @@ def check_attempts(
         for name, latest in _count_latest(minutes).items()
         if latest.errors >= MIN_ATTEMPTS and latest.errors > latest.done and name != OTHERS
     }
-    affected = {queue for latest in failing.values() for queue in latest.queues}
-    sample = _sample_delayed(driver, [queue.name for queue in queues if queue.size.delayed and queue.name in affected])
+    jobs = sample.jobs(lambda job: job.is_retry and job.name in failing) if failing else []
     for name, latest in failing.items():
         sizes = [queue.size for queue in queues if queue.name in latest.queues]
-        errors = [row["error"] for row in sample if row["name"] == name and row["error"] is not None]
-        may_be_delayed = len(sample) == PAGE and any(size.delayed for size in sizes)
+        errors = [error for job in jobs if job.name == name and (error := history.latest_failure(job.history))]
         may_be_due = now - latest.last_retry < 2 * MINUTE and any(size.ready or size.reserved for size in sizes)
-        if errors or may_be_delayed or may_be_due:
+        if errors or may_be_due:
             yield _describe(name, latest, errors)
 
 
@@ -65,20 +61,6 @@ def _count_latest(minutes: Mapping[float, Stats]) -> Mapping[str, _LatestAttempt
                 latest.last_retry = max(latest.last_retry, minute)
                 latest.queues.add(queue)
     return counts
-
-
-def _sample_delayed(driver: Inspectable, queues: Sequence[str]) -> list[dict[str, Any]]:
-    """Read a single page of delayed jobs, regardless of how many queues are affected."""
-
-    def convert(job: StoredJob) -> dict[str, Any]:
-        return {"id": job.envelope.id, "name": job.name, "error": history.latest_failure(job.history)}
-
-    if not queues:
-        return []
-    queue = queues[0] if len(queues) == 1 else None
-    return [
-        *listed_jobs(driver, queue=queue, state=State.DELAYED, after=None, limit=PAGE, convert=convert, names=queues)
-    ]
 
 
 def _describe(name: str, latest: _LatestAttempts, errors: Sequence[str]) -> Finding:

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Any
 
 from ... import clock
@@ -12,23 +14,27 @@ from ...app_state import BoundConnection
 from ...config import ConnectionSettings
 from ...driver import Inspectable, KeepsNotes, StoresFailedJobs
 from ...driver.stored import Sizes
+from ...errors import CapabilityMissing
 from ...execution.attempt_log import FAILED
 from .. import documents
 from ..findings import Finding, worst_first
+from ..locks import find_locks
 from ..notes.heartbeats import READ_REPORTS, SupervisorReport, check_heartbeats, read_heartbeats
-from ..notes.kinds import HEARTBEATS, QUEUE_SIZES, STOPPED_PARTITIONS, NoteStore, store_time
+from ..notes.kinds import HEARTBEATS, POSTPONED_JOBS, QUEUE_SIZES, STOPPED_PARTITIONS, NoteStore, store_time
+from ..notes.postponed import READ_SAMPLES
 from ..notes.queue_sizes import QueueRates, count_failed, read_rates, recent_queue_sizes
 from ..notes.stats import HOUR, MINUTE, JobStats, Stats, prefetch_limits, read_stats, sum_stats
-from ..queues import QueueStatus, active_queues, check_queues, read_queues
+from ..queues import QueueStatus, active_queues, check_queues, read_queues, served_queues
 from ..schedules import check_schedules, read_schedules
 from .anomalies import RECENT, read_anomalies
 from .attempts import check_attempts
 from .checks import compare_clocks
 from .partitions import check_partitions
+from .stalls import JobSample, check_stalls
 
 # The notes that `read_findings` and `read_status` prefetch.
-FINDING_NOTES = {HEARTBEATS: READ_REPORTS, **prefetch_limits(MINUTE, 11)}
-STATUS_NOTES = {HEARTBEATS: READ_REPORTS, QUEUE_SIZES: 10, STOPPED_PARTITIONS: 1, **prefetch_limits(MINUTE, 61)}
+FINDING_NOTES = {HEARTBEATS: READ_REPORTS, POSTPONED_JOBS: READ_SAMPLES, **prefetch_limits(MINUTE, 11)}
+STATUS_NOTES = {**FINDING_NOTES, QUEUE_SIZES: 10, STOPPED_PARTITIONS: 1, **prefetch_limits(MINUTE, 61)}
 
 
 @dataclass(frozen=True, slots=True, eq=False, repr=False)
@@ -112,17 +118,15 @@ def read_findings(
     late_after = bound.state.config.queue_is_late_after
     # The leader calls this every few seconds, and only the high-latency alert needs the rates.
     needs_rates = last_hour or any(queue.waiting > late_after(queue.name) for queue in queues)
-    rates = (
-        read_rates(driver, now=now, supervisors=supervisors, minutes=recent, snapshots=levels) if needs_rates else {}
-    )
+    read = partial(read_rates, driver, now=now, supervisors=supervisors, minutes=recent, snapshots=levels)
+    rates = read(backlogs={queue.name: (queue.size.ready, queue.waiting) for queue in queues}) if needs_rates else {}
     schedules = read_schedules(bound, now=now) if bound.state.schedules(bound.name) else []
     findings = worst_first(
         [
-            *check_queues(queues, late_after=late_after, rates=rates),
+            *check_progress(bound, queues, supervisors=supervisors, minutes=minutes, notes=notes, rates=rates, now=now),
             *check_heartbeats(supervisors, retry_after=bound.settings.retry_after),
             *check_schedules(schedules, has_workers=any(not report.is_silent for report in supervisors)),
             *read_anomalies(driver, supervisors, recent, notes, now=now),
-            *check_attempts(driver, queues, minutes, now=now),
             *check_partitions(driver, queues, notes, now=now, is_leader=is_leader),
             *store_findings,
             *compare_clocks(bound.name, store=now, host=host_time),
@@ -131,3 +135,35 @@ def read_findings(
     return StoreStatus(
         findings, queues, failed=None, rates=rates, supervisors=supervisors, minutes=minutes, levels=levels or {}
     )
+
+
+def check_progress(
+    bound: BoundConnection,
+    queues: Sequence[QueueStatus],
+    *,
+    supervisors: Sequence[SupervisorReport],
+    minutes: Mapping[float, Stats],
+    notes: NoteStore,
+    rates: Mapping[str, QueueRates],
+    now: float,
+) -> list[Finding]:
+    """Return the alerts for the jobs of these queues that are late, stalled or failing."""
+    late_after = bound.state.config.queue_is_late_after
+    queues = [_diagnose(bound, one, supervisors) if one.waiting > late_after(one.name) else one for one in queues]
+    sample = JobSample(bound.require(Inspectable), queues, notes, now=now)
+    return [
+        *check_queues(queues, late_after=late_after, rates=rates),
+        *check_stalls(sample, queues, late_after=late_after, now=now),
+        *check_attempts(sample, queues, minutes, now=now),
+    ]
+
+
+def _diagnose(bound: BoundConnection, queue: QueueStatus, supervisors: Sequence[SupervisorReport]) -> QueueStatus:
+    """Add the causes of a late queue that are too expensive to look up for every queue."""
+    if queue.line is not None:
+        with suppress(CapabilityMissing):
+            queue = replace(queue, holders=[lock.slot.job_id for lock in find_locks(bound, queue.line.line.key)])
+    if queue.is_served and queue.name not in served_queues(supervisors):  # standalone workers send no heartbeats
+        with suppress(Exception):  # the app's callback may work only in a worker
+            queue = replace(queue, is_in_maintenance=bool(bound.state.config.maintenance()))
+    return queue

@@ -65,10 +65,10 @@ def explain_finished(job: EndedJob, now: float, *, has_expired: bool = False) ->
         return f"It expired before it started, and was skipped {relative(job.ended_at, now)} on {job.host}."
     ended = "succeeded" if job.outcome == DONE else "was skipped"
     waited = "" if job.waited is None else f" after waiting {short(job.waited)}"
-    return (
-        f"It {ended} {relative(job.ended_at, now)} on {job.host}; attempt {job.attempts} ran for {short(job.seconds)}"
-        f"{waited}."
-    )
+    ran = f"attempt {job.attempts} ran for {short(job.seconds)}{waited}"
+    if job.earlier_seconds:
+        ran = f"it resumed from a checkpoint, and ran for {short(job.run_seconds)} in total"
+    return f"It {ended} {relative(job.ended_at, now)} on {job.host}; {ran}."
 
 
 def explain_unknown(ended_at: float | None, now: float, *, was_cancelled: bool = False) -> str:

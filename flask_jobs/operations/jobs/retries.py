@@ -10,6 +10,7 @@ from ...app_state import BoundConnection
 from ...driver import Inspectable, history
 from ...driver.causes import cause_of, place_of
 from ...driver.envelope import ErrorRecord, Event
+from ...driver.holds import held_entries, hold_of
 from ...driver.stored import State, StoredJob
 from ..formatting import iso
 from .browsing import listed_jobs
@@ -21,7 +22,7 @@ _ERROR_TYPES = {Event.TIMED_OUT: "Timeout", Event.WORKER_DIED: "Worker crash"}
 
 @dataclass(frozen=True, slots=True)
 class Retry:
-    """A job whose latest attempt failed and that will run again at `due`."""
+    """A job whose latest attempt failed or was held back, and that will run again at `due`."""
 
     id: str
     name: str
@@ -35,8 +36,8 @@ class Retry:
 
     @classmethod
     def of(cls, job: StoredJob) -> Retry | None:
-        """Return the job's pending retry, or None if no attempt has failed since it was dispatched."""
-        if (failure := _latest_failure(job)) is None:
+        """Return the job's pending retry, or None if it is not held back and no attempt has failed."""
+        if (failure := _latest_hold(job) or _latest_failure(job)) is None:
             return None
         at, error = failure
         return cls(
@@ -125,6 +126,12 @@ def group_retries(retries: Iterable[Retry]) -> list[RetryCause]:
         if retry.due < group.next.due:
             group.next = retry
     return sorted(causes.values(), key=lambda group: -group.count)
+
+
+def _latest_hold(job: StoredJob) -> tuple[float, ErrorRecord] | None:
+    if not (held := held_entries(job.history)) or (hold := hold_of(held[-1])) is None:
+        return None
+    return held[-1].at, ErrorRecord(f"Held back ({hold.name.lower().replace('_', ' ')})", hold.value)
 
 
 def _latest_failure(job: StoredJob) -> tuple[float, ErrorRecord] | None:

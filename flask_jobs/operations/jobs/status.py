@@ -250,7 +250,7 @@ def live_workers(driver: Driver, queue: str | None) -> list[WorkerInfo]:
             queues=report.queues,
             pool=report.name,
             job_ids=tuple(job.id for job in worker.jobs),
-            is_paused=report.is_paused or worker.is_paused,
+            is_paused=report.is_paused or worker.is_paused or worker.is_in_maintenance,
             is_stopping=worker.is_stopping,
         )
         for report in read_heartbeats(driver)

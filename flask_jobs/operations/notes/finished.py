@@ -37,6 +37,7 @@ class EndedJob:
     """A job that finished without an error. `outcome` is "done" or "skipped".
 
     Timestamps use the store's clock; `due_at` is 0 if unknown. `host` and `seconds` describe the last attempt.
+    `earlier_seconds` is the run time of the attempts that it resumed.
     """
 
     id: str
@@ -48,6 +49,12 @@ class EndedJob:
     started_at: float
     seconds: float
     host: str
+    earlier_seconds: float = 0.0
+
+    @property
+    def run_seconds(self) -> float:
+        """The job's total run time."""
+        return self.earlier_seconds + self.seconds
 
     @property
     def ended_at(self) -> float:
@@ -120,6 +127,7 @@ class FinishedNotes:
         # Use integers, because formatting floats would dominate the cost.
         rows = [
             (*attempt[:5], int(attempt.due * 1e6), int(attempt.started * 1e6), int(attempt.seconds * 1e6))
+            + ((int(attempt.earlier_seconds * 1e6),) if attempt.earlier_seconds else ())
             for attempt in fitting
         ]
         self._parts.append(json.dumps(rows)[1:-1])
@@ -229,7 +237,9 @@ def _parse(note: StoredNote) -> Iterator[EndedJob]:
     try:
         document = json.loads(note.text)
         for job_id, name, queue, outcome, attempts, *microseconds in document["jobs"]:
-            due_at, started_at, seconds = (number / 1e6 for number in microseconds[:3])
-            yield EndedJob(job_id, name, queue, outcome, attempts, due_at, started_at, seconds, document["host"])
+            due, start, seconds, *more = (
+                number / 1e6 for number in microseconds[:4] if isinstance(number, int | float)
+            )
+            yield EndedJob(job_id, name, queue, outcome, attempts, due, start, seconds, document["host"], sum(more))
     except (ValueError, KeyError, TypeError):
         return

@@ -67,6 +67,7 @@ class WorkerReport:
     """A worker process. `is_ready` is false during startup, and `is_stopping` is true during graceful shutdown.
 
     `memory` is its resident size in bytes, and `done` is its job count. Either is None if it was not reported.
+    `is_in_maintenance` means that the worker fetches no jobs because of JOBS_MAINTENANCE.
     """
 
     number: int
@@ -77,6 +78,7 @@ class WorkerReport:
     memory: int | None = None
     done: int | None = None
     is_stopping: bool = False
+    is_in_maintenance: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,6 +135,11 @@ class SupervisorReport:
         return self.is_closed or (bool(self.jobs) and all(worker.is_stopping for worker in self.workers))
 
     @property
+    def is_in_maintenance(self) -> bool:
+        """Whether all workers are in maintenance mode."""
+        return bool(self.workers) and all(worker.is_in_maintenance for worker in self.workers)
+
+    @property
     def started_ago(self) -> float:
         """Seconds since the supervisor started."""
         return self.up_seconds + self.seconds_ago
@@ -158,7 +165,7 @@ class SupervisorHeartbeat(RunsPeriodically):
 
     def _write_if_due(self) -> None:
         report, now = self._report(), clock.monotonic()
-        states = [(worker.pid, worker.is_ready, worker.is_paused, worker.is_stopping) for worker in report.workers]
+        states = [replace(worker, jobs=(), memory=None, done=None) for worker in report.workers]
         # Report the end of a long job promptly, because `status` alerts on it.
         long = [job.id for job in report.jobs if job.seconds >= LONG_RUN]
         changing = (report.is_paused, report.is_restarting, report.is_closed, len(report.deaths), states, long)
@@ -294,8 +301,8 @@ def _worker(values: dict[str, Any]) -> WorkerReport:
     )
     is_ready, is_paused = bool(values.get("is_ready", True)), bool(values.get("is_paused"))
     memory, done = (None if values.get(key) is None else int(values[key]) for key in ("memory", "done"))
-    is_stopping = bool(values.get("is_stopping"))
-    return WorkerReport(int(values["number"]), int(values["pid"]), is_ready, jobs, is_paused, memory, done, is_stopping)
+    flags = (bool(values.get(key)) for key in ("is_stopping", "is_in_maintenance"))
+    return WorkerReport(int(values["number"]), int(values["pid"]), is_ready, jobs, is_paused, memory, done, *flags)
 
 
 class Marks:

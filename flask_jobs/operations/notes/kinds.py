@@ -45,6 +45,7 @@ FINISHED_JOBS = NoteKind("finished", _HOUR)  # finished; the setting `keep_finis
 FINISHED_BODIES = NoteKind("finished-bodies", _HOUR)  # likewise
 HEARTBEATS = NoteKind("roster", _HOUR)  # heartbeats
 OPEN_FINDINGS = NoteKind("findings", 30 * _DAY)  # supervisor.leader
+POSTPONED_JOBS = NoteKind("postponed", _HOUR)  # postponed, which sets the retention of each note
 QUEUE_SIZES = NoteKind("levels", 6 * _HOUR)  # queue_sizes
 RETRIED_IDS = NoteKind("retries", 7 * _DAY, keep=100)  # jobs.lookup
 STOPPED_PARTITIONS = NoteKind("stopped-partitions", 120.0)  # health.partitions

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import astuple, dataclass, field, fields
+from dataclasses import astuple, dataclass, field, fields, replace
 
 from ... import clock
 from ...driver import PORTION, Driver, Inspectable, KeepsNotes, StoresFailedJobs
@@ -40,6 +40,8 @@ _RATE_MINUTES = 5
 
 # Statistics are written every ten seconds, so shorter periods are meaningless.
 _MIN_PERIOD = 10.0
+
+_TREND_SECONDS = 150.0
 
 # Fewer jobs than this are not extrapolated to a full minute.
 _MIN_JOBS = 10
@@ -97,10 +99,12 @@ def read_rates(
     supervisors: Sequence[SupervisorReport] = (),
     minutes: Mapping[float, Stats] | None = None,
     snapshots: Mapping[float, Mapping[str, Sizes]] | None = None,
+    backlogs: Mapping[str, tuple[int, float]] | None = None,
 ) -> Mapping[str, QueueRates]:
     """Return the rates of recently active queues, excluding the time before any supervisor ran.
 
     `now` is the store's time. Pass the per-minute statistics and the snapshots if they are already loaded.
+    `backlogs` holds the ready jobs and the latency of the queues whose trend is wanted.
     """
     first = _rate_window_start(now)
     minutes = read_stats(driver, since=first) if minutes is None else minutes
@@ -109,7 +113,12 @@ def read_rates(
     started = min((now - report.started_ago for report in supervisors), default=first)
     earlier = [begins for begins in recent if begins + MINUTE <= started]
     seconds = now - max(first, min([started, *earlier]))
-    return rates(sum_stats(recent.values()), snapshots, seconds=max(seconds, _MIN_PERIOD))
+    found = rates(sum_stats(recent.values()), snapshots, seconds=max(seconds, _MIN_PERIOD))
+    for queue, (ready, latency) in (backlogs or {}).items():
+        if ready and queue in found:
+            sizes = {at: snapshot.get(queue, Sizes()).ready for at, snapshot in snapshots.items()}
+            found[queue] = replace(found[queue], trend=backlog_trend(sizes, ready=ready, latency=latency, now=now))
+    return found
 
 
 def recent_queue_sizes(source: Driver | NoteStore, *, now: float) -> Mapping[float, Mapping[str, Sizes]]:
@@ -132,17 +141,20 @@ def rates(stats: Stats, snapshots: Mapping[float, Mapping[str, Sizes]], *, secon
         ended = count * MINUTE / (seconds if count >= _MIN_JOBS else max(seconds, MINUTE))
         grown = _total(last.get(queue)) - _total(first.get(queue))
         added = max(0.0, ended + grown / minutes) if minutes >= 1.0 else None
-        found[queue] = QueueRates(ended, added, _trend(queue, snapshots))
+        found[queue] = QueueRates(ended, added)
     return found
 
 
-def _trend(queue: str, snapshots: Mapping[float, Mapping[str, Sizes]]) -> float | None:
-    last = max(snapshots, default=0.0)
-    earlier = max((at for at in snapshots if at <= last - MINUTE), default=None)
-    if earlier is None:
-        return None
-    before, after = (snapshots[at].get(queue, Sizes()).ready for at in (earlier, last))
-    return (after - before) * MINUTE / (last - earlier)
+def backlog_trend(sizes: Mapping[float, int], *, ready: int, latency: float, now: float) -> float | None:
+    """Return the change in ready jobs per minute, or None if it is unknown or its direction has just changed.
+
+    `sizes` are earlier counts by time. Those from before the oldest job was due say nothing about this backlog.
+    """
+    points = sorted((at, size) for at, size in sizes.items() if at > now - min(latency, _TREND_SECONDS))
+    # The size of a long queue is itself the latest snapshot.
+    end = points.pop()[0] if len(points) > 1 and points[-1][1] == ready else now
+    trends = [(ready - size) * MINUTE / (end - at) for at, size in points if end - at >= _MIN_PERIOD]
+    return trends[0] if trends and min(trends) * max(trends) >= 0 and (end < now or trends[0]) else None
 
 
 def measure_queues(

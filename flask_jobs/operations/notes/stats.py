@@ -140,12 +140,13 @@ class Stats:
         """Add these attempts to the statistics."""
         last, outcomes, waits, runs = None, Counter[str](), Histogram(), Histogram()
         # Inlined, because the supervisor runs this for every job.
-        for _, name, queue, outcome, _, due, started, seconds, cause, _ in attempts:
+        for _, name, queue, outcome, _, due, started, seconds, cause, _, earlier, _ in attempts:
             if last != (queue, name):
                 last, stats = (queue, name), self._at(queue, name)
                 outcomes, waits, runs = stats.outcomes, stats.waits, stats.runs
             outcomes[outcome] += 1
             if outcome in _TIMED:
+                seconds += earlier  # a resumed job's run time is its total
                 runs.counts[bisect_left(BOUNDS, seconds)] += 1
                 runs.seconds += seconds
                 if seconds > runs.longest:

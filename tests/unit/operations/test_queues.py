@@ -9,8 +9,7 @@ from flask_jobs.driver.stored import Sizes
 from flask_jobs.drivers.memory.driver import MemoryDriver
 from flask_jobs.operations.findings import Finding, worst_first
 from flask_jobs.operations.notes.heartbeats import SupervisorReport
-from flask_jobs.operations.notes.queue_sizes import rates
-from flask_jobs.operations.notes.stats import Stats
+from flask_jobs.operations.notes.queue_sizes import QueueRates, backlog_trend
 from flask_jobs.operations.queues import QueueStatus, check_queues, read_queue
 
 
@@ -96,13 +95,26 @@ def test_late_threshold_is_configurable() -> None:
     assert not found(queue(waiting=400), late_after=500)
 
 
-def test_queue_draining_after_a_burst_is_not_reported_as_growing() -> None:
-    snapshots = {60.0 * minute: {"mail": Sizes(ready)} for minute, ready in enumerate([0, 900, 700, 500, 300])}
-    queue = QueueStatus("mail", Sizes(300), waiting=200, is_served=True)
+@pytest.mark.parametrize(
+    ("sizes", "ready", "latency", "outlook"),
+    [
+        ([0, 900, 700, 500], 300, 200, "It will be empty in about 90 s."),
+        ([0, 0, 0, 400], 300, 70, "It will be empty in about 3 min."),
+        ([0, 0, 0, 0], 300, 40, "due for 40 s."),
+        ([0, 0, 100, 400], 300, 130, "due for 2 min."),
+        ([0, 100, 200, 250], 300, 200, "The backlog is growing."),
+        ([300, 300, 300, 300], 300, 900, "The backlog is not shrinking."),
+        ([0, 50_000, 40_000, 30_000], 30_000, 200, "It will be empty in about 3 min."),
+    ],
+)
+def test_the_trend_of_a_backlog_ignores_the_time_before_it_began(sizes, ready, latency, outlook) -> None:
+    by_time = {60.0 * minute: size for minute, size in enumerate(sizes)}
+    trend = backlog_trend(by_time, ready=ready, latency=latency, now=240)
+    queue = QueueStatus("mail", Sizes(ready), waiting=latency, is_served=True)
 
-    (finding,) = check_queues([queue], late_after=lambda _: 30, rates=rates(Stats(), snapshots, seconds=240))
+    (finding,) = check_queues([queue], late_after=lambda _: 30, rates={"mail": QueueRates(trend=trend)})
 
-    assert finding.problem.endswith("It will be empty in about 90 s.")
+    assert finding.problem.endswith(outlook)
 
 
 def test_store_findings_come_first_then_urgent_findings_ordered_by_number_of_affected_jobs() -> None:

@@ -1,0 +1,151 @@
+"""Detects jobs that should have run but have no latency, because they are delayed or behind a delayed job."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Sequence
+from functools import cached_property
+from typing import NamedTuple
+
+from ...driver import Inspectable, history
+from ...driver.envelope import Event
+from ...driver.holds import Hold, held_entries, hold_of, lock_holder
+from ...driver.operator_capabilities import FindsStoppedPartitions
+from ...driver.stored import State, StoredJob
+from ..findings import Finding
+from ..formatting import duration, format_job_count
+from ..jobs.browsing import PAGE, listed_jobs
+from ..notes.kinds import NoteStore
+from ..notes.postponed import PostponedJob, read_postponed
+from ..queues import QueueStatus
+
+# The maximum number of sampled jobs, and of partitions, that one check looks up.
+_MAX_LOOKUPS, _MAX_PARTITIONS = 20, 5
+
+# A job that is put back without a delay is reserved much of the time. It counts as running after this many seconds.
+_STARTED_AFTER = 2.0
+
+_RUN_NOW = "then run the jobs with `flask jobs retries --run-now`."
+
+_ADVICE = {
+    Hold.UNKNOWN_KEY: f"Give the workers the app's SECRET_KEY, or add it to their SECRET_KEY_FALLBACKS, {_RUN_NOW}",
+    Hold.NEWER_VERSION: f"Deploy the current code to the workers, {_RUN_NOW}",
+    Hold.UNKNOWN_JOB: f"Deploy the current code to the workers and check that they import the job, {_RUN_NOW}",
+    Hold.MISSING_TABLE: f"Run `flask jobs init-db`, {_RUN_NOW}",
+    Hold.LOCK: "`flask jobs locks` shows the lock. Stop its holder if that job is stuck.",
+    Hold.CIRCUIT: "Check the service that the job depends on. The jobs run when the circuit closes.",
+}
+
+
+class JobSample:
+    """A bounded sample of a connection's delayed jobs: those that are due first, and those that supervisors noted."""
+
+    def __init__(self, driver: Inspectable, queues: Sequence[QueueStatus], notes: NoteStore, *, now: float) -> None:
+        self.driver = driver
+        self._queues = queues
+        has_jobs = any(queue.size.delayed or queue.size.ready or queue.size.reserved for queue in queues)
+        self._postponed = sorted(read_postponed(notes, now=now), key=lambda job: job.since) if has_jobs else []
+
+    def jobs(self, is_wanted: Callable[[PostponedJob], bool]) -> list[StoredJob]:
+        """Return the first delayed jobs, and the noted jobs that `is_wanted` selects and that are still stored."""
+        first = {job.envelope.id: job for job in self._first_delayed}
+        ids = dict.fromkeys(job.id for job in self._postponed if job.id not in first and is_wanted(job))
+        noted, names = map(self.driver.find, [*ids][:_MAX_LOOKUPS]), {queue.name for queue in self._queues}
+        return [*first.values(), *(job for job in noted if job is not None and job.envelope.queue in names)]
+
+    def first_in(self, state: State, queues: Sequence[str]) -> list[StoredJob]:
+        """Return one page of the jobs in this state."""
+        if not queues:
+            return []
+        rows = listed_jobs(
+            self.driver,
+            queue=queues[0] if len(queues) == 1 else None,
+            state=state,
+            after=None,
+            limit=PAGE,
+            convert=lambda job: {"id": job.envelope.id, "job": job},
+            names=queues,
+        )
+        return [row["job"] for row in rows]
+
+    @cached_property
+    def _first_delayed(self) -> list[StoredJob]:
+        return self.first_in(State.DELAYED, [queue.name for queue in self._queues if queue.size.delayed])
+
+
+class _Stall(NamedTuple):
+    """A job that has been held since `since`, or the first job of a partition in which `behind` jobs are waiting."""
+
+    job: StoredJob
+    since: float
+    hold: Hold | None = None
+    behind: int = 0
+
+
+def check_stalls(
+    sample: JobSample, queues: Sequence[QueueStatus], *, late_after: Callable[[str], float], now: float
+) -> Iterator[Finding]:
+    """Yield an alert for each queue and cause of stalled jobs. The alert describes the job that has waited longest."""
+    active = {queue.name: queue for queue in queues if not queue.is_paused}
+    threshold = min(map(late_after, active), default=0.0)
+    jobs = sample.jobs(lambda job: now - job.since > threshold)
+    with_partitions = [name for name, queue in active.items() if queue.size.waiting]
+    followers = [job for job in sample.first_in(State.WAITING, with_partitions) if now - job.pushed_at > threshold]
+    stalls = [*filter(None, (_find_hold(job, now) for job in jobs)), *_blocked_partitions(sample, jobs, followers, now)]
+    groups: defaultdict[tuple[str, Hold | None], list[_Stall]] = defaultdict(list)
+    for stall in sorted(stalls, key=lambda stall: stall.since):
+        queue = active.get(stall.job.envelope.queue)
+        if queue is None or now - stall.since <= late_after(queue.name):
+            continue
+        has_late_line = queue.line is not None and queue.waiting > late_after(queue.name)
+        if not (has_late_line and stall.job.envelope.line):  # the queue's own alert names that lock
+            groups[queue.name, stall.hold].append(stall)
+    return (_describe(group[0], len(group), now) for group in groups.values())
+
+
+def _find_hold(job: StoredJob, now: float) -> _Stall | None:
+    if not (held := held_entries(job.history)):
+        return None
+    is_running = job.state is State.RESERVED and now - (held[-1].until or held[-1].at) > _STARTED_AFTER
+    return None if is_running else _Stall(job, held[0].at, hold_of(held[-1]))
+
+
+def _blocked_partitions(
+    sample: JobSample, jobs: Sequence[StoredJob], followers: Sequence[StoredJob], now: float
+) -> Iterator[_Stall]:
+    """Yield the first jobs of partitions whose other jobs wait, unless the first job is delayed deliberately."""
+    driver = sample.driver
+    if not isinstance(driver, FindsStoppedPartitions):
+        return
+    heads = {job.envelope.id: (job, since) for job in jobs if (since := history.failing_since(job.history))}
+    oldest = {job.envelope.partition.number: job for job in reversed(followers) if job.envelope.partition}
+    for follower in sorted(oldest.values(), key=lambda job: job.pushed_at)[:_MAX_PARTITIONS]:
+        place = (driver.find(follower.envelope.id) or follower).line
+        if place is not None and (head := driver.find(place.first)) is not None and not _find_hold(head, now):
+            # The time that the first job has spent in deliberate delays does not count.
+            delays = (entry.until or 0.0 for entry in head.history if entry.event is Event.RELEASED)
+            heads[place.first] = head, max(follower.pushed_at, *delays, 0.0)
+    for head, since in heads.values():
+        is_queued = head.state is State.READY  # the latency of its queue covers that
+        if head.envelope.partition and not is_queued and (behind := driver.waiting_behind(head.envelope)):
+            yield _Stall(head, since, behind=behind)
+
+
+def _describe(stall: _Stall, count: int, now: float) -> Finding:
+    job, queue, waited = stall.job, stall.job.envelope.queue, duration(now - stall.since)
+    advice = f"`flask jobs explain {job.envelope.id}` shows its history."
+    if stall.hold is None:
+        state = "is running" if job.state is State.RESERVED else "has failed and is waiting to retry"
+        problem = (
+            f"A partition in queue {queue} has been held up for {waited}, with {format_job_count(stall.behind)} behind "
+            f"{job.name} (job {job.envelope.id}), which {state}."
+        )
+        advice += " Fix, stop or cancel that job to let the others run."
+        title = f"A partition in queue {queue} is held up"
+        return Finding("stalled-partition", problem, advice, job.envelope.id, title=title, affected=stall.behind)
+    holder = lock_holder(job.history[-1])
+    why = stall.hold.value if holder is None else f"job {holder} holds its lock"
+    problem = f"{job.name} (job {job.envelope.id}) has been unable to run for {waited}, because {why}."
+    problem += f" The same goes for at least {format_job_count(count - 1, 'other')}." if count > 1 else ""
+    title = f"Jobs in queue {queue} are not running"
+    return Finding("stalled-jobs", problem, _ADVICE.get(stall.hold, advice), queue, title=title, affected=count)

@@ -1,0 +1,138 @@
+"""Findings for jobs that should have run and have not, on a simulated clock."""
+
+from __future__ import annotations
+
+import json
+import random
+import uuid
+
+import pytest
+
+from flask_jobs import (
+    ConcurrencyLimit,
+    Limit,
+    RateLimited,
+    ReleaseJob,
+    ThrottlesExceptions,
+    WithoutOverlapping,
+    current_job,
+)
+from flask_jobs.driver.locks import Holder
+from tests.integration.records.conftest import STORES, command, drain, on
+
+pytestmark = pytest.mark.usefixtures("travel")
+
+
+class Releases:
+    def __init__(self, delay):
+        self.delay = delay
+
+    def handle(self, job, call_next):
+        raise ReleaseJob(self.delay, "for customer@example.org")
+
+
+def findings(shop):
+    return json.loads(command(shop, "status", "--json"))["findings"]
+
+
+def work_for(jobs, travel, seconds, *, step=5):
+    for _ in range(seconds // step):
+        drain(jobs)
+        travel(step)
+    drain(jobs)
+
+
+@on(*STORES)
+def test_a_job_that_polls_a_lock_is_late_from_its_first_release(shop, jobs, travel):
+    lock, holder = WithoutOverlapping("customer@example.org", release_after=5), str(uuid.uuid4())
+    jobs.driver().store.acquire(lock.lock_key("blocked"), Holder(holder, "receipt"), seconds=400)
+    jobs.dispatch(jobs.task("blocked", middleware=[lock])(lambda: None)(), delay=60)
+
+    work_for(jobs, travel, 300)
+    assert findings(shop) == []
+    work_for(jobs, travel, 70)
+    (finding,) = findings(shop)
+    assert (finding["kind"], finding["subject"]) == ("stalled-jobs", "default")
+    assert f"job {holder} holds its lock" in finding["problem"]
+    assert "customer" not in json.dumps(finding)
+    work_for(jobs, travel, 40)
+    assert findings(shop) == []
+
+
+@on(*STORES)
+def test_held_jobs_are_listed_as_retries_and_can_be_run_now(shop, jobs):
+    task = jobs.task("sms", backoff=600, middleware=[ThrottlesExceptions(max_exceptions=1, decay=600)])(lambda: 1 / 0)
+    jobs.dispatch_many([task(), task(), task()])
+    drain(jobs)
+
+    causes = json.loads(command(shop, "retries", "--by-cause", "--json"))["causes"]
+    assert [(cause["count"], cause["next"]["error"]["type"]) for cause in causes] == [
+        (2, "Held back (circuit)"),
+        (1, "ZeroDivisionError"),
+    ]
+    assert "2 jobs" in command(shop, "retries", "--run-now", "--cause", causes[0]["cause"])
+
+
+def test_one_release_by_the_apps_middleware_is_a_delay_but_a_second_is_a_stall(shop, jobs, travel):
+    jobs.dispatch(jobs.task("quiet", middleware=[Releases(3600)])(lambda: None)())
+
+    work_for(jobs, travel, 3000, step=1000)
+    assert findings(shop) == []
+    assert "No matching jobs" in command(shop, "retries")
+    work_for(jobs, travel, 1000, step=1000)
+    assert "middleware keeps releasing it" in findings(shop)[0]["problem"]
+
+
+def test_a_stalled_job_is_not_reported_while_its_queue_is_paused_or_after_it_is_cancelled(shop, jobs, travel):
+    sent = jobs.dispatch(jobs.task("held", middleware=[Releases(200)])(lambda: None)())
+    work_for(jobs, travel, 410, step=205)
+    assert findings(shop)
+
+    command(shop, "pause", "default")
+    assert findings(shop) == []
+    command(shop, "resume", "default")
+    jobs.cancel(sent)
+    assert findings(shop) == []
+
+
+@on(*STORES)
+@pytest.mark.parametrize("delay", ["sleep", "rate limit", "error"])
+def test_jobs_behind_the_first_of_a_partition_are_late_only_if_its_delay_is_not_deliberate(shop, jobs, travel, delay):
+    jobs.limiter("daily", lambda job: Limit.per_day(1) if delay == "rate limit" else None)
+
+    @jobs.task("ordered", backoff=86_400, partition_key=lambda: "one", middleware=[RateLimited("daily")])
+    def ordered():
+        assert delay != "error"
+        current_job.sleep("nap", 86_400 if delay == "sleep" else 0)
+
+    first, *_ = jobs.dispatch_many([ordered() for _ in range(4)])
+    work_for(jobs, travel, 3600, step=3600)
+
+    expected = [("stalled-partition", first.id)] if delay == "error" else []
+    assert [(finding["kind"], finding["subject"]) for finding in findings(shop)] == expected
+
+
+@on("sqlite", "redis")
+def test_an_hour_of_ordinary_load_raises_no_finding(shop, jobs, travel):
+    chance = random.Random(1)
+    jobs.limiter("slow", lambda job: Limit.per_hour(5))
+
+    def work(name, **options):
+        return jobs.task(name, **options)(lambda: 1 / (current_job.attempt > 1 or chance.random() > 0.1))
+
+    tasks = [
+        work("plain"),
+        jobs.task("limited", middleware=[RateLimited("slow")])(lambda: None),
+        work("locked", middleware=[ConcurrencyLimit("key", 2), ThrottlesExceptions()]),
+        work("ordered", partition_key=lambda: "one"),
+        jobs.task("sleeping")(lambda: current_job.sleep("nap", 1000)),
+        jobs.task("polling")(lambda: current_job.wait_until("never", bool, timeout=900)),
+    ]
+    for _ in range(60):
+        jobs.dispatch_many(chance.choice(tasks)() for _ in range(3))
+        jobs.dispatch(tasks[0](), delay=chance.randrange(7200))
+        drain(jobs)
+        travel(30)
+        assert findings(shop) == []
+        drain(jobs)
+        travel(30)
