@@ -19,6 +19,7 @@ def create_app(config: Mapping[str, Any] | None = None) -> Flask:
     app.config.from_mapping(
         SECRET_KEY="dev",  # set FLASK_SECRET_KEY if others can reach the shop or its database
         SHOP_NAME="Lindgren & Sons",
+        SHOP_BANK_TOKEN="dev",  # authenticates the bank's webhook; set FLASK_SHOP_BANK_TOKEN likewise
         SHOP_FOLDER=app.instance_path,
         SHOP_MAIL="mbox",  # or smtp://host:port
         SHOP_PRINT_SECONDS=0,  # how long the printer takes for an invoice

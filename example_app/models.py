@@ -24,6 +24,9 @@ class OrderStatus(Enum):
     """The state of an order."""
 
     PLACED = "placed"
+    UNPAID = "unpaid"
+    PAID = "paid"
+    CANCELLED = "cancelled"
     ON_HOLD = "on hold"
     CHARGED = "charged"
     INVOICED = "invoiced"
@@ -54,6 +57,7 @@ class Order(db.Model):
     placed_at: Mapped[dt.datetime] = mapped_column(default=now)
     status: Mapped[OrderStatus] = mapped_column(sa.Enum(OrderStatus, native_enum=False), default=OrderStatus.PLACED)
     payment: Mapped[str | None] = mapped_column(sa.String(40))  # the payment's id at the provider
+    transfer_job_id: Mapped[str | None] = mapped_column(sa.String(36))  # the job that waits for a bank transfer
     shipped_at: Mapped[dt.datetime | None]
     customer: Mapped[Customer] = relationship(back_populates="orders")
     lines: Mapped[list[OrderLine]] = relationship(order_by="OrderLine.id", cascade="all, delete-orphan")

@@ -15,6 +15,8 @@ from flask import current_app
 from .locking import locked
 from .money import euros
 
+METHODS = {"card": "Card", "transfer": "Bank transfer"}
+
 CARDS = {"works": "A test card", "declined": "A test card that is declined"}
 
 

@@ -28,6 +28,14 @@ def invoice_mail(invoice: Invoice) -> EmailMessage:
     return message
 
 
+def transfer_mail(invoice: Invoice, *, days: int) -> EmailMessage:
+    """The mail that asks for a bank transfer within this many days."""
+    order = invoice.order
+    message = _order_mail(order, kind="transfer", subject=f"Please pay for your order {order.id}")
+    message.set_content(render_template("shop/transfer_mail.txt", invoice=invoice, order=order, days=days))
+    return message
+
+
 def parcel_label(order: Order) -> str:
     """The label of the parcel. Repeated calls return the same text."""
     return render_template("shop/parcel_label.txt", order=order)

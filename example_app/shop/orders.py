@@ -10,9 +10,10 @@ import sqlalchemy as sa
 
 from ..extensions import db
 from ..models import Customer, Order, OrderLine
-from ..payments import CARDS
+from ..payments import CARDS, METHODS
 from .catalogue import PRODUCTS
 from .jobs import fulfil
+from .transfers import request_payment
 
 MAX_QUANTITY = 100
 
@@ -27,16 +28,19 @@ class InvalidOrder(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """A valid request for an order: the customer, and the quantity of each product."""
+    """A valid request for an order: the customer, the payment method, and the quantity of each product."""
 
     name: str
     email: str
     country: str
     card: str
+    method: str
     quantities: Mapping[str, int]
 
 
-def read(*, name: Any, email: Any, country: Any, card: Any, quantities: Mapping[str, Any]) -> Request:
+def read(
+    *, name: Any, email: Any, country: Any, card: Any, quantities: Mapping[str, Any], method: Any = "card"
+) -> Request:
     """Validate the input and return a request, or raise `InvalidOrder`."""
     problems: dict[str, str] = {}
     request = Request(
@@ -44,6 +48,7 @@ def read(*, name: Any, email: Any, country: Any, card: Any, quantities: Mapping[
         email=_text(email, "email", problems),
         country=_text(country, "country", problems).upper(),
         card=_text(card, "card", problems),
+        method=_text(method, "method", problems),
         quantities=_quantities(quantities, problems),
     )
     if request.email and "@" not in request.email:
@@ -52,6 +57,8 @@ def read(*, name: Any, email: Any, country: Any, card: Any, quantities: Mapping[
         problems["country"] = "Enter a two-letter country code, such as DE."
     if request.card and request.card not in CARDS:
         problems["card"] = f"Choose one of these cards: {', '.join(CARDS)}."
+    if request.method and request.method not in METHODS:
+        problems["method"] = f"Choose one of these payment methods: {', '.join(METHODS)}."
     if problems:
         raise InvalidOrder(problems)
     return request
@@ -66,8 +73,11 @@ def place(request: Request) -> Order:
     ]
     db.session.add(order)
     db.session.flush()  # sets the primary key, which the jobs need as a reference
-    fulfil(order)  # the jobs are pushed by the commit, or not at all if it fails
-    db.session.commit()
+    if request.method == "transfer":
+        request_payment(order)
+    else:
+        fulfil(order)
+    db.session.commit()  # pushes the jobs; if it fails, none is pushed
     return order
 
 

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import hmac
 from typing import Any
 
 import sqlalchemy as sa
-from flask import Blueprint, abort, flash, jsonify, redirect, render_template, request, send_file, url_for
+from flask import Blueprint, abort, current_app, flash, jsonify, redirect, render_template, request, send_file, url_for
 from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import joinedload, selectinload
 
@@ -14,8 +15,8 @@ from flask_jobs import Batch, JobInfo, JobState
 from ..extensions import db, jobs
 from ..models import Customer, Invoice, Order, OrderStatus, now
 from ..money import euros
-from ..payments import CARDS
-from . import documents, orders, statements
+from ..payments import CARDS, METHODS
+from . import documents, orders, statements, transfers
 from .catalogue import PRODUCTS
 from .exports import export_orders
 from .jobs import daily_sales
@@ -40,7 +41,9 @@ def index() -> ResponseReturnValue:
 @shop.get("/orders/new")
 def new_order() -> ResponseReturnValue:
     """Show the form for a new order."""
-    return render_template("shop/new_order.html", products=PRODUCTS, cards=CARDS, submitted={}, problems={})
+    return render_template(
+        "shop/new_order.html", products=PRODUCTS, methods=METHODS, cards=CARDS, submitted={}, problems={}
+    )
 
 
 @shop.post("/orders")
@@ -81,6 +84,22 @@ def take_back(order_id: int) -> ResponseReturnValue:
     order.status = OrderStatus.RETURNED
     db.session.commit()
     return redirect(url_for(".show_order", order_id=order.id), code=303)
+
+
+@shop.post("/webhooks/bank")
+def receive_transfer() -> ResponseReturnValue:
+    """Record a transfer that the bank reports."""
+    expected = f"Bearer {current_app.config['SHOP_BANK_TOKEN']}"
+    if not hmac.compare_digest(request.headers.get("Authorization", "").encode(), expected.encode()):
+        abort(401)
+    match request.get_json():
+        case {"id": str(payment), "order": int(order_id), "cents": int(cents)} if 0 < len(payment) <= 40:
+            accepted = transfers.record_payment(db.get_or_404(Order, order_id), payment, cents)
+        case _:
+            abort(400, "Send an object with id, order and cents.")
+    if not accepted:
+        current_app.logger.warning("Refund transfer %r: order %d does not expect it.", payment, order_id)
+    return {"accepted": accepted}  # 200 in both cases, because the bank repeats a webhook that fails
 
 
 @shop.post("/customers/<int:customer_id>")
@@ -192,6 +211,7 @@ def _from_form() -> orders.Request:
         email=form.get("email"),
         country=form.get("country"),
         card=form.get("card", DEFAULT_CARD),
+        method=form.get("method", "card"),
         quantities=quantities,
     )
 
@@ -205,6 +225,7 @@ def _from_json() -> orders.Request:
         email=body.get("email"),
         country=body.get("country"),
         card=body.get("card", DEFAULT_CARD),
+        method=body.get("method", "card"),
         quantities=body["quantities"],
     )
 
@@ -213,7 +234,12 @@ def _validation_error(error: orders.InvalidOrder) -> ResponseReturnValue:
     if request.is_json:
         return jsonify(problems=error.problems), 400
     form = render_template(
-        "shop/new_order.html", products=PRODUCTS, cards=CARDS, submitted=request.form, problems=error.problems
+        "shop/new_order.html",
+        products=PRODUCTS,
+        methods=METHODS,
+        cards=CARDS,
+        submitted=request.form,
+        problems=error.problems,
     )
     return form, 400
 

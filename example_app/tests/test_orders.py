@@ -70,6 +70,7 @@ def test_the_form_redirects_to_the_order_page(client: FlaskClient, jobs_fake: Fa
         ({"country": "Sweden"}, "country"),
         ({"card": "gold"}, "card"),
         ({"card": None}, "card"),
+        ({"method": "cash"}, "method"),
         ({"quantities": {}}, "lines"),
         ({"quantities": {"tea": 0}}, "lines"),
         ({"quantities": {"tea": -1}}, "lines"),
