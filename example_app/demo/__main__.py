@@ -1,4 +1,4 @@
-"""The demo: an order, a killed worker whose job runs again, a failed job that is retried, and a resumed export."""
+"""The demo: a killed worker, a failed job that is retried, a job that waits for a webhook, and a resumed export."""
 
 from __future__ import annotations
 
@@ -43,7 +43,9 @@ def play(stage: Stage) -> int:
     kill_a_worker(stage, shopper, workers)
     fail(stage, shopper, workers)
     correct_and_retry(stage, shopper)
+    pay_by_transfer(stage, shopper, workers)
     export_id = interrupt_export(stage, shopper, workers)
+    stage.wait_for(lambda: shopper.is_shipped(3), what="the paid order is shipped")
     code = close(stage, workers)
     return summary(stage, shopper, code, export_id)
 
@@ -153,6 +155,27 @@ def correct_and_retry(stage: Stage, shopper: Shopper) -> None:
     say(f"Bo's order is {shopper.order(2)['status']}: the chain resumed where it had stopped.")
 
 
+def pay_by_transfer(stage: Stage, shopper: Shopper, workers: Process) -> None:
+    """Place an order whose job waits for a bank transfer, and resume the job with the bank's webhook."""
+    print_heading(
+        "Dag pays by bank transfer",
+        "AwaitTransfer mails him the amount, then waits up to three days without holding a worker. The bank's\n"
+        "webhook marks the order as paid and wakes the job. Without it, the job would cancel the order.",
+    )
+    print("\n    POST /orders")
+    shopper.place_order("Dag Lund", "SE", {"tea": 1}, method="transfer")
+    log_line = r"job:(\S+)\] billing\.await-transfer"
+    stage.wait_for(lambda: workers.found(log_line), what="the job starts to wait")
+    logged = workers.found(log_line)
+    assert logged is not None
+    stage.flask_until("jobs", "explain", logged[1], text="waiting for 'paid' until")  # it wakes briefly for each check
+    print("\n    POST /webhooks/bank")
+    shopper.report_transfer(3, token=stage.bank_token)
+    stage.wait_for(lambda: workers.found(f"{log_line} .* processed"), what="the webhook resumes the job")
+    print()
+    say(f"Dag's order is {shopper.order(3)['status']}. Its invoice and parcel follow during the next step.")
+
+
 def interrupt_export(stage: Stage, shopper: Shopper, workers: Process) -> str:
     """Kill the worker during an export, wait until the next one has finished it, and return the export's id."""
     print_heading(
@@ -160,7 +183,7 @@ def interrupt_export(stage: Stage, shopper: Shopper, workers: Process) -> str:
         "With last year's orders added, the export takes a while. It commits a cursor after each page, so the next\n"
         "worker resumes instead of starting over.",
     )
-    add_past_orders(stage.folder, EXPORTED_ORDERS - 2)
+    add_past_orders(stage.folder, EXPORTED_ORDERS - 3)
     pools = stage.flask_json("jobs", "workers", "--json")["supervisors"]
     orders = {worker["pid"] for pool in pools if pool["name"] == "orders" for worker in pool["workers"]}
     print("\n    POST /exports")
@@ -179,7 +202,7 @@ def interrupt_export(stage: Stage, shopper: Shopper, workers: Process) -> str:
 
 def close(stage: Stage, workers: Process) -> int:
     """Stop the workers with SIGTERM, and return their exit code."""
-    print_heading("Closing time", "Only two follow-up emails remain, due in 14 days.")
+    print_heading("Closing time", "Only three follow-up emails remain, due in 14 days.")
     stage.flask("jobs", "status")
     print(f"\n  $ kill -TERM {workers.pid}")
     return workers.stop(signal.SIGTERM)
@@ -189,20 +212,23 @@ def summary(stage: Stage, shopper: Shopper, worker_code: int, export_id: str) ->
     """Check the results against the guarantees, and return the exit code."""
     print_heading("Results", "")
     documents = invoice_files(stage.folder)
-    customers = ["ada@mail.example", "bo@mail.example"]
+    customers = ["ada@mail.example", "bo@mail.example", "dag@mail.example"]
+    numbers = [1, 2, 3]
     sizes = stage.flask_json("jobs", "status", "--json")
     checks = {
-        "One charge for each order, no double charges": charges(stage.folder) == ["order-1", "order-2"],
-        "One invoice in the database for each order": invoice_rows(stage.folder) == [1, 2],
-        "One document for each order, nothing half-written": documents == ["INV-00001.html", "INV-00002.html"],
-        "Both documents are complete": all(_is_complete(stage.folder / "invoices" / name) for name in documents),
+        "One charge for each card payment, no double charges": charges(stage.folder) == ["order-1", "order-2"],
+        "One invoice in the database for each order": invoice_rows(stage.folder) == numbers,
+        "One document for each order, nothing half-written": documents == [f"INV-{n:05d}.html" for n in numbers],
+        "All documents are complete": all(_is_complete(stage.folder / "invoices" / name) for name in documents),
         "One invoice mail for each order, none twice": mails(stage.folder, "invoice") == customers,
         "Bo was told once that his order is on hold": mails(stage.folder, "hold") == ["bo@mail.example"],
-        "Both orders are shipped": all(shopper.order(number)["status"] == "shipped" for number in (1, 2)),
+        "Dag was asked once for his transfer": mails(stage.folder, "transfer") == ["dag@mail.example"],
+        "The webhook recorded his payment": shopper.order(3)["payment"] == "TRF-00003",
+        "All orders are shipped": all(shopper.order(number)["status"] == "shipped" for number in numbers),
         "The export resumed instead of starting over": "resumed" in shopper.export(export_id)["status"],
         "It lists each order exactly once": shopper.exported_orders(export_id) == [*range(1, EXPORTED_ORDERS + 1)],
         "No failed job is left": failed_jobs(stage) == [],
-        "No job is running or waiting, except the two follow-ups": _sizes(sizes) == (0, 2, 0),
+        "No job is running or waiting, except the three follow-ups": _sizes(sizes) == (0, 3, 0),
         "The workers shut down gracefully, with exit code 0": worker_code == 0,
     }
     for description, passed in checks.items():

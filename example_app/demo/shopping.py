@@ -18,12 +18,15 @@ class Shopper:
     def __init__(self, address: str) -> None:
         self.address = address
 
-    def place_order(self, name: str, country: str, quantities: dict[str, int]) -> dict[str, Any]:
+    def place_order(
+        self, name: str, country: str, quantities: dict[str, int], *, method: str = "card"
+    ) -> dict[str, Any]:
         """Place an order, and return the shop's response."""
         order = {
             "name": name,
             "email": f"{name.split()[0].lower()}@mail.example",
             "country": country,
+            "method": method,
             "quantities": quantities,
         }
         return self._request("/orders", json.dumps(order).encode(), "application/json")
@@ -41,6 +44,11 @@ class Shopper:
         form = urllib.parse.urlencode({"country": country}).encode()
         self._request(f"/customers/{customer}", form, "application/x-www-form-urlencoded")
 
+    def report_transfer(self, number: int, *, token: str) -> dict[str, Any]:
+        """Report that an order's total was transferred, as the bank does, and return the shop's response."""
+        transfer = {"id": f"TRF-{number:05d}", "order": number, "cents": self.order(number)["invoice"]["total_cents"]}
+        return self._request("/webhooks/bank", json.dumps(transfer).encode(), "application/json", token=token)
+
     def start_export(self) -> str:
         """Start an export of all orders, and return its id."""
         return str(self._request("/exports", b"")["id"])
@@ -54,8 +62,12 @@ class Shopper:
         with urllib.request.urlopen(f"{self.address}/exports/{job_id}/orders.csv", timeout=10) as download:
             return [int(line.split(b",")[0]) for line in download.readlines()[1:]]
 
-    def _request(self, path: str, body: bytes | None = None, content_type: str = "") -> dict[str, Any]:
+    def _request(
+        self, path: str, body: bytes | None = None, content_type: str = "", *, token: str = ""
+    ) -> dict[str, Any]:
         headers = {"Accept": "application/json"} | ({"Content-Type": content_type} if body else {})
+        if token:
+            headers["Authorization"] = f"Bearer {token}"
         request = urllib.request.Request(self.address + path, body, headers)
         with urllib.request.urlopen(request, timeout=10) as response:
             found: dict[str, Any] = json.load(response)

@@ -101,12 +101,14 @@ class Stage:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.started = time.monotonic()
+        self.bank_token = f"demo-{secrets.token_hex()}"
         self._processes: list[Process] = []
         self._environment = {key: value for key, value in os.environ.items() if not key.startswith("FLASK_")}
         self._environment |= {
             "FLASK_APP": "example_app",
             "FLASK_SHOP_FOLDER": str(folder),
             "FLASK_SECRET_KEY": f"demo-{secrets.token_hex()}",  # all processes of one app share it
+            "FLASK_SHOP_BANK_TOKEN": self.bank_token,
             "PYTHONPATH": str(ROOT),
             "PYTHONUNBUFFERED": "1",
             "COLUMNS": str(WIDTH - 4),
@@ -133,11 +135,22 @@ class Stage:
         show_command(command, {})
         self._finish(self._spawn("", command, {}, shown=True), command)
 
+    def flask_until(self, *command: str, text: str) -> None:
+        """Repeat a flask command until its output contains the text, and show that output."""
+        lines: list[str] = []
+
+        def has_text() -> bool:
+            lines[:] = self._output(command)
+            return text in " ".join(lines)
+
+        self.wait_for(has_text, what=f"`flask {shlex.join(command)}` says {text!r}")
+        show_command(command, {})
+        for line in lines:
+            say(line, indent="  ")
+
     def flask_json(self, *command: str) -> Any:
         """Run a flask command, and return its JSON output."""
-        process = self._spawn("", command, {}, shown=False)
-        self._finish(process, command)
-        return json.loads("\n".join(process.lines))
+        return json.loads("\n".join(self._output(command)))
 
     def wait_for(self, condition: Callable[[], object], *, what: str, timeout: float = 30) -> None:
         """Wait until the condition is true. After `timeout` seconds, raise `DemoFailed` with the description `what`."""
@@ -146,6 +159,11 @@ class Stage:
             if time.monotonic() > deadline:
                 raise DemoFailed(f"Timed out after {timeout:g} seconds: {what}.")
             time.sleep(0.05)
+
+    def _output(self, command: tuple[str, ...]) -> list[str]:
+        process = self._spawn("", command, {}, shown=False)
+        self._finish(process, command)
+        return process.lines
 
     def _spawn(self, title: str, command: tuple[str, ...], settings: dict[str, str], *, shown: bool) -> Process:
         popen = subprocess.Popen(

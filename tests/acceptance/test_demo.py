@@ -21,8 +21,10 @@ def test_demo_passes_all_its_checks(tmp_path: Path) -> None:
     out, err = demo.communicate(timeout=280)
 
     assert demo.returncode == 0, out + err
-    assert out.count("✓") == 12
+    assert out.count("✓") == 14
     assert "✗" not in out
+    transfer = " ".join(out.partition("Dag pays by bank transfer")[2].split())
+    assert re.search(r"\$ flask jobs explain \S+ [^│]*waiting for 'paid' until .* POST /webhooks/bank", transfer)
     # The temporary path alone may be longer than a line.
     assert max(len(line) for line in out.splitlines() if str(tmp_path) not in line) <= 80
     assert list(tmp_path.iterdir()) == []
