@@ -9,6 +9,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import chain
+from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from .._internal import log
@@ -139,8 +140,8 @@ class Checkpoints:
         return Cursor(self._decode(stored[name], source, what) if name in stored else start, commit)
 
     def read_meta(self) -> Mapping[str, Any]:
-        """Return the job's metadata."""
-        return self._records.decode_meta(self._record.read_meta(), self._records.load_rows)
+        """Return the job's metadata. It is read-only, because an assignment would not be stored."""
+        return MappingProxyType(self._records.decode_meta(self._record.read_meta(), self._records.load_rows))
 
     def update_meta(self, meta: object) -> None:
         """Add or replace keys of the job's metadata."""

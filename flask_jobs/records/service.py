@@ -15,7 +15,7 @@ from ..driver import Driver, KeepsRecords
 from ..driver.envelope import Envelope
 from ..driver.stored import StoredRecord
 from ..drivers.sync import SyncDriver
-from ..errors import CapabilityMissing, NoResult, StoreError, UnknownJob
+from ..errors import CapabilityMissing, ModelNotFound, NoResult, StoreError, UnknownJob
 from ..job import Job, body_of
 from ..registry.options import RecordOptions, record_options
 from ..registry.registry import ValueCodec
@@ -82,9 +82,12 @@ class AppRecords:
         return meta if meta and self._signed_options(envelope) else {}
 
     def decode_meta(self, meta: Mapping[str, JSON], load: LoadRows | None = None) -> dict[str, object]:
-        """Decode metadata. By default, its rows are loaded like those of a result."""
-        decode = partial(self.values.decode, source=object, what="a value of meta", load=load or self._reload_rows)
-        return {key: decode(value) for key, value in meta.items()}
+        """Decode metadata. Rows are loaded like those of a result, but deleted rows become placeholders."""
+        decode = partial(self.values.decode, source=object, what="a value of meta")
+        try:
+            return {key: decode(value, load=load or self._reload_rows) for key, value in meta.items()}
+        except ModelNotFound:
+            return {key: decode(value, load=self.load_rows) for key, value in meta.items()}
 
     def result_of(self, name: str | None, data: RecordData) -> object:
         """Decode the result of a job that has ended, or raise `NoResult`."""

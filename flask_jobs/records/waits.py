@@ -5,8 +5,10 @@ from __future__ import annotations
 import datetime as dt
 import inspect
 import time
+from collections.abc import Awaitable, Callable, Generator
 from dataclasses import replace
 from functools import partial
+from itertools import dropwhile
 from typing import Any
 
 from .._internal.redaction import redact
@@ -16,7 +18,7 @@ from ..driver.envelope import instant
 from ..errors import InvalidArgument
 from ..execution.outcome import Yielded
 from ..middleware.base import utc_text
-from ..serializer.records import WAIT_PREFIX
+from ..serializer.records import WAIT_PREFIX, RecordData
 from .checkpoints import Checkpoints
 
 # A webhook may call `run_now` before the job has yielded, so the first checks follow each other closely.
@@ -26,18 +28,34 @@ _FIRST_INTERVAL = 1.0
 _CLOCK_MARGIN = 0.05
 
 
+class _Awaitable:
+    """What an async job may await. Testing it without `await` raises, because a coroutine would always be true."""
+
+    def __init__(self, wait: Callable[[], Awaitable[object]], reject: Callable[[], None]) -> None:
+        self._wait = wait
+        self._reject = reject
+
+    def __await__(self) -> Generator[Any, None, object]:
+        return self._wait().__await__()
+
+    def __bool__(self) -> bool:
+        self._reject()
+        return False
+
+
 class CheckpointsWithWaits(Checkpoints):
     """Adds `sleep` and `wait_until` to the checkpoints of an attempt."""
 
-    def sleep(self, name: str, duration: object) -> None:
+    def sleep(self, name: str, duration: object) -> object:
         """Return once the sleep is over, and yield until then. Does not pause with the `sync` driver."""
         self._reject_unawaited()
-        if self._has_completed(name):
-            return
-        start, deadline = self._begin_wait(name, duration, what="duration")
-        if not self._record.acquire().driver.runs_inline:
-            self._yield_until(name, start, deadline, every=None)
-        self._complete_wait(name, None, None)
+        if not self._has_completed(name):
+            start, deadline = self._begin_wait(name, duration, what="duration")
+            if not self._record.acquire().driver.runs_inline:
+                self._yield_until(name, start, deadline, every=None)
+            self._complete_wait(name, None, None)
+        # A needless `await` would otherwise fail only when the job wakes, which may be days later.
+        return _Awaitable(_do_nothing, self._reject_unawaited)
 
     def wait_until(self, name: str, check: object, *, timeout: object, every: object) -> Any:
         """Return the wait's stored value, or call `check`. Yields if its value is falsy and there is time left."""
@@ -64,12 +82,32 @@ class CheckpointsWithWaits(Checkpoints):
                 return conclude(*self._begin_wait(name, timeout, what="timeout"), await call())
 
         if inspect.iscoroutinefunction(call):
-            return self._expect_await(name, await_check())
+            pending = self._expect_await(name, await_check())
+            return _Awaitable(lambda: pending, self._reject_unawaited)
         self._reject_unawaited()
         if self._has_completed(name):
             return self._decode(self._data.steps[name], call.func, f"the wait {name!r}")
         with self._inside_step(name):
             return conclude(*self._begin_wait(name, timeout, what="timeout"), call())
+
+    def _checkpoint(self, name: str, data: RecordData, *, advances: bool = True) -> None:
+        if name not in data.steps and (advances or name in data.waits):  # a cursor moves, or a wait begins
+            self._reject_bypassed_wait()
+        super()._checkpoint(name, data, advances=advances)
+
+    def _finished_with(self, value: object) -> RecordData:
+        self._reject_bypassed_wait()
+        return super()._finished_with(value)
+
+    def _reject_bypassed_wait(self) -> None:
+        """Fail the job if a cursor has made it resume after a wait that it has not finished."""
+        after_cursor = dropwhile(lambda key: key.startswith(WAIT_PREFIX), self._data.cursors)
+        for name in (key.removeprefix(WAIT_PREFIX) for key in after_cursor if key.startswith(WAIT_PREFIX)):
+            if name not in self._data.steps and name not in self._used_names:
+                self._reject(
+                    f"The job resumed from its cursor and went past the unfinished wait {name!r}. In a loop, wait at "
+                    "the top, before the work and cursor.commit(), and include the cursor's value in the wait's name."
+                )
 
     def _interval(self, every: object) -> float:
         try:
@@ -110,3 +148,7 @@ class CheckpointsWithWaits(Checkpoints):
     def _complete_wait(self, name: str, function: object, value: object) -> None:
         self.steps_run.append(name)
         self._complete_step(name, function, value)
+
+
+async def _do_nothing() -> None:
+    pass

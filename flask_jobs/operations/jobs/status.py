@@ -141,15 +141,20 @@ class JobLookup:
                 # Read the record again if the job may have yielded meanwhile, which moves its progress into the record.
                 is_released = isinstance(job, StoredJob) and job.progress is None and job.history
                 return self._describe(driver, job, find_record(driver, job.envelope.id) if is_released else record)
-            # The job may have finished or been retried since the record was read.
+            # The job may have been queued, finished or been retried since the record was read.
+            had_record = record is not None
             record = find_record(driver, job_id) or (record and find_record(driver, record.first_id))
-            if record is None or record.job_id == current:
+            if record is None or (had_record and record.job_id == current):
                 return self._describe_ended(driver, current, record)
 
     def _read_or_predict(self, driver: Inspectable, job_id: str) -> JobInfo[Any] | None:
-        if (info := self._read(driver, job_id)) is not None or (part := self._describe_part(driver, job_id)) is None:
+        info = self._read(driver, job_id)
+        if info is not None and info.state is not JobState.ENDED:
             return info
-        return self._read(driver, job_id) or part  # the job may have been queued meanwhile
+        if (part := info or self._describe_part(driver, job_id)) is not None and not part.has_ended:
+            return part
+        # A link or callback may have been queued since it was looked for. From now on, it cannot appear any more.
+        return self._read(driver, job_id) or part
 
     def _describe(self, driver: Inspectable, job: StoredJob | FailedJob, record: StoredRecord | None) -> JobInfo[Any]:
         data, is_own = RecordData(), record is not None and record.job_id == job.envelope.id
@@ -209,11 +214,10 @@ class JobLookup:
                 info = None if envelope is None else self._describe_envelope(envelope)
                 return info and replace(info, dispatched_at=_time(chain.created_at))
             case StoredBatch() as batch:
-                if number not in BATCH_PARTS.values() or (batch.finished_at and not _is_left_out(batch, number)):
+                if number not in BATCH_PARTS.values():
                     return None
                 info = self._describe_unqueued(driver, job_id, part_id(workflow_id, FIRST_MEMBER_PART))
-                info = replace(info, dispatched_at=_time(batch.created_at), ended_at=_time(batch.finished_at))
-                return info if batch.finished_at is None else replace(info, state=JobState.ENDED, reason="skipped")
+                return _describe_callback(replace(info, dispatched_at=_time(batch.created_at)), batch, number)
         return self._describe_dropped_link(driver, job_id)
 
     def _describe_dropped_link(self, driver: Inspectable, job_id: str) -> JobInfo[Any] | None:
@@ -224,10 +228,10 @@ class JobLookup:
             return None
         links = (self._read(driver, part_id(chain_id, link)) for link in range(2, min(number, _SEARCHED_LINKS)))
         last = [first, *takewhile(bool, links)][-1] or first
-        # A catch job is skipped if its chain succeeds. Any other job may have run, and been forgotten since.
+        # A catch job is skipped if its chain succeeds. Of any other job, only the end of the chain is known.
         reason = last.reason if last.reason in ("cancelled", "forgotten") else "skipped" if number == MAX_PART else None
         info = self._describe_unqueued(driver, job_id, first_id)
-        return reason and replace(info, state=JobState.ENDED, reason=reason, ended_at=last.ended_at)
+        return replace(info, state=JobState.ENDED, reason=reason, ended_at=reason and last.ended_at)
 
     def _describe_unqueued(self, driver: Inspectable, job_id: str, sibling_id: str) -> JobInfo[Any]:
         """Describe a job that cannot be read, with the dispatch metadata of another job of its workflow."""
@@ -260,11 +264,14 @@ def live_workers(driver: Driver, queue: str | None) -> list[WorkerInfo]:
     ]
 
 
-def _is_left_out(batch: StoredBatch, number: int) -> bool:
-    """Whether the finished batch had no reason to run the callback with this number."""
-    if number == BATCH_PARTS[Role.THEN]:
-        return bool(batch.failed or batch.cancelled_at)
-    return number == BATCH_PARTS[Role.CATCH] and not batch.failed
+def _describe_callback(info: JobInfo[Any], batch: StoredBatch, number: int) -> JobInfo[Any]:
+    """Add the state of a callback that is not stored, and is not known to have run."""
+    is_then = number == BATCH_PARTS[Role.THEN]
+    if batch.finished_at is None or (is_then and batch.failed and not batch.cancelled_at):  # a retry may yet succeed
+        return info
+    is_skipped = batch.cancelled_at if is_then else number == BATCH_PARTS[Role.CATCH] and not batch.failed
+    ended = replace(info, state=JobState.ENDED)
+    return replace(ended, reason="skipped", ended_at=_time(batch.finished_at)) if is_skipped else ended
 
 
 def _running_since(driver: Driver, job: StoredJob, record: StoredRecord | None) -> float | None:

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import datetime as dt
+import itertools
 import json
+import operator
 import uuid
 from decimal import Decimal
 
@@ -11,6 +13,7 @@ import pytest
 
 from flask_jobs import InvalidArgument, KeyHeld, Skip, UnserializableJob, current_job
 from flask_jobs.driver.envelope import Event
+from flask_jobs.testing.contract.support import pop_one
 from tests.integration.records.conftest import EVERYWHERE, QUEUED, SQL, STORES, add, command, committed, drain, on
 from tests.support.apps import Note
 
@@ -313,6 +316,71 @@ def test_the_callback_of_a_failed_batch_is_skipped(jobs, double, broken):
     drain(jobs)
 
     assert states(jobs, [*batch.job_ids, batch.callback_ids["then"]]) == ["failed", "skipped", "skipped"]
+
+
+@on(*QUEUED)
+def test_the_callback_waits_while_a_retry_could_complete_the_batch(jobs, double):
+    outcomes = iter([0, 1])
+    flaky = jobs.task("flaky", max_attempts=1)(lambda: 1 / next(outcomes))
+    batch = jobs.batch([flaky()], then=double(3), allow_failures=True, meta=OWNER)
+    drain(jobs)
+    assert states(jobs, batch.callback_ids.values()) == ["waiting"]
+
+    jobs.retry(batch.job_ids[0])
+    assert [result.id for result in drain(jobs)][-1] == batch.callback_ids["then"]
+
+
+@on(*QUEUED)
+def test_links_after_one_that_was_dropped_as_a_duplicate_have_ended(jobs, double):
+    single = jobs.task("single", unique=True)(lambda: None)
+    jobs.dispatch(single(), delay=DAY)
+    chain = jobs.chain([double(1), single(), double(2)], meta=OWNER)
+    drain(jobs)
+
+    assert states(jobs, chain.job_ids) == ["ended"] * 3
+
+
+@on("sqlite", "redis")
+@pytest.mark.parametrize("kind", ["chain", "batch"])
+@pytest.mark.parametrize("progress", ["queued", "running", "finished"])
+@pytest.mark.parametrize("reads", range(9))
+def test_a_job_that_is_queued_during_the_lookup_is_never_unknown_or_ended(jobs, monkeypatch, kind, progress, reads):
+    task, driver, calls = jobs.task("last", keep_result=60)(lambda: 1), jobs.driver(), itertools.count()
+    if kind == "chain":
+        job_id = jobs.chain([Note("first"), task()], meta=OWNER).job_ids[-1]
+    else:
+        job_id = jobs.batch([Note("first")], then=task(), meta=OWNER).callback_ids["then"]
+
+    def advance_before(read):
+        def advance_and_read(*arguments):
+            if next(calls) == reads:
+                jobs.work_one()
+                if progress == "running":
+                    driver.claim_record(pop_one(driver))
+                elif progress == "finished":
+                    jobs.work_one()
+            return read(*arguments)
+
+        return advance_and_read
+
+    for name in ("find_record", "find_in_store", "find_failed", "find_note", "ended_at", "chain", "batch"):
+        monkeypatch.setattr(driver, name, advance_before(getattr(driver, name)))
+
+    assert states(jobs, [job_id])[0] in ("waiting", "running", "done")
+
+
+def test_a_deleted_row_leaves_the_rest_of_the_metadata_readable(shop, jobs, double):
+    order = add(shop, "new")
+    shop.session.commit()
+    sent = jobs.dispatch(double(1), meta={"order": order, **OWNER})
+    shop.session.delete(order)
+    shop.session.commit()
+
+    assert jobs.find_job(sent).meta["owner"] == 7
+
+
+def test_a_job_cannot_assign_to_its_metadata(jobs):
+    assert isinstance(jobs.run(jobs.task("set")(lambda: operator.setitem(current_job.meta, "a", 1))()).error, TypeError)
 
 
 @on(*QUEUED)

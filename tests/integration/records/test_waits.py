@@ -376,6 +376,72 @@ def test_a_mistake_fails_the_job_permanently(jobs, body, error, message):
     jobs.run(jobs.task("mistake")(lambda: body())()).assert_failed_with(error, message)
 
 
+@pytest.mark.parametrize("stages", [1, 3])
+@pytest.mark.parametrize("name", ["gate", "gate {}"])
+@pytest.mark.parametrize(
+    "wait", [lambda name: current_job.sleep(name, DAY), lambda name: current_job.wait_until(name, bool, timeout=DAY)]
+)
+def test_a_job_whose_cursor_would_bypass_its_wait_fails(shop, jobs, wait, name, stages):
+    @jobs.task("stages")
+    def run_stages():
+        cursor = current_job.cursor("stage", start=0)
+        while cursor.value < stages:
+            add(shop, cursor.value)
+            cursor.commit(cursor.value + 1)
+            wait(name.format(cursor.value))
+
+    sent = jobs.dispatch(run_stages())
+    jobs.work_one()
+    jobs.run_now(sent)
+
+    jobs.work_one().assert_failed_with(CheckpointError, "went past the unfinished wait")
+    assert committed(shop) == ["0"]
+
+
+@on("fake")
+def test_a_job_can_wait_at_the_top_of_a_loop_and_after_it(shop, jobs):
+    @jobs.task("stages")
+    def run_stages():
+        cursor = current_job.cursor("stage", start=0)
+        while cursor.value < 3:
+            current_job.sleep(f"pause {cursor.value}", 60)
+            add(shop, cursor.value)
+            cursor.commit(cursor.value + 1)
+        current_job.sleep("last", 60)
+
+    jobs.dispatch(run_stages())
+    *pauses, last = jobs.fake_queue().drain(travel=True)
+
+    last.assert_done()
+    assert (len(pauses), committed(shop)) == (4, ["0", "1", "2"])
+
+
+def test_a_wait_that_the_code_no_longer_needs_is_over(shop, jobs, order):
+    @jobs.task("conditional")
+    def conditional(order):
+        if order.state != "paid":
+            current_job.wait_until("paid", lambda: order.state == "paid", timeout=DAY)
+        current_job.cursor("pages", start=0).commit(1)
+
+    sent = jobs.dispatch(conditional(order))
+    jobs.work_one()
+    pay(shop)
+    jobs.run_now(sent)
+
+    jobs.work_one().assert_done()
+
+
+def test_an_async_check_that_is_not_awaited_is_not_taken_for_true(jobs, done):
+    @jobs.task("careless")
+    async def careless():
+        await current_job.sleep("nap", 0)
+        if current_job.wait_until("paid", ready, timeout=DAY):
+            done.append("shipped")
+
+    jobs.run(careless()).assert_failed_with(CheckpointError, "not awaited")
+    assert not done
+
+
 def test_uncommitted_writes_before_a_wait_fail_the_job(shop, jobs):
     task = jobs.task("careless")(lambda: (add(shop, "lost"), current_job.sleep("nap", 60)))
 
