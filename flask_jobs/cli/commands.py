@@ -27,6 +27,15 @@ _NAMES = {
 }
 """Maps each module of this package to the commands it registers."""
 
+SECTIONS = {
+    "Running jobs": ("work", "restart", "dispatch", "schedules"),
+    "Monitoring": ("status", "dashboard", "workers", "list", "show", "explain", "batches", "locks", "log"),
+    "Failed jobs": ("failed", "retry", "retries", "forget", "flush"),
+    "Waiting and running jobs": ("run-now", "cancel", "stop", "pause", "resume", "clear"),
+    "Setup and maintenance": ("check", "init-db", "prune", "push-again"),
+}
+"""The commands by purpose, in the order of the help."""
+
 
 class LazyCommands(UserDict[str, Any]):
     """A mapping of commands by name. The first access to a command imports the module that registers it."""

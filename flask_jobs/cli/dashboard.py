@@ -13,12 +13,13 @@ from werkzeug.serving import WSGIRequestHandler, make_server
 from ..app_state import AppState, current_state
 from ..dashboard.access import Access, is_local_request
 from ..dashboard.blueprint import create_blueprint
+from . import parameters
 from .group import jobs_cli
 from .output import say
 
 
 @jobs_cli.command()
-@click.option("--port", type=click.IntRange(0, 65_535), default=0, help="Port to listen on. Default: any free port.")
+@click.option("--port", type=parameters.Number(0, 65_535), default=0, help="Port to listen on. Default: any free port.")
 def dashboard(*, port: int) -> None:
     """Serve the dashboard on this machine until Ctrl-C.
 

@@ -17,7 +17,7 @@ import click
 from flask.cli import AppGroup, FlaskGroup, with_appcontext
 
 from .app_commands import NAME, HandOver, accepts, find_app_command, shows_help
-from .commands import LazyCommands
+from .commands import SECTIONS, LazyCommands
 
 _CLIENTS = {
     "psycopg": 'pip install "psycopg[binary]>=3.1"',
@@ -60,6 +60,16 @@ class JobsGroup(AppGroup):
             formatter.write("\n\nflask_jobs adds the following commands. If a name is in both, the app's runs.\n\n")
         super().format_help(ctx, formatter)
 
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """List the commands by purpose, each with its whole summary. Commands that the app has added come last."""
+        commands = {name: self.commands[name] for name in self.list_commands(ctx) if not self.commands[name].hidden}
+        width = max(map(len, commands), default=0)
+        for title, names in (*SECTIONS.items(), ("Other commands", [*commands])):
+            listed = [(name.ljust(width), commands.pop(name)) for name in names if name in commands]
+            if listed:
+                with formatter.section(title):
+                    formatter.write_dl([(name, command.get_short_help_str(sys.maxsize)) for name, command in listed])
+
     def invoke(self, ctx: click.Context) -> Any:
         """Run the command. On a library error or Ctrl-C, print a message on stderr and exit."""
         from ..errors import JobsError
@@ -92,7 +102,7 @@ jobs_cli = JobsGroup(
     "jobs",
     commands=LazyCommands(),
     help="Run and manage background jobs.",
-    epilog="Exit codes: 0 success, 1 error, 2 invalid command line, 3 store unavailable, 130 interrupted.",
+    epilog="Exit codes: 0 success, 1 error, 2 usage error, 3 a worker gave up on the store, 130 interrupted.",
 )
 
 

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import math
 import os
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import click
 from click.core import ParameterSource
@@ -16,10 +17,27 @@ from ..errors import InvalidArgument
 T = TypeVar("T")
 V = TypeVar("V")
 
-LIMIT: click.IntRange = click.IntRange(min=1, max=1_000_000_000)
+
+class Number(click.ParamType):  # type: ignore[type-arg]  # click 8.1 has no type argument here
+    """A number within bounds. Unlike click's ranges, it keeps the bounds out of the help."""
+
+    def __init__(self, least: int, most: float = math.inf, *, is_whole: bool = True) -> None:
+        self._least, self._most = least, most
+        self.name = "integer" if is_whole else "number"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        """Parse the number, or fail with a usage error that states the bounds."""
+        number = (click.INT if self.name == "integer" else click.FLOAT).convert(value, param, ctx)
+        if not self._least <= number <= self._most:
+            bound = f"at most {self._most:,}" if number > self._most else f"at least {self._least}"
+            self.fail(f"{value} is not in the range: use {bound}.", param, ctx)
+        return number
+
+
+LIMIT = Number(1, 1_000_000_000)
 """The number of entries to list."""
 
-POSITION = click.IntRange(min=1, max=2**63 - 1)
+POSITION = Number(1, 2**63 - 1)
 """A failed job's position in the list. The maximum is the largest integer that the stores support."""
 
 

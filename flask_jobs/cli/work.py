@@ -107,18 +107,22 @@ def _check_preload(context: click.Context, parameter: click.Parameter, enabled: 
 )
 @click.option(
     "--jobs-each",
-    type=click.IntRange(min=1),
+    type=parameters.Number(1),
     metavar="JOBS",
     help="With a range: one process, or thread, per this many due jobs.",
 )
 @click.option(
     "--total",
-    type=click.IntRange(min=1),
+    type=parameters.Number(1),
     metavar="N",
     help="With a range: the maximum number of processes across all hosts.",
 )
 @click.option(
-    "--threads", type=click.IntRange(1, 256), default=1, show_default=True, help="Concurrent jobs per process."
+    "--threads",
+    type=parameters.Number(1, 256),
+    default=1,
+    show_default=True,
+    help="Concurrent jobs per process.",
 )
 @click.option(
     "--preload/--no-preload",
@@ -129,7 +133,7 @@ def _check_preload(context: click.Context, parameter: click.Parameter, enabled: 
 @click.option("--once", is_flag=True, help="Fetch jobs once, run them, and exit.")
 @click.option("--stop-when-empty", is_flag=True, help="Exit when no job is due.")
 @click.option(
-    "--max-jobs", type=click.IntRange(min=0), default=0, help="Stop each process after this many jobs; 0: no limit."
+    "--max-jobs", type=parameters.Number(0), default=0, help="Stop each process after this many jobs; 0: no limit."
 )
 @click.option("--max-time", type=parameters.seconds, default=0, help="Exit after this many seconds; 0: no limit.")
 @click.option(
@@ -140,14 +144,14 @@ def _check_preload(context: click.Context, parameter: click.Parameter, enabled: 
 )
 @click.option(
     "--recycle",
-    type=click.IntRange(min=0),
+    type=parameters.Number(0),
     default=0,
     metavar="JOBS",
     help="Replace each process after this many jobs; 0: never.",
 )
 @click.option(
     "--memory",
-    type=click.FloatRange(min=0),
+    type=parameters.Number(0, is_whole=False),
     metavar="MB",
     help=(
         "Replace a process that uses more memory than this; 0: no limit. Default: before its container runs out of "
@@ -169,7 +173,7 @@ def _check_preload(context: click.Context, parameter: click.Parameter, enabled: 
     help="Seconds that a worker process may take to start; 0: no limit.",
 )
 @click.option("--sleep", type=parameters.seconds, default=3, show_default=True, help="Maximum polling interval.")
-@click.option("--tries", type=click.IntRange(min=0), help="Default maximum attempts per job; 0: no limit.")
+@click.option("--tries", type=parameters.Number(0), help="Default maximum attempts per job; 0: no limit.")
 @click.option(
     "--timeout", type=parameters.seconds, default=60, show_default=True, help="Seconds per attempt; 0: no limit."
 )

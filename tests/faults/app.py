@@ -650,8 +650,11 @@ class Stalling(Job):
     def handle(self) -> None:
         if self.way == "stopped partition" and not is_repaired():
             current_job.fail("rejected")
-        if self.way in ("circuit", "retrying partition") and not is_repaired():
+        if self.way in ("circuit", "retrying partition", "failing") and not is_repaired():
             raise ConnectionError
+        if self.way == "resumed":
+            current_job.step("slow", time.sleep, 0.5)
+            return current_job.sleep("pause", 1)
         while self.way and not is_repaired():
             time.sleep(0.05)
-        write_ledger("end")
+        return write_ledger("end")

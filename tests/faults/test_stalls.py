@@ -141,3 +141,24 @@ def test_a_stalled_job_is_found_among_delayed_jobs_that_are_due_first(site_on_ea
     site.supervise()
 
     wait_until(lambda: "stalled-partition" in check(site)[1])
+
+
+def test_the_alert_for_failing_attempts_follows_its_retries_among_other_delayed_jobs(site: Site) -> None:
+    site.dispatch(*(Stalling() for _ in range(100)), delay=1000)
+    failing = site.dispatch(*(Stalling("failing") for _ in range(12)))
+    site.supervise()
+    wait_until(lambda: "failing-attempts" in check(site)[1])
+
+    site.command("cancel", "--force", *failing)
+    wait_until(lambda: check(site)[0] == 0)
+
+
+def test_the_run_time_of_a_resumed_job_is_its_total(site: Site) -> None:
+    (job_id,) = site.dispatch(Stalling("resumed"))
+    site.supervise()
+    wait_until(lambda: job_id in site.command("list", "--state", "finished"))
+
+    assert json.loads(site.command("show", job_id, "--json"))["run_seconds"] >= 0.5
+    assert "in total" in site.command("explain", job_id)
+    last_hour = wait_until(lambda: json.loads(site.command("status", "--json"))["last_hour"]["run_p95"])
+    assert last_hour >= 0.5

@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -46,3 +47,18 @@ def test_help_works_without_an_app_for_every_command(tmp_path: Path, monkeypatch
         result = runner.invoke(jobs_cli, [*words, "--help"])
 
         assert (result.exit_code, result.output.split("\n")[0].split()[:1]) == (0, ["Usage:"]), words
+
+
+def test_help_groups_all_commands_by_purpose_with_work_first() -> None:
+    output = CliRunner().invoke(jobs_cli, ["--help"]).output
+
+    listed = re.findall(r"^  ([a-z-]+)  ", output.partition("Running jobs:")[2], re.MULTILINE)
+    assert (listed[0], sorted(listed)) == ("work", sorted(jobs_cli.commands))
+    assert "Other commands" not in output
+
+
+def test_help_cuts_no_summary_and_prints_no_range() -> None:
+    for words in ([], *command_paths(jobs_cli)):
+        output = CliRunner().invoke(jobs_cli, [*words, "--help"], terminal_width=78).output
+
+        assert not re.search(r"[a-z,]\.\.\.$|<=x|x>=| RANGE", output, re.MULTILINE), words
