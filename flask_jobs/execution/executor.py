@@ -76,18 +76,25 @@ class Executor:
         self._resolve = Resolver()
 
     def run(
-        self, reservation: Reservation, worker: WorkerRuntime, *, report: Callable[[Progress], None], now: float
+        self,
+        reservation: Reservation,
+        worker: WorkerRuntime,
+        *,
+        report: Callable[[Progress], None],
+        now: float,
+        max_lag: float = 0.0,
     ) -> Attempt:
         """Run the job once and return the attempt. The app context is closed before this returns.
 
         The job's errors are returned rather than raised, including `SystemExit` and `KeyboardInterrupt`. An interactive
         caller may re-raise them. A `KeyboardInterrupt` while the worker is stopping counts as an interruption.
 
-        `report` stores the job's progress. `now` is the store's time.
+        `report` stores the job's progress. `now` is the store's time, or up to `max_lag` seconds earlier.
         """
         began, defaults = clock.monotonic(), worker.defaults
         # Pass the arguments positionally, because keyword arguments would allocate a dictionary for every job.
         run = JobRun(reservation, worker, self._app, report, now)
+        run.max_clock_lag = max_lag
         attempt: AttemptCall = partial(self._attempt, run, defaults, now)
         if self._scope.run_in_span is not None:
             attempt = partial(self._scope.run_in_span, run, attempt)

@@ -117,10 +117,12 @@ class AppRuntime:
 class JobRun:
     """A single attempt of a job. `run` calls the middleware and `handle()`, and sets `outcome`.
 
-    Middleware accesses this object through `current_job.run`. `started_at` is on the store's clock.
+    Middleware accesses this object through `current_job.run`. `started_at` is on the store's clock. Both it and
+    `store_time` can be up to `max_clock_lag` seconds behind that clock.
     """
 
     has_started = False
+    max_clock_lag = 0.0
     job: Job | None = None
     options: JobOptions | None = None
     outcome: Outcome | None = None

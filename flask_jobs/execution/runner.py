@@ -83,7 +83,9 @@ class JobRunner:
         reservation = held_job.reservation
         driver = self._progress_driver
         progress = None if driver is None else ProgressWriter(driver, reservation, self._executor.holds_sqlite_lock)
-        attempt = self._executor.run(reservation, worker, report=progress or _ignore, now=held_job.store_time())
+        attempt = self._executor.run(
+            reservation, worker, report=progress or _ignore, now=held_job.store_time(), max_lag=held_job.latency
+        )
         if progress is not None:
             progress.close()
         return attempt
@@ -156,10 +158,10 @@ class HeldJob:
 
     `lease_ends` and `received` are times on this host's monotonic clock. `renewed_until` returns the lease's expiry if
     another process renews it. `position` is the job's index among the jobs fetched with it. The worker renews the lease
-    only while `is_held` is true.
+    only while `is_held` is true. `latency` is how many seconds the fetch took, and so the most that `store_time` lags.
     """
 
-    __slots__ = ("_renewed_until", "is_held", "lease_ends", "position", "received", "reservation")
+    __slots__ = ("_renewed_until", "is_held", "latency", "lease_ends", "position", "received", "reservation")
 
     def __init__(
         self,
@@ -173,6 +175,7 @@ class HeldJob:
         self.lease_ends = lease_ends
         self.position = position
         self.is_held = True
+        self.latency = 0.0
         self._renewed_until = renewed_until
         self.received = clock.monotonic()
 

@@ -86,8 +86,10 @@ class CheckpointsWithWaits(Checkpoints):
         now, seconds = self._run.store_time(), length.total_seconds() if isinstance(length, dt.timedelta) else length
         if isinstance(seconds, int | float) and seconds < 0:
             return now, now
+        # Count from the latest time that the store can have, so that a slow fetch does not shorten the wait.
+        latest = now + self._run.max_clock_lag if seconds else now
         try:
-            return now, instant(validation.when(length, what=what), now)
+            return now, instant(validation.when(length, what=what), latest)
         except InvalidArgument as error:
             self._record.fail(error)
 

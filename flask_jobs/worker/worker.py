@@ -209,10 +209,13 @@ class Worker:
         reservations = result.popped.reservations
         try:
             self._scoreboard.fetched(token, reservations)
-            return self._leases.hold(reservations, sent=sent)
+            held_jobs = self._leases.hold(reservations, sent=sent)
         except Exception:  # after any error, requeue the jobs instead of waiting for their leases to expire
             self._buffer.return_later(token, keep=result.other_ids)
             raise
+        for held_job in held_jobs:
+            held_job.latency = held_job.received - sent
+        return held_jobs
 
     # Run
 
