@@ -10,7 +10,6 @@ import sqlalchemy as sa
 from flask_jobs.driver.envelope import Ack, Counters
 from flask_jobs.drivers.database import schema
 from flask_jobs.testing.contract.support import pop_one
-from tests.faults import workers
 from tests.support.processes import wait_until
 
 from . import app
@@ -19,21 +18,6 @@ from .app import PAGE, ROWS, Entry, db, jobs
 SERVERS = ["postgresql", "mariadb"]
 
 on_sql = pytest.mark.parametrize("site_on_each_store", ["sqlite", *SERVERS], indirect=True)
-
-
-@pytest.fixture
-def shop(site_on_each_store, monkeypatch):
-    """A site that runs this folder's app. A SQL store is also the app's own database."""
-    site = site_on_each_store
-    for name, value in {"APP": app.__file__, "create_app": app.create_app, "db": db, "jobs": jobs}.items():
-        monkeypatch.setattr(workers, name, value)
-    if site.name == "database" and "url" in site.connection:
-        url = site.config["SQLALCHEMY_DATABASE_URI"] = site.connection.pop("url")
-        if url.startswith("mariadb"):
-            arguments = {"init_command": "SET SESSION innodb_snapshot_isolation = ON"}
-            site.config["SQLALCHEMY_ENGINE_OPTIONS"] = {"connect_args": arguments}
-    yield site
-    site.close()
 
 
 def numbers(shop):
