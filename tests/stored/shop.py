@@ -85,6 +85,27 @@ def compare(values: dict[str, Any], order: Order) -> None:
     write(f"values {values == VALUES} {order.name}")
 
 
+@jobs.task("stored.double", queue="later")
+def double(number: int) -> int:
+    """Returns a result, which is stored only if the dispatch asks for it."""
+    return 2 * number
+
+
+@jobs.task("stored.waits")
+def fulfil() -> None:
+    """Waits between two steps until IS_PAID is set, or until the time in DEADLINE."""
+    config = current_app.config
+
+    def invoice() -> int:
+        write("invoiced")
+        current_job.update_meta(stage="invoiced")
+        return 7
+
+    number = current_job.step("invoice", invoice)
+    if current_job.wait_until("paid", lambda: config.get("IS_PAID"), timeout=config.get("DEADLINE", 0)):
+        current_job.step("ship", write, f"shipped to {current_job.meta['owner']} after invoice {number}")
+
+
 @jobs.register("stored.fails")
 class Fails(Job):
     """Fails until the ledger contains "mended"."""

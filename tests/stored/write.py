@@ -1,7 +1,8 @@
 """Writes examples of the current storage formats: `python -m tests.stored.write FOLDER`.
 
 Whenever a format gets a new version, run it with the release that introduces the version, and commit the folder. It
-needs Redis on the default port. With `--lines`, it writes the example of jobs that wait in line instead.
+needs Redis on the default port. With `--lines`, it writes the example of jobs that wait in line instead, and with
+`--waits` that of durable waits, metadata and endings.
 """
 
 from __future__ import annotations
@@ -13,6 +14,8 @@ import tempfile
 import uuid
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from datetime import UTC, datetime, timedelta
+from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
@@ -33,6 +36,8 @@ from tests.stored.shop import (
     compare,
     create_app,
     db,
+    double,
+    fulfil,
     jobs,
     note,
     note_exclusive,
@@ -93,6 +98,20 @@ def fill_lines(app: Flask) -> None:
         driver.store.release(key, holder)
         jobs.dispatch_many(note_limited(f"limited {number}") for number in range(4))
         jobs.batch([note_limited("limited member")], then=note("batch done"))
+
+
+def fill_waits(app: Flask) -> None:
+    """Store a job in a wait, a queued job and the ending of a cancelled one. Nothing expires for a hundred years."""
+    waiting, queued, cancelled = (f"01a2b000-0000-7000-8000-00000000000{number}" for number in "123")
+    meta, century = {"owner": "ann", "budget": Decimal("19.90")}, timedelta(days=36_500)
+    app.config["DEADLINE"] = datetime(2126, 1, 1, 12, tzinfo=UTC)
+    with app.app_context():
+        jobs.driver().prepare()
+        jobs.dispatch(fulfil(), id=waiting, meta=meta)
+        assert jobs.work_one() is not None
+        for job_id in (queued, cancelled):
+            jobs.dispatch(double(21), id=job_id, meta=meta, keep_result=century)
+        assert jobs.cancel(cancelled)
 
 
 def limit_of_one() -> Any:
@@ -162,4 +181,4 @@ def main(target: Path, store_jobs: Callable[[Flask], None]) -> None:
 
 
 if __name__ == "__main__":
-    main(Path(sys.argv[1]), fill_lines if "--lines" in sys.argv[2:] else fill)
+    main(Path(sys.argv[1]), {"": fill, "--lines": fill_lines, "--waits": fill_waits}["".join(sys.argv[2:])])
