@@ -15,7 +15,7 @@ from flask import Flask, current_app
 from flask_sqlalchemy import SQLAlchemy
 from sqlalchemy.orm import Mapped, mapped_column
 
-from flask_jobs import Job, Jobs, current_job
+from flask_jobs import Job, Jobs, Skip, current_job
 from tests.faults.app import write_ledger
 
 db, jobs = SQLAlchemy(), Jobs()
@@ -87,6 +87,11 @@ def count_in_ledger(event, **fields):
 @jobs.task("say")
 def say(word):
     write_ledger("said", word=word)
+
+
+@jobs.task("skipped", middleware=lambda: [Skip.when(True)])
+def skipped():
+    write_ledger("begin")
 
 
 @jobs.task("plain", max_attempts=1)
