@@ -37,6 +37,7 @@ class Habit:
     `lost`: it meant to keep them, but their transaction ended without a commit or an explicit rollback.
     `independent`: it commits them outside `db.session`, which atomic jobs do not cover.
     `raises`: the errors of SQLAlchemy that count as a visible failure, in addition to `JobsError`.
+    `outlives_rollback`: a rollback does not undo all of it, such as a listener or a replaced session.
     `only` and `unless` name a database or a kind of session.
     """
 
@@ -47,6 +48,7 @@ class Habit:
     independent: str = ""
     works: Works = Works.EVERYWHERE
     raises: tuple[type[Exception], ...] = ()
+    outlives_rollback: bool = False
     only: str = ""
     unless: str = ""
 
@@ -178,7 +180,7 @@ def insert_with_driver_sql(app):
     app.session.connection().exec_driver_sql(INSERT)
 
 
-@habit(pending="a", only="sqlite")
+@habit(pending="a", outlives_rollback=True, only="sqlite")  # sqlite3 begins no transaction for WITH
 @habit(pending="a", only="postgresql")
 def insert_with_textual_cte(app):
     app.execute("WITH new AS (SELECT 'a' AS label) INSERT INTO entries (label) SELECT label FROM new")
@@ -326,7 +328,9 @@ def close_after_dispatch(app):
     app.add("b")
 
 
-@habit(lost="a", pending="b", works=Works.UNLESS_LIBRARY_COMMITS, unless="flask_sqlalchemy_lite")
+@habit(
+    lost="a", pending="b", works=Works.UNLESS_LIBRARY_COMMITS, outlives_rollback=True, unless="flask_sqlalchemy_lite"
+)
 def remove_after_flush(app):
     app.write("a")
     app.scoped.remove()
@@ -515,7 +519,7 @@ def write_in_request_context(app):
 # Listeners
 
 
-@habit(pending="a b")
+@habit(pending="a b", outlives_rollback=True)
 def write_before_flush(app):
     sa.event.listen(app.session, "before_flush", lambda *_: app.add("b"), once=True)
     app.add("a")
@@ -526,13 +530,13 @@ def write_and_dispatch_after_insert(app):
     app.add("b").after_insert = lambda connection: (connection.exec_driver_sql(INSERT), app.dispatch("mail"))
 
 
-@habit(pending="b a mail")
+@habit(pending="b a mail", outlives_rollback=True)
 def write_and_dispatch_before_commit(app):
     sa.event.listen(app.session, "before_commit", lambda _: add_and_dispatch(app), once=True)
     app.add("b")
 
 
-@habit(pending="a mail")
+@habit(pending="a mail", outlives_rollback=True)
 def dispatch_after_commit(app):
     sa.event.listen(app.session, "after_commit", lambda _: app.dispatch("mail"), once=True)
     app.add("a")

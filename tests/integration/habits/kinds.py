@@ -22,12 +22,16 @@ CHECKPOINT = "habit"
 
 
 class Script:
-    """What one job or request does: `function`, and at most one "crash" or "yield"."""
+    """What one job or request does: `function`, and at most one "crash" or "yield".
+
+    If `may_wait` is true, the job's next wait ends the attempt.
+    """
 
     def __init__(self, app, function, disruption=None):
         self.app = app
         self.disruption = disruption
         self.function = function
+        self.may_wait = True
 
     def disrupt(self, moment):
         """End the attempt if the disruption is due. The job restarts immediately, without using an attempt."""
@@ -69,6 +73,41 @@ def run_before_step(script):
     current_job.step("last", script.app.write, "last")
 
 
+def run_in_check(script):
+    def check():
+        if script.may_wait:
+            script.may_wait = False
+            return False
+        leave_commit_to_library(script)
+        return True
+
+    assert current_job.wait_until(CHECKPOINT, check, timeout=3600)
+    script.disrupt("yield")
+    current_job.step("last", script.app.write, "last")
+
+
+def run_in_unmet_check(script):
+    """Run the habit in the first check, which is rolled back. The job then yields, or else its wait times out."""
+
+    def check():
+        if script.function is None:
+            return True
+        function, script.function = script.function, None
+        function(script.app)
+        return False
+
+    current_job.wait_until(CHECKPOINT, check, timeout=3600 if script.may_wait else 0)
+    current_job.step("last", script.app.write, "last")
+
+
+def run_after_wait(script):
+    is_met, script.may_wait = not script.may_wait, False
+    script.app.session.expire_on_commit = False  # some habits detach the job's row, and then read it
+    assert current_job.wait_until("wait", lambda: is_met, timeout=3600)
+    script.app.session.expire_on_commit = True
+    run_in_step(script)
+
+
 def run_in_page(script):
     cursor = current_job.cursor(CHECKPOINT, start=0)
     if cursor.value == 0:
@@ -96,10 +135,16 @@ class Kind:
     def has_checkpoints(self):
         return self.body not in (commit, forget_commit, roll_back)
 
+    @property
+    def waits(self):
+        return self.body in (run_in_check, run_in_unmet_check, run_after_wait)
+
     def runs_on(self, setup):
         return not (self.is_atomic and setup.store == "redis")
 
     def accepts(self, habit):
+        if self.body is run_in_unmet_check:
+            return not habit.outlives_rollback
         return not (self.body is run_before_step and habit.has_effects)
 
     def __str__(self):
@@ -116,6 +161,12 @@ KINDS = [
     Kind("page", run_in_page, "last", ("crash", "yield")),
     Kind("atomic", leave_commit_to_library, "", ("crash",), is_atomic=True),
     Kind("atomic_step", run_in_step, "last", ("crash", "yield"), is_atomic=True),
+    Kind("check", run_in_check, "last", ("crash", "yield")),
+    Kind("unmet_check", run_in_unmet_check, "last"),
+    Kind("after_wait", run_after_wait, "last", ("crash", "yield")),
+    Kind("atomic_check", run_in_check, "last", ("crash", "yield"), is_atomic=True),
+    Kind("atomic_unmet_check", run_in_unmet_check, "last", is_atomic=True),
+    Kind("atomic_after_wait", run_after_wait, "last", ("crash", "yield"), is_atomic=True),
 ]
 VIEWS = [Kind(body.__name__, body, RECEIPT) for body in (commit, forget_commit, roll_back)]
 
@@ -163,9 +214,17 @@ def work(app):
     return list(islice(iter(app.jobs.work_one, None), 20))
 
 
+def finish(kind, app, sent, earlier=()):
+    """Run the stored jobs, wake the job if it waits, and return the result of its last attempt."""
+    results = [*earlier, *work(app)]
+    if kind.waits and app.jobs.run_now(sent):
+        results += work(app)
+    return [result for result in results if result.id == sent.id][-1]
+
+
 def run_in_worker(kind, script):
     sent = script.app.jobs.dispatch(build_job(kind, script))
-    return [result for result in work(script.app) if result.id == sent.id][-1]
+    return finish(kind, script.app, sent)
 
 
 def run_with_prefetched_rows(kind, script):
@@ -187,17 +246,18 @@ def run_with_prefetched_rows(kind, script):
     _, sent = app.jobs.dispatch_many([FirstOfFetch(missing), build_job(kind, script)])
     with prefetching_worker(app.flask) as worker:
         results = worker.run_all()
-    return [result for result in (*results, *work(app)) if result.id == sent.id][-1]
+    return finish(kind, app, sent, results)
 
 
 def run_in_fake(kind, script):
     with script.app.jobs.fake() as queue:
         sent = script.app.jobs.dispatch(build_job(kind, script))
-        return [result for result in queue.drain() if result.id == sent.id][-1]
+        return [result for result in queue.drain(travel=kind.waits) if result.id == sent.id][-1]
 
 
 def run_directly(kind, script):
-    """Use `jobs.run`, with its own simulation of the disruption."""
+    """Use `jobs.run`, with its own simulation of the disruption. It cannot resume a job that waits."""
+    script.may_wait = False
     disruption, script.disruption = script.disruption, None
     crash_at = CHECKPOINT if disruption == "crash" else None
     with script.app.jobs.fake() as queue:

@@ -32,9 +32,18 @@ def case(setup, *values):
     return pytest.param(setup, *values, marks=marks, id="-".join(str(value) for value in (setup, *values) if value))
 
 
+def job_case(setup, habit, kind, disruption):
+    """Cases with a wait are not `sampled`, so they rotate. Only undisrupted ones on SQLite can be in `make test`."""
+    found = case(setup, habit, kind, disruption)
+    if not kind.waits:
+        return found
+    marks = [pytest.mark.slow] if setup in ON_SERVERS or disruption else []
+    return pytest.param(*found.values, marks=marks, id=found.id)
+
+
 def cross(containers):
     return [
-        case(setup, habit, kind, disruption)
+        job_case(setup, habit, kind, disruption)
         for setup in SETUPS
         for habit in HABITS
         for kind in containers
@@ -110,6 +119,8 @@ def find_promised(habit, kind):
     promised, pending = labels(habit.committed, habit.independent), labels(habit.pending, kind.effects)
     if kind.is_locked:
         promised.add("previous_holder")
+    if kind.body is kinds.run_in_unmet_check:
+        return promised | labels(kind.effects)
     if kind.has_checkpoints:
         return promised | pending | labels(habit.lost)
     has_only_read = pending == mails(pending) and not habit.lost
@@ -131,7 +142,8 @@ def check(seen, habit, kind, disruption):
 
 def check_success(seen, habit, kind, disruption):
     present, promised = set(seen.effects), find_promised(habit, kind)
-    intended = promised | labels(habit.pending, habit.lost, kind.effects)
+    is_discarded = kind.body is kinds.run_in_unmet_check
+    intended = promised if is_discarded else promised | labels(habit.pending, habit.lost, kind.effects)
     repeatable = set() if disruption != "crash" else labels(habit.independent) if kind.is_atomic else intended
     repeated = {label for label, count in seen.effects.items() if count > (2 if label in repeatable else 1)}
     rolled_back = labels(habit.pending, kind.effects) if kind.body is kinds.roll_back else set()
@@ -141,7 +153,8 @@ def check_success(seen, habit, kind, disruption):
     assert not present - intended, f"Discarded effects are present: {seen}"
     assert not repeated, f"Repeated effects: {seen}"
     assert seen.is_reported or not dropped, f"A job was dropped without an ERROR: {seen}"
-    assert dropped or not seen.is_reported, f"An ERROR although no job was dropped: {seen}"
+    is_lost = is_discarded and mails(labels(habit.lost))
+    assert dropped or is_lost or not seen.is_reported, f"An ERROR although no job was dropped: {seen}"
 
 
 def check_all(observations, habit, kind, disruption):
@@ -156,7 +169,7 @@ def choose_runners(kind, disruption):
     if disruption is None:
         prefetching = [] if kind.is_atomic else [kinds.run_with_prefetched_rows]
         return [kinds.run_in_worker, *prefetching, kinds.run_in_fake, kinds.run_directly]
-    if kind.body in (kinds.run_in_step, kinds.run_in_page):  # `jobs.run` only disrupts at checkpoints
+    if kind.body in (kinds.run_in_step, kinds.run_in_page) or kind.waits:  # `jobs.run` only disrupts at checkpoints
         return [kinds.run_in_worker, kinds.run_directly]
     return [kinds.run_in_worker]
 
