@@ -25,6 +25,7 @@ from flask_jobs import (
     RateLimited,
     WithoutOverlapping,
     current_job,
+    job_processed,
     job_processing,
     job_released,
     lease_expired,
@@ -40,6 +41,15 @@ PAGES = 3
 
 SLOTS = {"capped": 2, "serial": 1}
 """How many jobs with the same key may run concurrently, for each kind of job that waits in line."""
+
+WAITS_QUEUE = "waits"
+"""The queue of the jobs that sleep and wait. Workers of a release without waits do not serve it."""
+
+NAP = 0.3
+"""How many seconds these jobs sleep. Their condition is met as many seconds after that."""
+
+GUARDS = ("none", "capped", "serial", "unique", "ordered")
+"""What keeps them apart from others with the same key, named after the kind of job that does the same."""
 
 # No primary key, so that only the library prevents duplicates.
 written_pages = db.Table("chaos_pages", sa.Column("label", sa.String(40)), sa.Column("page", sa.Integer))
@@ -211,6 +221,74 @@ class Atomic(Resumable):
         db.session.execute(written_pages.insert().values(label=self.label, page=page))
 
 
+class Waiting(Resumable):
+    """Writes each page in a step. Sleeps after the first, and waits for a condition after the second."""
+
+    queue = WAITS_QUEUE
+
+    def __init__(self, label: str, key: str, patience: float) -> None:
+        super().__init__(label, 0.01)
+        self.key = key
+        self.patience = patience
+
+    def work(self) -> None:
+        opened_at = time.monotonic()
+        try:
+            self._step(0, opened_at)
+            self._record("sleeping")
+            current_job.sleep("nap", NAP)
+            self._record("woke")
+            ready_at = self._step(1, opened_at) + NAP
+            self._record("checking")
+            is_met = current_job.wait_until(
+                "ready", lambda: time.monotonic() >= ready_at, timeout=self.patience, every=NAP / 2
+            )
+            self._record("waited", is_met=bool(is_met))
+            self._step(2, opened_at)
+            self.write(PAGES, opened_at)
+        finally:
+            self._record("exit")
+
+    def _step(self, page: int, opened_at: float) -> float:
+        """Write the page unless an earlier attempt has, and return when it was written."""
+
+        def write() -> float:
+            time.sleep(self.seconds)
+            self.write(page, opened_at)
+            return time.monotonic()
+
+        written_at = current_job.step(f"page {page}", write)
+        self._record("checkpoint", page=page)
+        return written_at
+
+    def _record(self, event: str, **fields: Any) -> None:
+        ledger().record_event(event, label=self.label, **fields)
+
+
+def _register_waiting(guard: str, *, is_atomic: bool) -> type[Waiting]:
+    options: dict[str, Any] = {
+        "none": {},
+        "capped": {"middleware": Capped.middleware},
+        "serial": {"middleware": Serial.middleware},
+        "unique": {"unique": True, "unique_id": Unique.unique_id},
+        "ordered": {"partition_key": Ordered.partition_key},
+    }[guard]
+    if is_atomic:
+        options |= {"atomic": True, "write": Atomic.write}
+    name = waiting_name(guard, is_atomic=is_atomic)
+    return jobs.register(name)(type(name.title().replace(".", ""), (Waiting,), options))
+
+
+def waiting_name(guard: str, *, is_atomic: bool) -> str:
+    """Return the registered name of the waiting job with this guard."""
+    return f"chaos.waiting.{guard}{'.atomic' if is_atomic else ''}"
+
+
+WAITING = {
+    (guard, is_atomic): _register_waiting(guard, is_atomic=is_atomic) for guard in GUARDS for is_atomic in (False, True)
+}
+
+
 @jobs.register("chaos.poison")
 class Poison(Labelled):
     """Kills its worker process."""
@@ -243,6 +321,11 @@ def on_job_processing(app: Flask, *, job: Any, job_id: str, attempt: int, **_: A
     app.extensions["chaos"].record_event("taken", label=job.label, id=job_id, attempt=attempt)
 
 
+def on_job_processed(app: Flask, *, job_id: str, reason: str | None, **_: Any) -> None:
+    if reason is not None:
+        app.extensions["chaos"].record_event("skipped", id=job_id)
+
+
 def on_lease_expired(app: Flask, *, job_id: str, charged: bool, **_: Any) -> None:
     app.extensions["chaos"].record_event("reclaimed", id=job_id, charged=charged)
 
@@ -261,6 +344,7 @@ def on_settlement_lost(app: Flask, *, job_id: str, reason: str, **_: Any) -> Non
 RECEIVERS: list[tuple[NamedSignal, Callable[..., None]]] = [
     (worker_started, on_worker_started),
     (job_processing, on_job_processing),
+    (job_processed, on_job_processed),
     (lease_expired, on_lease_expired),
     (job_released, on_job_released),
     (settlement_lost, on_settlement_lost),

@@ -9,7 +9,7 @@ from itertools import pairwise
 
 from flask_jobs.driver.envelope import Hook
 from flask_jobs.driver.stored import FailedJob
-from tests.chaos.app import PAGES, SLOTS
+from tests.chaos.app import NAP, PAGES, SLOTS
 from tests.chaos.ledger import Line
 from tests.chaos.timeline import JobTrace, Timeline
 
@@ -17,6 +17,9 @@ from tests.chaos.timeline import JobTrace, Timeline
 LEASE_EXPIRING_FAULTS = frozenset(
     {"kill supervisor", "kill tree", "freeze past lease", "restart server", "cut", "hang"}
 )
+
+# By how many seconds a job's estimate of the store's time may differ from the ledger's clock.
+_CLOCK_TOLERANCE = 0.02
 
 
 @dataclass
@@ -53,6 +56,8 @@ class Check:
                 self._check_resumption(trace)
             elif trace.made["kind"] == "atomic":
                 self._check_rows(trace)
+            elif trace.made["kind"] == "waiting":
+                self._check_waits(trace)
             else:
                 self._check_reruns(trace)
                 self._check_attempts(trace)
@@ -63,6 +68,7 @@ class Check:
         self._check_keys()
         self._check_partitions()
         self._check_lines()
+        self._check_guards()
         return self.findings
 
     def _report(self, trace: JobTrace | None, message: str) -> None:
@@ -76,15 +82,22 @@ class Check:
                 self._report(trace, "began after it was cancelled")
         elif trace.made["kind"] == "poison":
             self._check_poison(trace, record)
+        elif trace.stops and record is not None and record.error.type.endswith("JobStopped"):
+            self.findings.counts["stopped"] += 1
         elif record is not None:
             self._report(trace, f"failed: {record.error.type}: {record.error.message}")
+        elif trace.made.get("expires") and not trace.begins:
+            self.findings.counts["expired"] += 1
         elif not trace.ends:
             self._report(trace, f"lost; it was taken {len(trace.taken)} times and begun {len(trace.begins)} times")
 
     def _check_resumption(self, trace: JobTrace) -> None:
         self.findings.counts["resumable jobs"] += 1
         self.findings.counts["resumable jobs that ran again"] += len(trace.begins) > 1
-        if not trace.cancels and {line["page"] for line in trace.pages} != set(range(PAGES)):
+        self._check_pages(trace, () if trace.cancels else range(PAGES))
+
+    def _check_pages(self, trace: JobTrace, expected: Iterable[int]) -> None:
+        if set(expected) - {line["page"] for line in trace.pages}:
             self._report(trace, "skipped a page")
         for line in trace.pages:
             if any(stored["page"] >= line["page"] and stored["at"] < line["opened_at"] for stored in trace.checkpoints):
@@ -93,9 +106,55 @@ class Check:
     def _check_rows(self, trace: JobTrace) -> None:
         self.findings.counts["atomic jobs"] += 1
         self.findings.counts["atomic jobs that ran again"] += len(trace.begins) > 1
+        self._check_committed_pages(trace, is_complete=not trace.cancels)
+
+    def _check_committed_pages(self, trace: JobTrace, *, is_complete: bool) -> None:
         counts = [self._rows[trace.label, page] for page in range(PAGES + 1)]
-        if max(counts) > 1 or (min(counts) == 0 and not trace.cancels):
+        if max(counts) > 1 or (min(counts) == 0 and is_complete):
             self._report(trace, f"committed its pages {counts} times")
+
+    def _check_waits(self, trace: JobTrace) -> None:
+        made, counts = trace.made, self.findings.counts
+        counts[f"waiting jobs, {'atomic' if made['is_atomic'] else 'plain'}, guard: {made['guard']}"] += 1
+        self._check_duration(trace, trace.first("sleeping"), trace.first("woke"), least=NAP, what="slept for")
+        results = [line for line in trace.waits if line["event"] == "waited"]
+        if timeout := next((line for line in results if not line["is_met"]), None):
+            counts["waits that timed out"] += 1
+            self._check_duration(trace, trace.first("checking"), timeout, least=made["timeout"], what="timed out after")
+        if len({line["is_met"] for line in results}) > 1:
+            self._report(trace, "its wait was both met and timed out")
+        self._check_stop(trace)
+        self._check_steps(trace)
+
+    def _check_duration(
+        self, trace: JobTrace, start: Line | None, end: Line | None, *, least: float, what: str
+    ) -> None:
+        if start and end and (seconds := end["at"] - start["at"]) < least - _CLOCK_TOLERANCE:
+            self._report(trace, f"{what} only {seconds:.3f} s instead of {least:g} s")
+
+    def _check_stop(self, trace: JobTrace) -> None:
+        """Check that a stopped job does not resume. An attempt that a worker had already started may still begin."""
+        late = [begin for begin in trace.begins if trace.stops and begin["at"] > trace.stops[0]["at"]]
+        if len(late) > 1 and not self._expired(trace):
+            self._report(trace, f"began {len(late)} times after it was stopped")
+
+    def _check_steps(self, trace: JobTrace) -> None:
+        is_complete = bool(trace.ends) and not trace.cancels and trace.label not in self._failed
+        if trace.made["is_atomic"]:
+            self._check_committed_pages(trace, is_complete=is_complete)
+        else:
+            self._check_pages(trace, range(PAGES + 1) if is_complete else ())
+
+    def _check_guards(self) -> None:
+        """Check that a job holds its lock during each attempt, and its unique key or partition until it ends."""
+        for key, jobs in self._group_by("key"):
+            if (guard := jobs[0].made.get("guard")) in SLOTS:
+                self._check_limit(jobs, key, SLOTS[guard])
+            elif guard in ("unique", "ordered"):
+                ended = [trace for trace in jobs if trace.ends and not trace.cancels and not trace.stops]
+                for before, after in pairwise(ended):
+                    if after.begins[0]["at"] < before.ends[0]["at"]:
+                        self._report(after, f"began while {before.label} held the key {key}")
 
     def _was_frozen(self, trace: JobTrace) -> bool:
         """Whether a worker was frozen just before the job began, so that it could outlive its lease unnoticed."""

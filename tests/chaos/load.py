@@ -4,8 +4,12 @@ from __future__ import annotations
 
 import random
 from collections.abc import Sequence
+from itertools import cycle
 
 from tests.chaos.app import (
+    GUARDS,
+    NAP,
+    WAITING,
     Atomic,
     Callback,
     Capped,
@@ -20,6 +24,7 @@ from tests.chaos.app import (
     Serial,
     Unique,
     jobs,
+    waiting_name,
 )
 from tests.chaos.ledger import Ledger
 
@@ -27,6 +32,9 @@ _LONG, _LONG_FRACTION = 0.2, 0.02
 _SHORTEST, _LONGEST = 0.001, 0.03
 _KEYS = 20
 _BUSY_KEYS = ("busy-0", "busy-1")
+
+# The first timeout ends before the condition is met, and the second never does.
+_TIMEOUTS = (NAP / 2, 3600.0)
 
 
 class Load:
@@ -41,6 +49,7 @@ class Load:
         with_rejected: bool = False,
         resumable: bool = False,
         atomic: bool = False,
+        waiting: bool = False,
     ) -> None:
         self._ledger = ledger
         self._rng = rng
@@ -48,6 +57,8 @@ class Load:
         self._with_rejected = with_rejected
         self._resumable = resumable
         self._atomic = atomic
+        self._waiting = waiting
+        self._guards = cycle(GUARDS)
         self._bursts = 0
         self.created = 0
 
@@ -67,6 +78,10 @@ class Load:
                 jobs.dispatch(Atomic(self._register("atomic"), self._seconds()))
         if self._with_rejected:
             jobs.dispatch(Rejected(self._register("ordered", key=(key := self._key())), key))
+        if self._waiting:
+            self._wait(next(self._guards))
+            self._wait(next(self._guards))
+            self._chain_with_wait()
         self._contend()
         self._chain()
         self._batch(poisoned=False)
@@ -103,6 +118,22 @@ class Load:
         for kind, job, amount in (("capped", Capped, 6), ("serial", Serial, 10)):
             jobs.dispatch_many([job(self._register(kind, key=key), key) for _ in range(amount)])
             jobs.dispatch(job(self._register(kind, key=key), key), delay=self._rng.uniform(0.1, 1.5))
+
+    def _wait(self, guard: str) -> None:
+        """Push three waiting jobs with one key. The last expires unless it starts soon."""
+        is_atomic = self._atomic and self._rng.random() < 0.5
+        key = f"{waiting_name(guard, is_atomic=is_atomic)}-{self._rng.randrange(_KEYS if guard == 'ordered' else 2)}"
+        for expires in (None, None, self._rng.uniform(0.01, 2 * NAP)):
+            timeout = self._rng.choice(_TIMEOUTS)
+            if jobs.dispatch(WAITING[guard, is_atomic](f"waiting-{self.created}", key, timeout), expires=expires):
+                self._register("waiting", guard=guard, is_atomic=is_atomic, key=key, timeout=timeout, expires=expires)
+
+    def _chain_with_wait(self) -> None:
+        name, timeout = f"chain-{self.created}", self._rng.choice(_TIMEOUTS)
+        is_atomic = self._atomic and self._rng.random() < 0.5
+        first = self.plain(chain=name, link=0)
+        label = self._register("waiting", guard="none", is_atomic=is_atomic, timeout=timeout, chain=name, link=1)
+        jobs.chain([first, WAITING["none", is_atomic](label, "", timeout), self.plain(chain=name, link=2)])
 
     def _unique(self) -> None:
         key, label = self._key(), f"unique-{self.created}"

@@ -10,6 +10,7 @@ from typing import Any
 from flask import current_app
 
 from flask_jobs.cli import jobs_cli
+from tests.chaos.app import WAITS_QUEUE, jobs
 from tests.chaos.ledger import Ledger
 
 
@@ -25,7 +26,7 @@ class Operator:
     def act(self) -> None:
         """Run a random command if one is due."""
         if time.monotonic() >= self._due:
-            actions = [self.retry, self._run_now, self._pause, self._prune, self._inspect]
+            actions = [self.retry, self._run_now, self._pause, self._prune, self._inspect, self._stop, self._wake]
             self._rng.choice([*actions, self._cancel, self._cancel_contended])()
             self._due = time.monotonic() + self._rng.expovariate(2)
 
@@ -49,6 +50,21 @@ class Operator:
         if chosen := self._rng.sample(sorted(labels), min(len(labels), 3)):
             for job_id in self._run("cancel", "--force", *chosen).get("cancelled", ()):
                 self._ledger.record_event("cancelled", label=labels[job_id])
+
+    def _stop(self) -> None:
+        """Stop some of the jobs that sleep and wait, whether they are running or between attempts."""
+        listed = [job for job in self._list_waiting() if "chain" not in job]
+        for job in self._rng.sample(listed, min(len(listed), 3)):
+            if jobs.stop(job["id"]):  # unlike the command, this does not wait for the job to end
+                self._ledger.record_event("stopped", label=job["display_name"])
+
+    def _wake(self) -> None:
+        """Wake all jobs that sleep and wait before they are due."""
+        for job in self._list_waiting("--state", "delayed"):
+            jobs.run_now(job["id"])
+
+    def _list_waiting(self, *options: str) -> list[dict[str, Any]]:
+        return list(self._run("list", "--queue", WAITS_QUEUE, "--limit", "200", *options).get("jobs", ()))
 
     def _run_now(self) -> None:
         if delayed := self._run("list", "--state", "delayed").get("jobs"):

@@ -12,7 +12,7 @@ from pathlib import Path
 import psutil
 
 from flask_jobs.driver import KeepsLocks
-from tests.chaos.app import create_app, db, jobs, written_pages
+from tests.chaos.app import WAITS_QUEUE, create_app, db, jobs, waiting_name, written_pages
 from tests.chaos.check import Check, Findings
 from tests.chaos.command import Command
 from tests.chaos.faults import ALL, Faults
@@ -149,7 +149,9 @@ class Run:
 
     def _inject_faults(self, faults: Faults) -> None:
         plan = self._plan
-        load = Load(self._ledger, self._rng, with_rejected=plan.operator, resumable=True, atomic=self._is_atomic)
+        load = Load(
+            self._ledger, self._rng, with_rejected=plan.operator, resumable=True, atomic=self._is_atomic, waiting=True
+        )
         kinds, weights = list(plan.faults), list(plan.faults.values())
         began, strikes, pace = time.monotonic(), 0, self._pace()
         while (age := time.monotonic() - began) < plan.limit and (
@@ -208,14 +210,16 @@ class Run:
         self._deploy_key()
         driver.resume("default")  # an expired pause stays in the store
         while True:
-            size = driver.size("default")
+            # Measure in the order in which a chain passes through the queues, so that none is missed.
+            sizes = [driver.size(queue) for queue in ("default", WAITS_QUEUE, "default")]
+            is_empty = not any(size.ready + size.delayed + size.reserved + size.waiting for size in sizes)
             if driver.count_failed(name="chaos.rejected"):
                 self._operator.retry()
-            elif not size.ready + size.delayed + size.reserved + size.waiting and not self._awaits_scan():
+            elif is_empty and not self._awaits_scan():
                 break
             self._replace_exited()
             if time.monotonic() >= deadline:
-                self._violations.append(f"after {self._plan.drain_timeout:g} s of peace there are still {size}")
+                self._violations.append(f"after {self._plan.drain_timeout:g} s of peace there are still {sizes}")
                 break
             time.sleep(0.1)
         for command in self._commands:
@@ -242,6 +246,11 @@ class Run:
             pass
         locking = (line for line in self._lines if line.get("kind") in _LOCKS)
         locks = {f"{_LOCKS[line['kind']]}/chaos.{line['kind']}/{line['key']}" for line in locking}
+        locks |= {
+            f"{_LOCKS[line['guard']]}/{waiting_name(line['guard'], is_atomic=line['is_atomic'])}/{line['key']}"
+            for line in self._lines
+            if line.get("guard") in _LOCKS
+        }
         findings.violations += [f"still held: {key}" for key in held_locks(driver.store, locks)]
         left = (what for what in left_behind(self._connection) if "record" not in what)  # records outlive their jobs
         findings.violations += [f"left in the store: {what}" for what in left]
@@ -260,6 +269,8 @@ class Run:
                 self._deploy_key()
             elif line["event"] == "taken":
                 self._busy.add(line["pid"])
+            elif line["event"] == "skipped":
+                self._ended.add(line["id"])
             elif line["event"] in ("end", "hook", "cancelled"):
                 self._ended.add(line["label"])
                 if line.get("is_old") and line["was_in_line"]:
@@ -278,6 +289,7 @@ class Run:
     def _start(self, processes: int, release: Path | None = None) -> None:
         options = ["--processes", str(processes), "--threads", str(self._plan.threads)]
         options += ["--preload"] if self._plan.preload else []
+        options += ["--queue", f"{WAITS_QUEUE},default"] if release is None else []
         self._commands.append(Command(self._folder, self._worker_connection, self._started, *options, release=release))
         self._started += 1
 

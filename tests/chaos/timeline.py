@@ -46,14 +46,22 @@ class JobTrace:
     cancels: list[Line] = field(default_factory=list)
     pages: list[Line] = field(default_factory=list)
     checkpoints: list[Line] = field(default_factory=list)
+    stops: list[Line] = field(default_factory=list)
+    exits: list[Line] = field(default_factory=list)
+    waits: list[Line] = field(default_factory=list)
 
     @property
     def label(self) -> str:
         return str(self.made["label"])
 
     def ended(self, begin: Line) -> Line | None:
-        """Return the "end" line that matches this "begin" line, if any."""
-        return next((end for end in self.ends if end["pid"] == begin["pid"] and end["at"] >= begin["at"]), None)
+        """Return the "end" line that matches this "begin" line, or the "exit" line if the job waits."""
+        ends = self.exits or self.ends
+        return next((end for end in ends if end["pid"] == begin["pid"] and end["at"] >= begin["at"]), None)
+
+    def first(self, event: str) -> Line | None:
+        """Return the first line of this event of a sleep or a wait, if any."""
+        return next((line for line in self.waits if line["event"] == event), None)
 
 
 class Timeline:
@@ -72,6 +80,8 @@ class Timeline:
         self._hits: dict[int, list[Hit]] = defaultdict(list)
         self._lists = {"taken": "taken", "begin": "begins", "end": "ends", "hook": "hooks", "cancelled": "cancels"}
         self._lists |= {"page": "pages", "checkpoint": "checkpoints", "admitted": "admitted"}
+        self._lists |= {"stopped": "stops", "exit": "exits"}
+        self._lists |= dict.fromkeys(("sleeping", "woke", "checking", "waited"), "waits")
         for line in sorted(lines, key=lambda line: float(line["at"])):
             self._add(line)
 
