@@ -182,6 +182,8 @@ class Checkpoints:
         error = getattr(outcome, "error", None)
         if self._data.finished:
             self._log_late_error(error)
+            with suppress(FailJob, JobInterrupted):  # middleware may have updated the metadata after an atomic commit
+                self._record.save_meta()
             return Done()
         with suppress(DiscardJob, FailJob, JobInterrupted, ReleaseJob):
             self._store_final_state(outcome)

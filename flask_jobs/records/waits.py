@@ -4,13 +4,18 @@ from __future__ import annotations
 
 import datetime as dt
 import inspect
+import logging
 import time
+import zlib
 from collections.abc import Awaitable, Callable, Generator
 from dataclasses import replace
 from functools import partial
-from itertools import dropwhile
-from typing import Any
+from itertools import dropwhile, takewhile
+from traceback import walk_stack
+from types import FrameType
+from typing import Any, cast
 
+from .._internal import log
 from .._internal.redaction import redact
 from ..control import ReleaseJob
 from ..driver import validation
@@ -20,6 +25,8 @@ from ..execution.outcome import Yielded
 from ..middleware.base import utc_text
 from ..serializer.records import WAIT_PREFIX, RecordData
 from .checkpoints import Checkpoints
+
+logger = logging.getLogger(__name__)
 
 # A webhook may call `run_now` before the job has yielded, so the first checks follow each other closely.
 _FIRST_INTERVAL = 1.0
@@ -46,9 +53,12 @@ class _Awaitable:
 class CheckpointsWithWaits(Checkpoints):
     """Adds `sleep` and `wait_until` to the checkpoints of an attempt."""
 
+    _call_site = 0
+
     def sleep(self, name: str, duration: object) -> object:
         """Return once the sleep is over, and yield until then. Does not pause with the `sync` driver."""
         self._reject_unawaited()
+        self._call_site = _find_call_site()
         if not self._has_completed(name):
             start, deadline = self._begin_wait(name, duration, what="duration")
             if not self._record.acquire().driver.runs_inline:
@@ -64,7 +74,7 @@ class CheckpointsWithWaits(Checkpoints):
                 f"The wait {name!r} needs a function, not {type(check).__name__}. Write wait_until({name!r}, lambda: "
                 "order.paid, ...)."
             )
-        call, interval = partial(check), self._interval(every)
+        call, interval, self._call_site = partial(check), self._interval(every), _find_call_site()
 
         def conclude(start: float, deadline: float, value: object) -> object:
             if not (value := value or None):
@@ -106,7 +116,8 @@ class CheckpointsWithWaits(Checkpoints):
             if name not in self._data.steps and name not in self._used_names:
                 self._reject(
                     f"The job resumed from its cursor and went past the unfinished wait {name!r}. In a loop, wait at "
-                    "the top, before the work and cursor.commit(), and include the cursor's value in the wait's name."
+                    "the top, before the work and cursor.commit(), and include the cursor's value in the wait's name. "
+                    "After a loop, put no condition around the wait."
                 )
 
     def _interval(self, every: object) -> float:
@@ -138,7 +149,9 @@ class CheckpointsWithWaits(Checkpoints):
             time.sleep(max(0.0, left))
             return
         if not is_stored or self._run.progress not in (None, data.progress):
-            cursors = {**data.cursors, WAIT_PREFIX + name: [start, deadline]}
+            self._end_other_waits(name)
+            cursors = {key: value for key, value in data.cursors.items() if not key.startswith(WAIT_PREFIX)}
+            cursors[WAIT_PREFIX + name] = [start, deadline, self._call_site]
             self._checkpoint(name, replace(data, cursors=cursors), advances=False)
         now = self._run.store_time()
         delay = max(0.0, deadline - now)
@@ -147,9 +160,30 @@ class CheckpointsWithWaits(Checkpoints):
         description = f"waiting for {redact(name)!r} until {utc_text(deadline)}"
         self._record.end(Yielded(delay, description), ReleaseJob(delay, description))
 
+    def _end_other_waits(self, name: str) -> None:
+        """Give up any wait that the woken job has not reached, unless this is the same wait under a new name."""
+        for other in self._data.waits.keys() - self._data.steps.keys() - {name}:
+            if cast("list[object]", self._data.cursors[WAIT_PREFIX + other])[2:] == [self._call_site]:
+                self._reject(
+                    f"The wait {other!r} is unfinished, and the same code now waits for {name!r}. A woken job starts "
+                    "from the top, and must reach its wait under the same name. Loop over fixed values or a cursor."
+                )
+            message = "Job %s woke and did not reach its unfinished wait %r, which is therefore over."
+            log.write(logger, logging.WARNING, message, self._run.reservation.envelope.id, redact(other))
+
     def _complete_wait(self, name: str, function: object, value: object) -> None:
         self.steps_run.append(name)
         self._complete_step(name, function, value)
+
+
+def _find_call_site() -> int:
+    """Return a checksum of the lines through which the job's code has called the library."""
+
+    def is_ours(entry: tuple[FrameType, int]) -> bool:
+        return str(entry[0].f_globals.get("__name__")).partition(".")[0] == "flask_jobs"
+
+    frames = takewhile(lambda entry: not is_ours(entry), dropwhile(is_ours, walk_stack(inspect.currentframe())))
+    return zlib.crc32(repr([(frame.f_code.co_name, line) for frame, line in frames]).encode())
 
 
 async def _do_nothing() -> None:

@@ -65,9 +65,9 @@ class RecordData:
 
     @property
     def waits(self) -> dict[str, tuple[float, float]]:
-        """The start and the deadline of each wait that has made the job yield, by name."""
-        stored = {name: value for name, value in self.cursors.items() if name.startswith(WAIT_PREFIX)}
-        return {name.removeprefix(WAIT_PREFIX): cast("tuple[float, float]", value) for name, value in stored.items()}
+        """The start and the deadline of the latest wait that has made the job yield, by name."""
+        stored = {key: cast("list[float]", each) for key, each in self.cursors.items() if key.startswith(WAIT_PREFIX)}
+        return {key.removeprefix(WAIT_PREFIX): (value[0], value[1]) for key, value in stored.items()}
 
     def belongs_to(self, job: Reservation | StoredJob | FailedJob) -> bool:
         """Whether the record belongs to this job rather than to an earlier job with the same id."""

@@ -379,6 +379,19 @@ def test_a_deleted_row_leaves_the_rest_of_the_metadata_readable(shop, jobs, doub
     assert jobs.find_job(sent).meta["owner"] == 7
 
 
+@pytest.mark.parametrize("atomic", [False, True])
+def test_middleware_can_update_the_metadata_after_the_job(jobs, atomic):
+    class Meter:
+        def handle(self, job, call_next):
+            call_next()
+            current_job.update_meta(cost=1)
+
+    sent = jobs.dispatch(jobs.task("metered", atomic=atomic, middleware=[Meter()])(lambda: None)())
+    jobs.work_one().assert_done()
+
+    assert jobs.find_job(sent).meta == {"cost": 1}
+
+
 def test_a_job_cannot_assign_to_its_metadata(jobs):
     assert isinstance(jobs.run(jobs.task("set")(lambda: operator.setitem(current_job.meta, "a", 1))()).error, TypeError)
 

@@ -431,6 +431,40 @@ def test_a_wait_that_the_code_no_longer_needs_is_over(shop, jobs, order):
     jobs.work_one().assert_done()
 
 
+@pytest.mark.parametrize(
+    "wait", [lambda name: current_job.sleep(name, DAY), lambda name: current_job.wait_until(name, bool, timeout=DAY)]
+)
+def test_a_wait_whose_name_changes_between_wakes_fails_the_job(jobs, wait):
+    numbers = iter(range(2))
+    sent = jobs.dispatch(jobs.task("renaming")(lambda: wait(f"pause {next(numbers)}"))())
+    jobs.work_one()
+    jobs.run_now(sent)
+
+    jobs.work_one().assert_failed_with(CheckpointError, "'pause 0' is unfinished")
+
+
+def test_a_wait_that_was_passed_over_is_logged_and_forgotten(shop, jobs, order, travel, caplog):
+    def wait_for(name, check):
+        return current_job.wait_until(name, check, timeout=DAY)
+
+    @jobs.task("conditional")
+    def conditional(order):
+        if order.state != "paid":
+            assert wait_for("paid", lambda: order.state == "paid")
+        wait_for("delivered", bool)
+
+    sent = jobs.dispatch(conditional(order))
+    jobs.work_one()
+    pay(shop)
+    jobs.run_now(sent)
+    jobs.work_one().assert_released()
+    assert "did not reach its unfinished wait 'paid'" in caplog.text
+
+    change_elsewhere(shop, sa.update(Order).values(state="refunded"))
+    travel(2 * DAY)
+    jobs.work_one().assert_released(1)
+
+
 def test_an_async_check_that_is_not_awaited_is_not_taken_for_true(jobs, done):
     @jobs.task("careless")
     async def careless():
