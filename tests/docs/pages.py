@@ -4,15 +4,18 @@
   its lines replace those of the file that assign the same names.
 - Any other Python block is executed, in one namespace per page (see `sandbox.open_shop`).
 - In a console block ``flask --app NAME …`` runs in a subprocess, on the files that the page has written.
-- In a console block each line that begins with ``$`` is run, and the lines below it must be in its output, in order;
-  ``…`` matches anything, and any job id matches any other. Its exit code must be 0, unless ``echo $?`` follows.
+- In a console block each line that begins with ``$`` is run, and each line below it must be a whole line of its output,
+  in order. Ids, times and whatever else differs between runs are ignored (see `_VARYING`). A line that is only ``…``
+  marks omitted output. The exit code must be 0, unless ``echo $?`` follows.
 
 Setup code that a page should not display goes in a comment ``<!-- code: python``.
 """
 
 from __future__ import annotations
 
+import getpass
 import re
+import socket
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -26,6 +29,21 @@ ROOT = Path(__file__).resolve().parents[2]
 PAGES = sorted([ROOT / "README.md", ROOT / "CONTRIBUTING.md", ROOT / "tests/README.md", *(ROOT / "docs").rglob("*.md")])
 
 _FILE = re.compile(r"<!-- (file|change): (\S+) -->\n\s*$")
+_VARYING = (
+    (ID, "ID"),
+    (re.compile(r"\b[0-9a-f]{16}\b"), "CAUSE"),
+    (re.compile(r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d[\d:.,]*(Z|[+-]\d\d:\d\d)?"), "TIME"),
+    (re.compile(r"(\bin )?\b\d[\d.,]*(e-\d+)? ?(ms|s|min|h|d)\b( ago)?|\bnow\b"), "DURATION"),
+    (re.compile(r"\b[A-Z][a-z]{2} \d\d? [A-Z][a-z]{2}( \d{4})? \d\d:\d\d(:\d\d)?"), "TIME"),
+    (re.compile(r"\bworker-\d+"), "worker"),  # the examples' workers run without a supervisor
+    (re.compile(r"\b(pid|[Ss]upervisor|line) \d+"), r"\1 N"),
+    (re.compile(rf"\b(web-1|{re.escape(socket.gethostname())})\b"), "HOST"),
+    (re.compile(rf"\b(ada|{re.escape(getpass.getuser())})@HOST"), "USER@HOST"),
+    (re.compile(r"(?<![\w:/])/(?:[\w.\[\]-]+/)+(?=[\w-]+\.\w+)"), "FOLDER/"),
+    (re.compile(r"[-─━=^~]{3,}"), "---"),
+    (re.compile(r"\s+"), " "),
+)
+
 _python = PythonEvaluator()
 
 
@@ -34,6 +52,8 @@ def parse_page(page: Path, sandbox: Sandbox) -> Document:
 
     def run_python(example: Example) -> None:
         name = _FILE.search(example.document.text[: example.region.start])
+        if example.document.text[: example.region.start].endswith("<!-- shop -->\n"):
+            return  # the sandbox has run it
         if name is None:
             _python(example)
         elif name[1] == "change":
@@ -71,11 +91,34 @@ def _commands(text: str) -> Iterator[tuple[str, str]]:
 
 
 def _check(command: str, expected: str, output: str) -> None:
-    rest = _normalize(output)
-    for fragment in filter(None, (part.strip() for part in _normalize(expected).split("…"))):
-        _, found, rest = rest.partition(fragment)
-        assert found, f"$ {command}\ndoes not say {fragment!r} (from there on), but\n{output}"
+    printed = map(_normalize, output.splitlines())
+    for line in expected.splitlines():
+        if line.strip() not in ("", "…"):
+            assert _normalize(line) in printed, f"$ {command}\ndoes not print {line!r} (from there on), but\n{output}"
 
 
-def _normalize(text: str) -> str:
-    return " ".join(ID.sub("ID", text).split())
+def _normalize(line: str) -> str:
+    for pattern, placeholder in _VARYING:
+        line = pattern.sub(placeholder, line)
+    return line.strip()
+
+
+def visible_text(page: Path) -> str:
+    """Return the page without its comments, which hold the hidden setup and checks."""
+    return re.sub(r"<!-- code:.*?-->\n?", "", page.read_text("utf-8"), flags=re.DOTALL)
+
+
+def python_blocks(page: Path) -> list[str]:
+    """Return the page's visible Python blocks."""
+    return re.findall(r"^```python\n(.*?)^```", visible_text(page), re.MULTILINE | re.DOTALL)
+
+
+def prose(page: Path) -> str:
+    """Return the page without its comments and code blocks."""
+    return re.sub(r"^ *```.*?^ *```", "", visible_text(page), flags=re.MULTILINE | re.DOTALL)
+
+
+def anchors(page: Path) -> set[str]:
+    """Return the anchors of the page's headings, which GitHub and Sphinx derive in the same way."""
+    headings = re.findall(r"^#{1,4} (.+)", prose(page), re.MULTILINE)
+    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}

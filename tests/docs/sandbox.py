@@ -12,16 +12,16 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from importlib.machinery import ModuleSpec
 from pathlib import Path
 from types import ModuleType
-from typing import Any
+from typing import Any, NamedTuple
 
 import pytest
 from flask import Flask
 from flask_sqlalchemy import SQLAlchemy
-from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
-from flask_jobs import Jobs, job_dispatched
+from flask_jobs import job_dispatched
 from flask_jobs.cli import jobs_cli
 
 ID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-7[0-9a-f]{3}-[0-9a-f]{4}-[0-9a-f]{12}")
@@ -30,32 +30,34 @@ ID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-7[0-9a-f]{3}-[0-9a-f]{4}-[0-9a-f]{12}"
 CATCH_UP_TIMEOUT = 10.0
 
 
-def open_shop(folder: Path) -> dict[str, Any]:
-    """Return the globals available to every example: an app, its database and jobs, a model and a few stubs."""
-    db = SQLAlchemy(model_class=type("Base", (DeclarativeBase,), {}))
-    jobs = Jobs()
+DOCS = Path(__file__).resolve().parents[2] / "docs"
 
-    @jobs.model("order")
-    class Order(db.Model):  # type: ignore[name-defined,misc]
-        __tablename__ = "orders"
-        id: Mapped[int] = mapped_column(primary_key=True)
-        customer: Mapped[str] = mapped_column(default="Ada")
-        paid: Mapped[bool] = mapped_column(default=False)
+SHOP = (DOCS / "index.md").read_text("utf-8").partition("<!-- shop -->\n```python\n")[2].partition("```")[0]
+"""The source of the app that the examples share."""
 
-    app = Flask("shop", instance_path=str(folder / "instance"))
-    app.config.update(SECRET_KEY="not a secret", SQLALCHEMY_DATABASE_URI=f"sqlite:///{folder / 'shop.sqlite'}")
-    db.init_app(app)
-    jobs.init_app(app)
-    sent: list[str] = []
-    return {
-        "app": app,
-        "db": db,
-        "jobs": jobs,
-        "Order": Order,
-        "sent": sent,
-        "send": sent.append,
-        "render": lambda order: f"invoice of order {order.id}",
-    }
+
+class Mail(NamedTuple):
+    to: str
+    subject: str
+    body: str
+
+
+def open_shop(folder: Path) -> ModuleType:
+    """Run the shared app as the module "page". Hidden checks also get `outbox`, which lists what `mail` has sent."""
+    module = sys.modules["page"] = ModuleType("page")
+    module.__file__, module.__spec__ = str(folder / "page.py"), ModuleSpec("page", None, origin=str(folder / "page.py"))
+    names = vars(module)
+    exec(compile(SHOP, "index.md", "exec", dont_inherit=True), names)
+    outbox, deliver = [], names["mail"].send
+
+    def send(to, subject, body=""):
+        outbox.append(Mail(to, subject, body))
+        deliver(to, subject, body)
+
+    names["mail"].send, sent = send, []
+    names.update(outbox=outbox, folder=folder)
+    names.update(sent=sent, send=sent.append, render=lambda order: f"invoice of order {order.id}")  # LEGACY
+    return module
 
 
 class Sandbox:
@@ -63,9 +65,7 @@ class Sandbox:
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
-        self.module = ModuleType("page")
-        self.names = vars(self.module)
-        self.names.update(open_shop(folder), folder=folder)
+        self.names = vars(open_shop(folder))
         self.last_id = ""
         self.exit_code = 0
         self._worker: list[str] | None = None
@@ -95,7 +95,7 @@ class Sandbox:
             assert count == 1, f"{name} has {count} lines like {line!r}"
         path.write_text(text, encoding="utf-8")
         if (module := sys.modules.pop(path.stem, None)) is not None:
-            _close(vars(module)["made"])
+            close_app(vars(module)["made"])
 
     def run(self, command: str) -> str:
         """Run one command line and return what it printed."""
@@ -114,7 +114,9 @@ class Sandbox:
                 self._catch_up()
                 return self._flask(arguments)
             case ["curl", "-X", "POST", url]:
-                return self._post(url) + self._catch_up()
+                return self._request("POST", url) + self._catch_up()
+            case ["curl", url]:
+                return self._request("GET", url)
             case ["pytest", *arguments]:
                 return self._pytest(arguments)
         raise AssertionError(f"the console of the examples does not know {command!r}")
@@ -144,8 +146,8 @@ class Sandbox:
             driver = self.app.extensions["flask_jobs"].connections.driver()
             return any(job.history for queue in driver.queues() for job in driver.jobs(queue))
 
-    def _post(self, url: str) -> str:
-        response = self.app.test_client().post(url.removeprefix("http://127.0.0.1:5000"))
+    def _request(self, method: str, url: str) -> str:
+        response = self.app.test_client().open(url.removeprefix("http://127.0.0.1:5000"), method=method)
         assert response.status_code < 400, response.text
         return response.text
 
@@ -181,20 +183,19 @@ def open_sandbox(folder: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Sand
     monkeypatch.setattr(logging.getLogger("flask_jobs"), "propagate", False)
     # Otherwise a page that sets up OpenTelemetry would enable tracing for all later tests in this process.
     monkeypatch.setattr("opentelemetry.trace._TRACER_PROVIDER", None)
+    monkeypatch.setitem(sys.modules, "page", None)  # restored afterwards
     sandbox = Sandbox(folder)
-    monkeypatch.setitem(sys.modules, "page", sandbox.module)
     with job_dispatched.connected_to(sandbox.on_dispatched), sandbox.names["app"].app_context():
         db, order = sandbox.names["db"], sandbox.names["Order"]()
-        db.create_all()
         db.session.add(order)
         db.session.commit()
         sandbox.names["order"] = order
         yield sandbox
-        _close(sandbox.names["app"], db)
+        close_app(sandbox.names["app"], db)
     module = sys.modules.pop("app", None)
     for value in (*sandbox.names.values(), *(vars(module).values() if module else ())):
         if isinstance(value, Flask):
-            _close(value)
+            close_app(value)
     # Classes may be referenced elsewhere, and their methods would keep all of the page's globals alive.
     sandbox.names.clear()
 
@@ -212,12 +213,12 @@ def _exits_by_itself(options: list[str]) -> bool:
     return not {"--once", "--stop-when-empty", "--max-jobs", "--max-time"}.isdisjoint(options)
 
 
-def _close(app: Flask, db: Any = None) -> None:
+def close_app(app: Flask, db: Any = None) -> None:
     if "flask_jobs" in app.extensions:
         app.extensions["flask_jobs"].connections.close()
     if db is None and isinstance(own := app.extensions.get("sqlalchemy"), SQLAlchemy):
         with app.app_context():
-            _close(app, own)
+            close_app(app, own)
     if db is not None:
         db.session.remove()
         for engine in db.engines.values():

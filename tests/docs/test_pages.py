@@ -3,42 +3,72 @@
 from __future__ import annotations
 
 import re
+from contextvars import Context
 from pathlib import Path
 
 import pytest
+from flask import Flask
 
-from .pages import PAGES, ROOT, parse_page
-from .sandbox import open_sandbox
+from .pages import PAGES, ROOT, anchors, parse_page, prose, python_blocks
+from .sandbox import close_app, open_sandbox
 
-DIRECTIVES = {"{toctree}", "{eval-rst}", "{literalinclude}", "{include}"}
-LANGUAGES = {"python", "console", "bash", "text", "ini", "sql", "dockerfile", "yaml", *DIRECTIVES}
+LANGUAGES = {"python", "console", "bash", "text", "ini", "sql", "dockerfile", "yaml"}
+
+HIDDEN_NAMES = {"order", "outbox", "folder", "sent", "send", "render"}
+
+GUIDES = [page for page in PAGES if page.parent.name == "guides" and python_blocks(page)]
+
+each_page = pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 
 # Base folders of the relative paths in CONTRIBUTING.md and tests/README.md.
 BASE_FOLDERS = (ROOT, ROOT / "flask_jobs", ROOT / "flask_jobs/cli", ROOT / "flask_jobs/operations", ROOT / "benchmarks")
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
+@each_page
 def test_examples_run(page: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with open_sandbox(tmp_path, monkeypatch) as sandbox:
         for example in parse_page(page, sandbox).examples():
             example.evaluate()
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
+@each_page
 def test_code_blocks_use_a_known_language(page: Path) -> None:
     kinds = re.findall(r"^\s*(?:`{3,}|~{3,})([^\s`]+)", page.read_text("utf-8"), re.MULTILINE)
 
-    assert set(kinds) <= LANGUAGES
+    assert set(kinds) <= ({"{eval-rst}"} if page.name.endswith("api.md") else set()) | LANGUAGES
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
-def test_relative_links_resolve(page: Path) -> None:
-    targets = re.findall(r"\]\((?!https?://|#)([^)#\s]+)", page.read_text("utf-8"))
+@pytest.mark.parametrize("page", GUIDES, ids=lambda page: str(page.relative_to(ROOT)))
+def test_the_first_example_of_a_guide_can_be_pasted_into_the_shop(page, tmp_path, monkeypatch) -> None:
+    with open_sandbox(tmp_path, monkeypatch) as sandbox:
+        names = {name: sandbox.names[name] for name in sandbox.names.keys() - HIDDEN_NAMES}
+        example = compile(python_blocks(page)[0], page.name, "exec", dont_inherit=True)
+        Context().run(exec, example, names)  # at module level, where there is no app context
+        for value in names.values():
+            if isinstance(value, Flask):
+                close_app(value)
 
-    assert [target for target in targets if not (page.parent / target).exists()] == []
+
+@each_page
+def test_examples_are_application_code(page: Path) -> None:
+    blocks = [block for block in python_blocks(page) if page.name != "testing.md" and "def test_" not in block]
+
+    assert [block for block in blocks if re.search(r"^ *assert |\.assert_|\boutbox\b", block, re.MULTILINE)] == []
+    assert re.findall(r"(?<![\w.])(?<!def )(?:send|sent|render)[(.,)]", "".join(python_blocks(page))) == []
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
+@each_page
+def test_links_resolve_in_the_repository(page: Path) -> None:
+    """`make docs` checks the same links as Sphinx renders them."""
+    links = re.findall(r"\]\((?!https?://)([^)#\s]*)#?([^)\s]*)\)", prose(page))
+    targets = [(page.parent / path if path else page, anchor) for path, anchor in links]
+
+    assert [str(path) for path, _ in targets if not path.exists()] == []
+    assert [f"{path.name}#{anchor}" for path, anchor in targets if anchor and anchor not in anchors(path)] == []
+    assert re.findall(r"^\([\w-]+\)=$|\{\w+\}`", prose(page), re.MULTILINE) == []  # these show as text
+
+
+@each_page
 def test_no_page_installs_the_package_by_its_pypi_name(page: Path) -> None:
     by_name = r"pip install[^\n]*(?<![/\w])flask[-_]jobs\b"  # a repository URL is allowed
 
