@@ -13,7 +13,7 @@ from functools import partial
 from itertools import dropwhile, takewhile
 from traceback import walk_stack
 from types import FrameType
-from typing import Any, cast
+from typing import Any
 
 from .._internal import log
 from .._internal.redaction import redact
@@ -23,7 +23,7 @@ from ..driver.envelope import instant
 from ..errors import InvalidArgument
 from ..execution.outcome import Yielded
 from ..middleware.base import utc_text
-from ..serializer.records import WAIT_PREFIX, RecordData
+from ..serializer.records import WAIT_PREFIX, RecordData, StoredWait
 from .checkpoints import Checkpoints
 
 logger = logging.getLogger(__name__)
@@ -54,11 +54,14 @@ class CheckpointsWithWaits(Checkpoints):
     """Adds `sleep` and `wait_until` to the checkpoints of an attempt."""
 
     _call_site = 0
+    _has_moved_cursor = False
+    # The waits that this attempt reached before it moved a cursor. A woken job would reach them again.
+    _reachable_sites: frozenset[int] = frozenset()
 
     def sleep(self, name: str, duration: object) -> object:
         """Return once the sleep is over, and yield until then. Does not pause with the `sync` driver."""
         self._reject_unawaited()
-        self._call_site = _find_call_site()
+        self._note_call_site()
         if not self._has_completed(name):
             start, deadline = self._begin_wait(name, duration, what="duration")
             if not self._record.acquire().driver.runs_inline:
@@ -74,7 +77,8 @@ class CheckpointsWithWaits(Checkpoints):
                 f"The wait {name!r} needs a function, not {type(check).__name__}. Write wait_until({name!r}, lambda: "
                 "order.paid, ...)."
             )
-        call, interval, self._call_site = partial(check), self._interval(every), _find_call_site()
+        call, interval = partial(check), self._interval(every)
+        self._note_call_site()
 
         def conclude(start: float, deadline: float, value: object) -> object:
             if not (value := value or None):
@@ -103,6 +107,7 @@ class CheckpointsWithWaits(Checkpoints):
     def _checkpoint(self, name: str, data: RecordData, *, advances: bool = True) -> None:
         if name not in data.steps and (advances or name in data.waits):  # a cursor moves, or a wait begins
             self._reject_bypassed_wait()
+            self._has_moved_cursor |= advances
         super()._checkpoint(name, data, advances=advances)
 
     def _finished_with(self, value: object) -> RecordData:
@@ -111,14 +116,18 @@ class CheckpointsWithWaits(Checkpoints):
 
     def _reject_bypassed_wait(self) -> None:
         """Fail the job if a cursor has made it resume after a wait that it has not finished."""
-        after_cursor = dropwhile(lambda key: key.startswith(WAIT_PREFIX), self._data.cursors)
-        for name in (key.removeprefix(WAIT_PREFIX) for key in after_cursor if key.startswith(WAIT_PREFIX)):
-            if name not in self._data.steps and name not in self._used_names:
+        for name, wait in self._data.waits.items():
+            if wait.follows_cursor and name not in self._data.steps and name not in self._used_names:
                 self._reject(
                     f"The job resumed from its cursor and went past the unfinished wait {name!r}. In a loop, wait at "
                     "the top, before the work and cursor.commit(), and include the cursor's value in the wait's name. "
                     "After a loop, put no condition around the wait."
                 )
+
+    def _note_call_site(self) -> None:
+        self._call_site = _find_call_site()
+        if not self._has_moved_cursor:
+            self._reachable_sites |= {self._call_site}
 
     def _interval(self, every: object) -> float:
         try:
@@ -131,7 +140,7 @@ class CheckpointsWithWaits(Checkpoints):
         """Return the start and the deadline of the wait, on the store's clock. A negative `length` has passed."""
         self._yield_if_due()
         if (stored := self._data.waits.get(name)) is not None:
-            return stored
+            return stored.start, stored.deadline
         now, seconds = self._run.store_time(), length.total_seconds() if isinstance(length, dt.timedelta) else length
         if isinstance(seconds, int | float) and seconds < 0:
             return now, now
@@ -151,7 +160,8 @@ class CheckpointsWithWaits(Checkpoints):
         if not is_stored or self._run.progress not in (None, data.progress):
             self._end_other_waits(name)
             cursors = {key: value for key, value in data.cursors.items() if not key.startswith(WAIT_PREFIX)}
-            cursors[WAIT_PREFIX + name] = [start, deadline, self._call_site]
+            new = StoredWait(start, deadline, self._call_site, self._call_site not in self._reachable_sites)
+            cursors[WAIT_PREFIX + name] = [*data.waits.get(name, new)]
             self._checkpoint(name, replace(data, cursors=cursors), advances=False)
         now = self._run.store_time()
         delay = max(0.0, deadline - now)
@@ -163,7 +173,7 @@ class CheckpointsWithWaits(Checkpoints):
     def _end_other_waits(self, name: str) -> None:
         """Give up any wait that the woken job has not reached, unless this is the same wait under a new name."""
         for other in self._data.waits.keys() - self._data.steps.keys() - {name}:
-            if cast("list[object]", self._data.cursors[WAIT_PREFIX + other])[2:] == [self._call_site]:
+            if self._data.waits[other].call_site == self._call_site:
                 self._reject(
                     f"The wait {other!r} is unfinished, and the same code now waits for {name!r}. A woken job starts "
                     "from the top, and must reach its wait under the same name. Loop over fixed values or a cursor."

@@ -209,7 +209,7 @@ class RecordWriter:
 
     def _retention(self, data: RecordData) -> float:
         if not data.finished:
-            deadline = max((deadline for _, deadline in data.waits.values()), default=0.0)
+            deadline = max((wait.deadline for wait in data.waits.values()), default=0.0)
             return UNFINISHED_RECORD + max(0.0, deadline - self._run.store_time())
         keep = self.options.keep_result or (
             STATUS_RETENTION if self._meta or self._meta_updates or data.meta_updates else 0

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import astuple, dataclass, field
-from typing import cast
+from typing import Any, NamedTuple, cast
 
 from ..driver.envelope import Progress, Reservation
 from ..driver.stored import FailedJob, StoredJob, StoredRecord
@@ -28,6 +28,18 @@ WAIT_PREFIX = "$wait:"
 """The name prefix of a wait's cursor. A wait is not a field, because earlier releases drop unknown fields."""
 
 _dumps = json.JSONEncoder(separators=(",", ":")).encode
+
+
+class StoredWait(NamedTuple):
+    """A wait's times on the store's clock, and a checksum of the code that began it.
+
+    `follows_cursor` means that a cursor was committed just before the wait, so the woken job may resume past it.
+    """
+
+    start: float
+    deadline: float
+    call_site: int = 0
+    follows_cursor: bool = False
 
 
 @dataclass(frozen=True)
@@ -64,10 +76,10 @@ class RecordData:
     end_reason: str | None = None
 
     @property
-    def waits(self) -> dict[str, tuple[float, float]]:
-        """The start and the deadline of the latest wait that has made the job yield, by name."""
-        stored = {key: cast("list[float]", each) for key, each in self.cursors.items() if key.startswith(WAIT_PREFIX)}
-        return {key.removeprefix(WAIT_PREFIX): (value[0], value[1]) for key, value in stored.items()}
+    def waits(self) -> dict[str, StoredWait]:
+        """The latest wait that has made the job yield, by name."""
+        stored = {key: cast("list[Any]", each) for key, each in self.cursors.items() if key.startswith(WAIT_PREFIX)}
+        return {key.removeprefix(WAIT_PREFIX): StoredWait(*value[:4]) for key, value in stored.items()}
 
     def belongs_to(self, job: Reservation | StoredJob | FailedJob) -> bool:
         """Whether the record belongs to this job rather than to an earlier job with the same id."""

@@ -416,6 +416,25 @@ def test_a_job_can_wait_at_the_top_of_a_loop_and_after_it(shop, jobs):
     assert (len(pauses), committed(shop)) == (4, ["0", "1", "2"])
 
 
+def test_a_loop_that_waits_at_the_top_may_run_out_of_work_during_a_pause(jobs, travel):
+    pages = [1, 2]
+
+    @jobs.task("drip")
+    def drip():
+        cursor = current_job.cursor("page", start=0)
+        while cursor.value < len(pages):
+            current_job.sleep(f"pause {cursor.value}", 60)
+            cursor.commit(cursor.value + 1)
+
+    jobs.dispatch(drip())
+    for _ in range(2):
+        jobs.work_one().assert_released()
+        travel(61)
+    pages.pop()
+
+    jobs.work_one().assert_done()
+
+
 def test_a_wait_that_the_code_no_longer_needs_is_over(shop, jobs, order):
     @jobs.task("conditional")
     def conditional(order):
