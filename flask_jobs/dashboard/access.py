@@ -27,7 +27,7 @@ _PROXY_HEADERS = {"forwarded", "via", "x-real-ip"}
 class Access:
     """Permission to use the dashboard. `who` is the user's name or id, stored as text in the audit log.
 
-    The ``view`` role hides job arguments. The ``act`` role shows them, and also allows retrying, deleting and pausing.
+    The ``view`` role hides job arguments and keys. The ``act`` role shows them, and also allows all actions.
     """
 
     who: str

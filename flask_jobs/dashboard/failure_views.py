@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from dataclasses import replace
 from itertools import takewhile
 from typing import Any
 
@@ -23,6 +24,7 @@ from ..operations.notes.kinds import store_time
 from ..operations.notes.queue_sizes import count_failed
 from ..operations.notes.stats import HOUR, MINUTE, Stats, read_stats, sum_stats
 from .charts import sparkline
+from .redaction import redact_error
 from .rendering import PAGE_ROWS, browser_zone
 from .responses import DashboardRequest, wants_json
 
@@ -41,6 +43,7 @@ def failures(current: DashboardRequest) -> Response:
 
 def _causes(current: DashboardRequest, store: StoresFailedJobs) -> Response:
     causes = read_causes(store, limit=_CAUSES)
+    causes = causes if current.access.may_act else [replace(one, error=redact_error(one.error)) for one in causes]
     rows = [documents.failure_cause(cause) for cause in causes]
     if wants_json():
         return current.show("causes.html", {"causes": rows})
@@ -122,7 +125,7 @@ def failed_rows(
     read_fields = current.state.serializer.open_fields
 
     def row(job: FailedJob) -> dict[str, Any]:
-        cursor = {"position": job.position, "failed_at": job.failed_at}
+        job, cursor = current.visible(job), {"position": job.position, "failed_at": job.failed_at}
         if not search.matches(job.envelope, error_text(job.error), at=job.failed_at, read_fields=read_fields):
             return {**cursor, "is_match": False}
         return {

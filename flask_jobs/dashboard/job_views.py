@@ -11,7 +11,6 @@ from typing import Any
 from flask import Response, request
 
 from .. import clock
-from .._internal.redaction import HIDDEN
 from ..driver import Inspectable, RunsBatches, StoresFailedJobs
 from ..driver.causes import cause_of, place_of
 from ..driver.envelope import Entry, Envelope, Event
@@ -37,6 +36,7 @@ from ..operations.notes.queue_sizes import count_failed, measure_queues, recent_
 from ..serializer.metadata import display_name
 from .dispatch_command import dispatch_command
 from .fields import editable
+from .redaction import redact_action
 from .rendering import PAGE_ROWS, browser_zone, link
 from .responses import DashboardRequest, RequestError, wants_json
 
@@ -129,6 +129,7 @@ def queued_rows(
     commands = cache(lambda: read_commands(driver))
 
     def row(job: StoredJob) -> dict[str, Any]:
+        job = current.visible(job)
         error, is_running = latest_error(job), job.state is State.RESERVED
         if not search.matches(job.envelope, error, at=job.pushed_at, read_fields=read_fields):
             return {"id": job.envelope.id, "is_match": False}
@@ -172,8 +173,10 @@ def job(current: DashboardRequest, job_id: str) -> Response:
     found = None if id_ is None else find_stored_job(driver, id_)
     if found is None:
         return _missing_job(current, driver, job_id, id_)
-    found = found if current.access.may_act else _hide_keys(found)
+    found = current.visible(found)
     report = report_on(driver, found)
+    if not current.access.may_act:
+        report = replace(report, actions=[*map(redact_action, report.actions)])
     details = documents.job_details(found, current.state.serializer.describe(found.envelope))
     if found.envelope.partition is not None and isinstance(driver, FindsStoppedPartitions):
         details["waiting_behind"] = driver.waiting_behind(found.envelope)
@@ -202,15 +205,6 @@ def job(current: DashboardRequest, job_id: str) -> Response:
         can_promote=isinstance(found, StoredJob) and found.state is State.DELAYED and isinstance(driver, Promotable),
         chain=chain_of(driver, found),
     )
-
-
-def _hide_keys(job: AnyJob) -> AnyJob:
-    """Return the job with the key of its partition or line hidden, because the explanation would quote the key."""
-    if (ties := job.envelope.ties) is None:
-        return job
-    partition = ties.partition and replace(ties.partition, said=HIDDEN)
-    hidden = replace(ties, partition=partition, line=ties.line and replace(ties.line, key=HIDDEN))
-    return replace(job, envelope=replace(job.envelope, ties=hidden))
 
 
 def _missing_job(current: DashboardRequest, driver: Inspectable, raw_id: str, id_: str | None) -> Response:

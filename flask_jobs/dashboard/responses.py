@@ -27,6 +27,7 @@ from ..operations.notes.queue_sizes import last_counted
 from .access import BROWSER_COOKIE, TOKEN_FIELD, Access, browser_id, form_token, signer
 from .fields import summary
 from .last_known import RETRY_AFTER, LastKnown
+from .redaction import J, redact_job
 from .rendering import COLOURS, COLOURS_COOKIE, browser_zone, here, link, render
 
 BACK_URL = "flask_jobs.back_url"
@@ -116,11 +117,15 @@ class DashboardRequest:
         hints = [*misspelt_words(search), *starmap(queue_typo_hint, of_queues)]
         return search if search.problem or not hints else replace(search, problem=hints[0])
 
+    def visible(self, job: J) -> J:
+        """Return the job as the user may see it. Searches must use it too, or their results would reveal keys."""
+        return job if self.access.may_act else redact_job(job)
+
     def redact(self, document: dict[str, Any]) -> dict[str, Any]:
-        """Return a job's document with its field values and keys hidden, unless the user may see them."""
+        """Return a document with its field values and keys hidden, unless the user may see them."""
         if self.access.may_act:
             return document
-        hidden: dict[str, Any] = {key: HIDDEN for key in ("unique_key", "partition", "line") if key in document}
+        hidden: dict[str, Any] = {key: HIDDEN for key in ("key", "unique_key", "partition", "line") if key in document}
         if "fields" in document:
             hidden["fields"] = dict.fromkeys(document["fields"], HIDDEN)
         return {**document, **hidden}

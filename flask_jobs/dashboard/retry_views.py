@@ -36,7 +36,7 @@ def retries(current: DashboardRequest) -> Response:
             listed[retry.cause].append((retry, current.summary(envelope)))
         return row
 
-    rows = scan_retries(current.bound, search, limit=SEARCHED_JOBS, cause=cause, after=after)
+    rows = scan_retries(current.bound, search, limit=SEARCHED_JOBS, cause=cause, after=after, redact=current.visible)
     found = first_matches(map(summarize, rows), limit=PAGE_ROWS if cause else PORTION)
     causes = group_retries(row["retry"] for row in found.rows)
     document = {

@@ -32,6 +32,7 @@ from ..operations.notes.stats import HOUR, read_stats, sum_stats
 from ..operations.queues import QueueStatus, active_queues, read_queue, read_queues
 from ..operations.schedules import read_outcomes, read_schedules
 from .charts import Hour
+from .redaction import redact_action
 from .responses import DashboardRequest
 
 _TICKS = 3
@@ -170,9 +171,9 @@ def locks(current: DashboardRequest) -> Response:
     waiting = read_turns(current.bound, limit=_LOCKS)
     lines = read_lines(current.bound, limit=_LOCKS)
     document = {
-        "lines": [documents.line(line) for line in lines],
-        "locks": [documents.slot(lock) for lock in held],
-        "waiting": [documents.slot(turn) for turn in waiting],
+        "lines": [current.redact(documents.line(line)) for line in lines],
+        "locks": [current.redact(documents.slot(lock)) for lock in held],
+        "waiting": [current.redact(documents.slot(turn)) for turn in waiting],
     }
     return current.show("locks.html", document, locks=held, turns=waiting, lines=lines)
 
@@ -180,6 +181,7 @@ def locks(current: DashboardRequest) -> Response:
 def log(current: DashboardRequest) -> Response:
     """Show the audit log, newest first."""
     found = read_actions(current.driver, before=request.args.get("before"), limit=_ACTIONS)
+    found = found if current.access.may_act else [*map(redact_action, found)]
     document = {"actions": [documents.action(action) for action in found]}
     last = found[-1].key if len(found) == _ACTIONS else None
     return current.show("log.html", document, actions=found, last=last)

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from enum import Enum
 from itertools import takewhile
 
+from .._internal.redaction import HIDDEN
 from ..errors import MalformedEnvelope, SchemaMissing
 from .envelope import Entry, Event
 
@@ -61,3 +62,12 @@ def held_entries(history: Sequence[Entry]) -> Sequence[Entry]:
 def lock_holder(entry: Entry) -> str | None:
     """Return the id of the job whose lock blocked this attempt, or None."""
     return (found := _LOCK.match(entry.reason)) and found["holder"]
+
+
+def without_key(reason: str) -> str:
+    """Return a release reason that has the same `Hold` but no key. Reasons that the app wrote are hidden entirely."""
+    if found := _LOCK.match(reason):
+        return f"the key {HIDDEN} is held by job {found['holder']} until it ends"
+    if _CIRCUIT.match(reason):
+        return f"the circuit {HIDDEN} is open until it resets"
+    return f"the limit {HIDDEN} is exhausted" if _RATE_LIMIT.match(reason) else HIDDEN

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -97,6 +97,7 @@ def scan_retries(
     name: str | None = None,
     cause: str | None = None,
     after: str | None = None,
+    redact: Callable[[StoredJob], StoredJob] = lambda job: job,
 ) -> Iterator[dict[str, Any]]:
     """Scan up to `limit` delayed jobs, and yield one row per job in the format that `first_matches` expects.
 
@@ -106,7 +107,7 @@ def scan_retries(
     driver, read_fields = bound.require(Inspectable), bound.state.serializer.open_fields
 
     def row(job: StoredJob) -> dict[str, Any]:
-        retry = Retry.of(job) if name in (None, job.name) else None
+        retry = Retry.of(redact(job)) if name in (None, job.name) else None
         is_match = (
             retry is not None
             and retry.cause.startswith(cause or "")
