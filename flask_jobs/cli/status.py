@@ -53,7 +53,7 @@ def status(*, check: bool, watch: bool, connection: str | None, as_json: bool) -
 def _show(status: StoreStatus) -> None:
     """Print the findings, then the table of queues."""
     for finding in status.findings:
-        show_lines([f"! {finding.title}", f"  {finding}"])
+        show_lines([f"! {finding.title}", f"  {finding.detail} {finding.advice}".rstrip()])
     if status.findings:
         say()
     columns: tuple[str, ...] = ("Queue", "Ready", "Latency", "Delayed", "Running", "Paused", "Workers")

@@ -114,16 +114,16 @@ def cancel(current: DashboardRequest) -> Response:
     current.bound.require(Inspectable)
     selection = _selection()
     if selection is None and not _ids():
-        return _nothing_selected(current, "jobs")
+        return _nothing_selected(current, _origin())
     if _needs_confirmation():
-        return _confirmation_page(current, selection, what="waiting", action="cancel", verb="Cancel", back="jobs")
+        return _confirmation_page(current, selection, what="waiting", action="cancel", verb="Cancel", back=_origin())
     if selection is not None:
         rest = cancel_selected(current.bound, selection, by=current.access.who)
         return _chunk_response(current, rest, "cancelled", "cancel", "jobs")
     result = cancel_jobs(current.bound, _ids(), by=current.access.who)
     document = {"cancelled": result.done, "unknown": result.unknown, "running": result.kept}
     message = _report(current, "cancelled", result, kept="not cancelled: already running")
-    return current.finish(document, message, "jobs", q=_submitted_query())
+    return current.finish(document, message, _origin(), q=_submitted_query())
 
 
 def cancel_batch(current: DashboardRequest) -> Response:
@@ -142,7 +142,7 @@ def cancel_batch(current: DashboardRequest) -> Response:
 def stop(current: DashboardRequest) -> Response:
     """Ask running jobs to stop, which marks them as failed. Asks for confirmation."""
     if not (ids := _ids()):
-        return _nothing_selected(current, "jobs")
+        return _nothing_selected(current, _origin())
     if _needs_confirmation():
         return _confirmation_page(current, None, what="running", action="stop", verb="Stop", back="jobs")
     result = stop_jobs(current.bound, ids, by=current.access.who)
@@ -154,7 +154,7 @@ def stop(current: DashboardRequest) -> Response:
 def promote(current: DashboardRequest) -> Response:
     """Run delayed jobs now."""
     if not (ids := _ids()):
-        return _nothing_selected(current, "jobs")
+        return _nothing_selected(current, _origin())
     result = promote_jobs(current.bound, ids, by=current.access.who)
     document = {"due": result.done, "unknown": result.unknown, "running": result.kept}
     return _redirect_after_action(
@@ -317,6 +317,11 @@ def _submitted_query() -> str | None:
     return request.form.get("q") or None
 
 
+def _origin() -> str:
+    """Return the list on which the user selected the jobs."""
+    return "retries" if request.form.get("back") == "retries" else "jobs"
+
+
 def _needs_confirmation() -> bool:
     return not wants_json() and "sure" not in request.form
 
@@ -346,9 +351,9 @@ def _redirect_after_action(
     current: DashboardRequest, document: Mapping[str, object], message: str, ids: Sequence[str]
 ) -> Response:
     """Redirect to the job's page if the action targeted a single existing job, otherwise to the job list."""
-    if len(ids) == 1 and document["unknown"] == []:
+    if len(ids) == 1 and document["unknown"] == [] and _origin() == "jobs":
         return current.finish(document, message, "job", job_id=ids[0])
-    return current.finish(document, message, "jobs", q=_submitted_query())
+    return current.finish(document, message, _origin(), q=_submitted_query())
 
 
 def _nothing_selected(current: DashboardRequest, back: str) -> Response:

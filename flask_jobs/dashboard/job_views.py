@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from functools import cache
-from itertools import groupby, takewhile
+from itertools import takewhile
 from typing import Any
 
 from flask import Response, request
@@ -13,25 +13,27 @@ from flask import Response, request
 from .. import clock
 from ..driver import Inspectable, RunsBatches, StoresFailedJobs
 from ..driver.causes import cause_of, place_of
-from ..driver.envelope import Entry, Envelope, Event
-from ..driver.operator_capabilities import FindsStoppedPartitions, ListsInOrder, Promotable, RemembersEnds
+from ..driver.envelope import Envelope
+from ..driver.history import current_wait
+from ..driver.operator_capabilities import FindsStoppedPartitions, ListsInOrder, Promotable
 from ..driver.stored import FailedJob, State, StoredBatch, StoredChain, StoredJob
 from ..driver.validation import normalized_id, split_short_id
 from ..errors import InvalidArgument
+from ..execution.stop_requests import StopRequest
 from ..operations import documents
 from ..operations.formatting import iso
 from ..operations.jobs.browsing import SEARCHED_JOBS, AnyJob, Page, first_matches, listed_jobs
-from ..operations.jobs.checkpoints import summarize_record
+from ..operations.jobs.checkpoints import RecordSummary, summarize_record
 from ..operations.jobs.edit import position_lost_by_editing
-from ..operations.jobs.explain import batch_state, explain_batch_state, explain_finished, happened
+from ..operations.jobs.explain import describe_history, explain_batch_state, explain_finished
 from ..operations.jobs.lookup import chain_of, find_stored_job, find_workflow, report_on, trace_job
-from ..operations.jobs.retries import latest_error
+from ..operations.jobs.retries import Retry, latest_error
 from ..operations.jobs.search import Search
 from ..operations.jobs.selection import Selection, select_failed_of_batch
-from ..operations.notes.audit_log import Action, actions_on
+from ..operations.notes.audit_log import Action, actions_on, may_have_removed_failures
 from ..operations.notes.control_commands import read_commands
-from ..operations.notes.finished import EndedJob, FinishedBodies, find_finished, finished_body, finished_jobs
-from ..operations.notes.kinds import store_time
+from ..operations.notes.finished import EndedJob, FinishedBodies, ended_at, find_finished, finished_body, finished_jobs
+from ..operations.notes.kinds import REMOVED_IDS, store_time
 from ..operations.notes.queue_sizes import count_failed, measure_queues, recent_queue_sizes
 from ..serializer.metadata import display_name
 from .dispatch_command import dispatch_command
@@ -138,7 +140,7 @@ def queued_rows(
             "is_match": True,
             "about": current.summary(job.envelope),
             "document": current.redact(documents.stored_job(job)),
-            "state": documents.state_text(job, now, commands().stop_of(job) if is_running else None),
+            **describe_state(job, now, commands().stop_of(job) if is_running else None),
             "is_running": is_running,
             "error": error,
         }
@@ -146,6 +148,19 @@ def queued_rows(
     yield from listed_jobs(
         driver, queue=search.queue, state=state, after=after, limit=limit, convert=row, from_end=from_end, names=queues
     )
+
+
+def describe_state(job: AnyJob, now: float, stop: StopRequest | None = None) -> dict[str, Any]:
+    """Return the name that every page uses for the job's state, when the job is due, and who is stopping it."""
+    if isinstance(job, FailedJob):
+        return {"state": "failed"}
+    state, due = documents.STATES[job.state], job.due or job.pushed_at
+    if job.state is State.WAITING:
+        state = "in line"
+    elif job.state is State.DELAYED:
+        retry = Retry.of(job)
+        state = "ready" if due <= now else "waiting" if current_wait(job.history) else retry.state if retry else state
+    return {"state": "stopping" if stop else state, "due": due, "stopped_by": stop and stop.by}
 
 
 def finished_rows(
@@ -190,7 +205,7 @@ def job(current: DashboardRequest, job_id: str) -> Response:
         title=display_name(found.envelope),
         explanation=report.explanation,
         history=sorted(
-            [*_format_history(found.history), *(_format_action(action, found) for action in report.actions)]
+            [*describe_history(found.history), *(_format_action(action, found) for action in report.actions)]
         ),
         timestamps=documents.timestamps(found),
         has_failed=isinstance(found, FailedJob),
@@ -200,8 +215,12 @@ def job(current: DashboardRequest, job_id: str) -> Response:
         editable=editable(current.state.serializer.open_fields(found.envelope)) if current.access.may_act else {},
         command=dispatch_command(current.bound, found.envelope) if current.access.may_act else None,
         trace_url=current.state.config.url_of_trace(details["trace"]) if details["trace"] else None,
-        is_running=isinstance(found, StoredJob) and found.state is State.RESERVED,
-        is_stopping=report.stop_request is not None,
+        stop=report.stop_request,
+        state=describe_state(found, clock.now(), report.stop_request)["state"],
+        running_since=report.running_since,
+        earlier_seconds=sum(entry.seconds or 0 for entry in found.history),
+        wait=current_wait(found.history),
+        max_attempts=current.max_attempts(found.envelope),
         can_promote=isinstance(found, StoredJob) and found.state is State.DELAYED and isinstance(driver, Promotable),
         chain=chain_of(driver, found),
     )
@@ -219,26 +238,26 @@ def _missing_job(current: DashboardRequest, driver: Inspectable, raw_id: str, id
             return _finished_job(current, ended)
         case str(new_id):
             return Response(status=303, headers={"Location": link("job", job_id=new_id, json=request.args.get("json"))})
-    done = next(
-        (action for action in actions_on(driver, id_) if action.what in _REMOVING_ACTIONS and not action.refused), None
-    )
+    actions = [*actions_on(driver, id_), *actions_on(driver, id_, kind=REMOVED_IDS)]
+    done = next((action for action in actions if action.what in _REMOVING_ACTIONS and not action.refused), None)
     # Supervisors record finished jobs in chunks, so a job that has just finished may not be recorded yet.
-    ended_at = driver.ended_at(id_) if isinstance(driver, RemembersEnds) else None
+    at = ended_at(driver, id_)
     record = summarize_record(current.bound, id_, hide_values=not current.access.may_act)
-    if done is None and ended_at is None and not record.document():
+    if done is None and at is None and not record.document():
         raise RequestError(unknown, 404)
-    sentence = None if done is None else f"{done.who} {_REMOVING_ACTIONS[done.what]} it"
-    if done is None and ended_at is not None and driver.was_cancelled(id_):
-        sentence = "It was cancelled"
-    at = ended_at if done is None else done.at
-    return current.show(
-        "ended_job.html",
-        {"id": id_, "ended_at": iso(ended_at), "explanation": sentence, **record.document()},
-        id=id_,
-        sentence=sentence,
-        at=at,
-        record=record,
-    )
+    outcome = _REMOVING_ACTIONS[done.what] if done else _outcome(current, record, at)
+    sentence = f"{done.who} {outcome} it" if done else "It was cancelled" if outcome == "cancelled" else None
+    document = {"id": id_, "ended_at": iso(at), "explanation": sentence, "outcome": outcome, **record.document()}
+    return current.show("ended_job.html", document, job=document, at=done.at if done else at, record=record)
+
+
+def _outcome(current: DashboardRequest, record: RecordSummary, at: float | None) -> str:
+    """Name the outcome of a job that ended at this time. It has not failed, unless its failure was since removed."""
+    if record.end_reason or record.finished:
+        return {"forgotten": "deleted"}.get(record.end_reason or "", record.end_reason or "succeeded")
+    kept = current.settings.keep_failed
+    is_unknown = at is None or (kept is not None and at + kept < store_time(current.driver) + 1)
+    return "ended" if is_unknown or may_have_removed_failures(current.driver, since=at or 0) else "succeeded"
 
 
 def _finished_job(current: DashboardRequest, job: EndedJob) -> Response:
@@ -259,9 +278,7 @@ def batches(current: DashboardRequest) -> Response:
     driver = current.bound.require(RunsBatches)
     found = driver.batches(before=normalized_id(request.args.get("before", "")), limit=PAGE_ROWS)
     document = {"batches": [documents.batch(batch) for batch in found]}
-    now = clock.now()
-    rows = [(batch, batch_state(batch, now)) for batch in found]
-    return current.show("batches.html", document, batches=rows, last=found[-1].id if len(found) == PAGE_ROWS else None)
+    return current.show("batches.html", document, batches=found, last=found[-1].id if len(found) == PAGE_ROWS else None)
 
 
 def batch(current: DashboardRequest, batch_id: str) -> Response:
@@ -278,24 +295,10 @@ def batch(current: DashboardRequest, batch_id: str) -> Response:
         "batch.html",
         {**documents.batch(found), "explanation": sentence},
         batch=found,
-        sentence=sentence,
         is_open=is_open,
         left=found.pending * (now - found.created_at) / ended if is_open and ended and found.pending else None,
         selection=select_failed_of_batch(current.bound.require(StoresFailedJobs), found.id) if has_failed else None,
     )
-
-
-def _format_history(history: Sequence[Entry]) -> list[tuple[float, str]]:
-    """Format a job's history as ``(timestamp, text)`` pairs, merging consecutive identical release events."""
-    lines = []
-    for (event, reason), group in groupby(history, key=lambda entry: (entry.event, entry.reason)):
-        entries = list(group)
-        if event is Event.RELEASED and len(entries) > 2:
-            why = f" ({reason.rstrip('.')})" if reason else ""
-            lines.append((entries[-1].at, f"released {len(entries):,} times{why}"))
-        else:
-            lines += [(entry.at, happened(entry)) for entry in entries]
-    return lines
 
 
 def _format_action(action: Action, job: AnyJob) -> tuple[float, str]:

@@ -41,7 +41,7 @@ def _format_number(value: float) -> str:
 
 
 _COLUMNS = {
-    "done": Column("Done", _format_number),
+    "done": Column("Succeeded", _format_number),
     "retried": Column("Retried", _format_number),
     "failed": Column("Failed", _format_number),
     "per_minute": Column("Jobs/min", _format_number, "Throughput (jobs/min)"),
@@ -78,8 +78,8 @@ def job_metrics(current: DashboardRequest) -> Response:
         rows=jobs,
         series=series,
         maximums={measure: _axis_maximum(measure, series) for measure, column in _COLUMNS.items() if column.chart},
-        times=_label_times(key, start),
-        marks=_place_deploys(deploys, period, start),
+        times=label_times(key, start),
+        marks=place_deploys(deploys, period, start),
     )
 
 
@@ -94,9 +94,13 @@ def _sort(totals: Mapping[str, Measures], column: str, *, reverse: bool) -> list
 
 
 def _axis_maximum(measure: str, series: Mapping[float, Measures]) -> float:
-    """Round the largest value up, so that the axis has round labels at its top and middle."""
     largest = max(point[measure] or 0 for point in series.values()) or 1
     unit = next((unit for unit in (HOUR, MINUTE) if measure.endswith("_p95") and largest > unit), 1.0)
+    return round_up(largest, unit)
+
+
+def round_up(largest: float, unit: float = 1.0) -> float:
+    """Round the largest value up, so that the axis has round labels at its top and middle."""
     power = unit * 10.0 ** math.floor(math.log10(largest / unit))
     return next((factor * power for factor in (1, 2, 4, 6, 8) if factor * power >= largest), 10 * power)
 
@@ -105,7 +109,7 @@ def _position(at: float, period: Period, start: float) -> float:
     return round(100 * (at - start) / (period.step * period.count), 2)
 
 
-def _label_times(key: str, start: float) -> list[tuple[float, str]]:
+def label_times(key: str, start: float) -> list[tuple[float, str]]:
     """Return the position and text of each time axis label. Labels fall on round times in the browser's time zone."""
     (every, pattern), period = _TIME_AXES[key], PERIODS[key]
     midnight = clock.as_datetime(start).astimezone(browser_zone()).replace(hour=0, minute=0)
@@ -114,7 +118,7 @@ def _label_times(key: str, start: float) -> list[tuple[float, str]]:
     return [(x, label) for x, label in labels if 0 <= x <= 96]
 
 
-def _place_deploys(deploys: Sequence[Deploy], period: Period, start: float) -> list[tuple[float, Deploy, bool]]:
+def place_deploys(deploys: Sequence[Deploy], period: Period, start: float) -> list[tuple[float, Deploy, bool]]:
     """Return a ``(position, deploy, has_label)`` tuple per deploy. If labels would overlap, the newer one is shown."""
     marks, free_until = [], math.inf
     for deploy in deploys:

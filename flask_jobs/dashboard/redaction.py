@@ -26,8 +26,8 @@ def redact_job(job: J) -> J:
     if (ties := job.envelope.ties) is not None:
         partition = ties.partition and replace(ties.partition, said=HIDDEN)
         ties = replace(ties, partition=partition, line=ties.line and replace(ties.line, key=HIDDEN))
-    error = {"error": redact_error(job.error)} if isinstance(job, FailedJob) else {}
-    return replace(job, envelope=replace(job.envelope, ties=ties), history=tuple(map(_entry, job.history)), **error)
+    job = replace(job, envelope=replace(job.envelope, ties=ties), history=tuple(map(_entry, job.history)))
+    return replace(job, error=redact_error(job.error)) if isinstance(job, FailedJob) else job
 
 
 def redact_error(error: ErrorRecord) -> ErrorRecord:

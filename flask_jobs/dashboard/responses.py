@@ -136,6 +136,15 @@ class DashboardRequest:
             return ""
         return summary(self.state.serializer.describe(envelope)["fields"])
 
+    def max_attempts(self, envelope: Envelope) -> object:
+        """Return the attempt limit if the job or its dispatch sets one. Otherwise it depends on the worker."""
+        is_large = len(envelope.body) > _MAX_SUMMARIZED_BODY
+        limit = None if is_large else self.state.serializer.retry_options(envelope).get("max_attempts")
+        # Evaluating a property would run application code.
+        return (
+            None if limit and hasattr(self.state.registry.job_class(envelope.name).max_attempts, "__get__") else limit
+        )
+
     def show(self, template: str, document: Mapping[str, Any], **context: object) -> Response:
         """Respond with the document as JSON if the client prefers it. Otherwise render the template."""
         if wants_json():

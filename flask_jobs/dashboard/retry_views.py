@@ -28,12 +28,12 @@ def retries(current: DashboardRequest) -> Response:
     driver, text = current.bound.require(Inspectable), request.args.get("q", "").strip()
     cause = validation.cause(cause_key) if (cause_key := request.args.get("cause")) else None
     search, after = current.search(text), request.args.get("after") or None
-    listed: dict[str, list[tuple[Retry, str]]] = defaultdict(list)
+    listed: dict[str, list[tuple[Retry, str, object]]] = defaultdict(list)
 
     def summarize(row: dict[str, Any]) -> dict[str, Any]:
         envelope, retry = row.pop("envelope"), row["retry"]
         if row["is_match"] and len(listed[retry.cause]) < (PAGE_ROWS if cause else _JOBS_PER_CAUSE):
-            listed[retry.cause].append((retry, current.summary(envelope)))
+            listed[retry.cause].append((retry, current.summary(envelope), current.max_attempts(envelope)))
         return row
 
     rows = scan_retries(current.bound, search, limit=SEARCHED_JOBS, cause=cause, after=after, redact=current.visible)

@@ -32,6 +32,7 @@ from ..operations.notes.stats import HOUR, read_stats, sum_stats
 from ..operations.queues import QueueStatus, active_queues, read_queue, read_queues
 from ..operations.schedules import read_outcomes, read_schedules
 from .charts import Hour
+from .job_views import describe_state
 from .redaction import redact_action
 from .responses import DashboardRequest
 
@@ -67,7 +68,6 @@ def overview(current: DashboardRequest) -> Response:
         hours={queue.name: Hour.of(minutes, now, queue=queue.name) for queue in status.queues} if minutes else {},
         late=_late_queues(current, status.queues),
         rates=status.rates,
-        worker_summary=_describe_workers(supervisors),
         workers=_workers(supervisors),
         is_empty=is_empty,
     )
@@ -107,7 +107,8 @@ def queue(current: DashboardRequest, queue: str) -> Response:
         return {
             "id": job.envelope.id,
             "document": current.redact(documents.stored_job(job)),
-            "state": documents.state_text(job, now),
+            "state_text": documents.state_text(job, now),
+            **describe_state(job, now),
             "about": current.summary(job.envelope),
         }
 
@@ -128,7 +129,7 @@ def queue(current: DashboardRequest, queue: str) -> Response:
     ]
     return current.show(
         "queue.html",
-        {**documents.queue(status), "next": [{**row["document"], "state_text": row["state"]} for row in ready]},
+        {**documents.queue(status), "next": [{**row["document"], "state_text": row["state_text"]} for row in ready]},
         queue=status,
         findings=worst_first(findings),
         is_late=bool(_late_queues(current, [status])),
@@ -150,9 +151,7 @@ def workers(current: DashboardRequest) -> Response:
     hosts = [(host, list(group)) for host, group in groupby(supervisors, key=lambda supervisor: supervisor.host)]
     document = {"supervisors": [asdict(supervisor) for supervisor in supervisors]}
     can_control = isinstance(current.driver, KeepsNotes)
-    return current.show(
-        "workers.html", document, hosts=hosts, worker_summary=_describe_workers(supervisors), can_control=can_control
-    )
+    return current.show("workers.html", document, hosts=hosts, supervisors=supervisors, can_control=can_control)
 
 
 def schedules(current: DashboardRequest) -> Response:
@@ -207,15 +206,3 @@ def _workers(supervisors: Sequence[SupervisorReport]) -> Counter[str]:
 
 def _has_jobs(queue: QueueStatus) -> bool:
     return bool(queue.size.ready or queue.size.delayed or queue.size.reserved or queue.size.waiting)
-
-
-def _describe_workers(supervisors: Sequence[SupervisorReport]) -> str:
-    """Summarize the live workers, such as ``4 workers on 2 hosts``."""
-    live = [supervisor for supervisor in supervisors if not supervisor.is_silent]
-    if not live:
-        return "No workers running"
-    count, hosts = sum(len(supervisor.workers) for supervisor in live), len({supervisor.host for supervisor in live})
-    versions = {supervisor.version for supervisor in live if supervisor.version is not None}
-    known = f", version {versions.pop()}" if len(versions) == 1 else ""
-    workers = "1 worker" if count == 1 else f"{count:,} workers"
-    return f"{workers} on {'1 host' if hosts == 1 else f'{hosts:,} hosts'}{known}"

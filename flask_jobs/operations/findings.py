@@ -59,6 +59,12 @@ class Finding:
         return f"{self.problem} {self.advice}".rstrip()
 
     @property
+    def detail(self) -> str:
+        """The problem without the title, to display below the title. Logs and signals need the whole `problem`."""
+        rest = self.problem.removeprefix(f"{self.title}: ")
+        return rest if rest == self.problem else f"{rest[:1].upper()}{rest[1:]}"
+
+    @property
     def is_urgent(self) -> bool:
         """Whether jobs will fail, or not run, until an operator intervenes."""
         return self.kind not in _LESS_URGENT

@@ -164,43 +164,41 @@ def check_queues(
 
 
 def _check_queue(queue: QueueStatus, late_after: float, rates: QueueRates | None) -> Finding | None:
-    name, wait = queue.name, f"its oldest job has been due for {duration(queue.waiting)}"
-    finding = partial(Finding, subject=name, affected=queue.size.ready)
+    name, late = queue.name, f"Queue {queue.name} is backed up"
+
+    def finding(kind: str, title: str, advice: str, more: str = "", affected: int = queue.size.ready) -> Finding:
+        problem = f"{title}: its oldest job has been due for {duration(queue.waiting)}.{more}"
+        return Finding(kind, problem, advice, name, title=title, affected=affected)
+
     if queue.is_paused:
-        if queue.waiting < PAUSED_AFTER:
-            return None
-        by = f" by {queue.paused_by}" if queue.paused_by else ""
-        problem, advice = f"Queue {name} is paused{by}, and {wait}.", f"Resume it with `flask jobs resume {name}`."
-        return finding("paused-queue", problem, advice, title=f"Queue {name} is still paused")
-    unserved = partial(finding, "unserved-queue", title=f"Queue {name} has no active workers")
+        by, advice = f" by {queue.paused_by}" if queue.paused_by else "", f"Resume it with `flask jobs resume {name}`."
+        return None if queue.waiting < PAUSED_AFTER else finding("paused-queue", f"Queue {name} is paused{by}", advice)
+    unserved = partial(finding, "unserved-queue")
     is_overdue = queue.waiting >= UNSERVED_AFTER or queue.waiting > late_after
     if queue.is_in_maintenance and queue.waiting > late_after:
         advice = "Turn JOBS_MAINTENANCE off. If it is a function, check the workers' log for its errors."
-        return unserved(f"The workers of queue {name} are in maintenance mode and take no jobs: {wait}.", advice)
+        return unserved(f"The workers of queue {name} are in maintenance mode and take no jobs", advice)
     if queue.has_paused_workers and is_overdue:
-        advice = "Resume them with `flask jobs workers resume HOST`."
-        return unserved(f"All workers of queue {name} are paused: {wait}.", advice)
+        return unserved(f"All workers of queue {name} are paused", "Resume them with `flask jobs workers resume HOST`.")
     if queue.is_served is False and queue.has_draining_workers and queue.waiting >= DRAINING_AFTER:
-        problem = f"All workers of queue {name} are shutting down and take no new jobs: {wait}."
         advice = "`flask jobs workers` shows the jobs they are waiting for. Start another worker, or stop those jobs."
-        return unserved(problem, advice)
+        return unserved(f"All workers of queue {name} are shutting down and take no new jobs", advice)
     if queue.is_served is False and is_overdue:
         worker = f"a worker with `flask jobs work --queue {name}`."
         advice = f"Start {worker}"
         if queue.similar is not None:
             advice = f"Did you mean the queue {queue.similar!r}, which has workers? If not, start {worker}"
-        return unserved(f"No worker serves queue {name}: {wait}.", advice)
+        return unserved(f"No worker serves queue {name}", advice)
     if queue.waiting > late_after and queue.line is not None:
         line, count = queue.line.line, queue.line.waiting
         jobs = "1 job is" if count == 1 else f"{count:,} jobs are"
         held = f", held by job {queue.holders[0]}" if queue.holders else ""
-        problem = f"Queue {name} is backed up: {wait}. {jobs} in line for a lock with a limit of {line.limit}{held}."
+        in_line = f" {jobs} in line for a lock with a limit of {line.limit}{held}."
         advice = "`flask jobs locks` shows the lock and its holders. Raise its limit, or start more workers."
-        return finding("late-queue", problem, advice, title=f"High latency in queue {name}", affected=count)
+        return finding("late-queue", late, advice, in_line, count)
     if queue.waiting > late_after:
-        problem = f"Queue {name} is backed up: {wait}.{_outlook(queue, rates)}"
         advice = f"Start more workers, or look for slow jobs with `flask jobs list --queue {name} --state running`."
-        return finding("late-queue", problem, advice, title=f"High latency in queue {name}")
+        return finding("late-queue", late, advice, _outlook(queue, rates))
     return None
 
 

@@ -119,17 +119,18 @@ def check_schedules(statuses: Sequence[ScheduleStatus], *, has_workers: bool = F
             continue
         if stored is None:
             if has_workers:
-                problem = f"No worker knows the schedule {name}, because they all run older code."
+                problem = f"{title}: no worker knows it, because they all run older code."
                 yield Finding("schedule", problem, "Restart them with `flask jobs restart`.", name, title=title)
             continue
         if (found := _diagnose(status, stored)) is not None:
             problem, advice = found
-            yield Finding("schedule", f"The schedule {name} {problem}.", advice, name, title=title)
+            yield Finding("schedule", f"{title}: it {problem}.", advice, name, title=title)
         elif (gap := _find_recent_gap(stored.ticks, status.now)) is not None:
             first, resumed = map(status.local, gap)
-            problem = f"The schedule {name} missed its runs from {first}, and resumed with the run of {resumed}."
+            title = f"Schedule {name} missed runs"
+            problem = f"{title}: the first was due {first}, and it resumed with the run of {resumed}."
             advice = f"Check why no worker was running. To catch up, use `flask jobs schedules run {name}`."
-            yield Finding("missed-runs", problem, advice, name, title=f"Schedule {name} missed runs")
+            yield Finding("missed-runs", problem, advice, name, title=title)
 
 
 def _find_recent_gap(ticks: Sequence[Tick], now: float) -> tuple[int, int] | None:

@@ -116,12 +116,12 @@ def test_page_refreshes_except_while_a_menu_is_open(site: Site, open_page: Open)
 
     pause(site, "low")
     page.clock.run_for(20_000)
-    expect(row).not_to_contain_text("paused")
+    expect(row).not_to_contain_text("Paused")
     page.get_by_text("Pause low").click()
     page.mouse.move(0, 0)
     page.clock.run_for(6_000)
 
-    expect(row).to_contain_text("paused")
+    expect(row).to_contain_text("Paused")
 
 
 def test_page_does_not_refresh_while_a_button_has_keyboard_focus(site: Site, open_page: Open) -> None:

@@ -17,6 +17,8 @@ COUNT_NARROW_CELLS = """
     [...document.querySelectorAll("td.main")].filter((cell) => cell.checkVisibility() && cell.clientWidth < 100).length
 """
 
+COUNT_CUT_CELLS = """[...document.querySelectorAll("td")].filter((td) => td.scrollWidth > td.clientWidth).length"""
+
 DESKTOP, PHONE = ViewportSize(width=1280, height=800), ViewportSize(width=360, height=740)
 
 
@@ -72,3 +74,12 @@ def test_audit_log_does_not_truncate_actions(site: Site, open_page: Open) -> Non
 
     action = page.get_by_role("cell", name="retry job")
     assert action.evaluate("cell => cell.scrollWidth - cell.clientWidth") == 0
+
+
+def test_no_cell_is_cut_off_on_a_laptop(site: Site, open_page: Open) -> None:
+    page = open_page(site.address, viewport={"width": 1366, "height": 768})
+
+    for path in ("jobs", "failures?by=job", "search?q=order", "schedules"):
+        page.goto(urljoin(page.url, path))
+
+        assert page.evaluate(COUNT_CUT_CELLS) == 0

@@ -66,7 +66,7 @@ document.addEventListener("keydown", (event) => {
 const isBusy = () =>
   document.hidden ||
   !getSelection().isCollapsed ||
-  document.querySelector("details[open], dialog[open], main input:checked, main :is(a, button, summary):hover, main :is(input, textarea, select):focus, main :is(button, summary):focus-visible");
+  document.querySelector("details[open], dialog[open], main input:checked, main :is(a, button, summary, input):hover, main :is(input, textarea, select):focus, main :is(button, summary):focus-visible");
 
 // Formats a duration the same way as the server.
 const formatDuration = (seconds) => {

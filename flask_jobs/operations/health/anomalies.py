@@ -111,17 +111,12 @@ def check_runs(supervisors: Sequence[SupervisorReport], baseline: Baseline) -> I
     for seconds, job, host in sorted(running, key=lambda each: -each[0]):
         usual = baseline.runs_p95.get(job.name)
         if usual is not None and seconds > max(LONG_RUN, TIMES_P95 * usual):
+            title = f"{job.name} is unusually slow"
             problem = (
-                f"{job.name} has been running for {duration(seconds)} on {host} (job {job.id}); its p95 run time "
+                f"{title}: it has been running for {duration(seconds)} on {host} (job {job.id}); its p95 run time "
                 f"is at most {duration(max(usual, 1.0))}."
             )
-            yield Finding(
-                "long-job",
-                problem,
-                f"Stop it with `flask jobs stop {job.id}`.",
-                job.id,
-                title=f"{job.name} is unusually slow",
-            )
+            yield Finding("long-job", problem, f"Stop it with `flask jobs stop {job.id}`.", job.id, title=title)
 
 
 def _failure(kind: str, cause: FailureCause, frequency: str) -> Finding:
@@ -132,5 +127,5 @@ def _failure(kind: str, cause: FailureCause, frequency: str) -> Finding:
         f"{cause.key}` once the cause is fixed."
     )
     title = f"New failure in {cause.name}" if kind == "new-failure" else f"Failure spike in {cause.name}"
-    problem = f"{cause.name} has failed {frequency} with {error}."
+    problem = f"{title}: it has failed {frequency} with {error}."
     return Finding(kind, problem, advice, cause.key, title=title, affected=cause.count)

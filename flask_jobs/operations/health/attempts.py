@@ -67,6 +67,7 @@ def _describe(name: str, latest: _LatestAttempts, errors: Sequence[str]) -> Find
     # Use only the error type, because the message may contain a job's arguments.
     types = Counter(match[1] for error in errors if (match := _ERROR_TYPE.match(error)))
     cause = f", most often with {types.most_common(1)[0][0]}" if types else ""
-    problem = f"{name} failed {latest.errors:,} of its last {latest.errors + latest.done:,} attempts{cause}."
+    title = f"{name} keeps failing"
+    problem = f"{title}: {latest.errors:,} of its last {latest.errors + latest.done:,} attempts failed{cause}."
     advice = "Check the services it depends on. `flask jobs retries` lists the jobs that are waiting to retry."
-    return Finding("failing-attempts", problem, advice, name, title=f"{name} keeps failing", affected=latest.errors)
+    return Finding("failing-attempts", problem, advice, name, title=title, affected=latest.errors)

@@ -136,12 +136,12 @@ def _describe(stall: _Stall, count: int, now: float) -> Finding:
     advice = f"`flask jobs explain {job.envelope.id}` shows its history."
     if stall.hold is None:
         state = "is running" if job.state is State.RESERVED else "has failed and is waiting to retry"
+        title = f"A partition in queue {queue} is held up"
         problem = (
-            f"A partition in queue {queue} has been held up for {waited}, with {format_job_count(stall.behind)} behind "
+            f"{title}: it has not advanced for {waited}, with {format_job_count(stall.behind)} behind "
             f"{job.name} (job {job.envelope.id}), which {state}."
         )
         advice += " Fix, stop or cancel that job to let the others run."
-        title = f"A partition in queue {queue} is held up"
         return Finding("stalled-partition", problem, advice, job.envelope.id, title=title, affected=stall.behind)
     holder = lock_holder(job.history[-1])
     why = stall.hold.value if holder is None else f"job {holder} holds its lock"

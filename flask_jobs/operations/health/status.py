@@ -59,7 +59,7 @@ class StoreStatus:
 
         Job names that already have an alert are omitted. The result is empty if no failed jobs remain in the store.
         """
-        alerted = {finding.problem.partition(" ")[0] for finding in self.findings if finding.kind.endswith("-failure")}
+        alerted = {one.title.rpartition(" ")[2] for one in self.findings if one.kind.endswith("-failure")}
         counts = Counter[str]()
         for _, name, stats in sum_stats(self.minutes.values()) if self.failed else ():
             counts[name] += stats.outcomes[FAILED]

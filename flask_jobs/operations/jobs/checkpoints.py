@@ -10,7 +10,7 @@ from typing import Any
 from ..._internal.redaction import HIDDEN
 from ...app_state import BoundConnection
 from ...driver import UNFINISHED_RECORD, Driver, Inspectable, KeepsRecords, StoresFailedJobs
-from ...driver.envelope import Envelope
+from ...driver.envelope import Envelope, Progress
 from ...driver.stored import StoredRecord
 from ...errors import MalformedEnvelope, NewerVersion, UnknownJob
 from ...serializer.codec import JSON
@@ -40,6 +40,10 @@ class RecordSummary:
     problem: str | None = None
     meta: Mapping[str, str] = field(default_factory=dict)
     end_reason: str | None = None
+    step_times: Sequence[float] = ()
+    started_at: float | None = None
+    run_seconds: float = 0.0
+    progress: Progress | None = None
 
     def facts(self) -> list[tuple[str, str]]:
         """Return labels and values for display, or nothing if the job has no record."""
@@ -103,6 +107,10 @@ def summarize_record(bound: BoundConnection, job: AnyJob | str, *, hide_values: 
         finished=data.finished,
         meta=as_text({**data.meta, **data.meta_updates}),
         end_reason=data.end_reason,
+        step_times=data.step_times,
+        started_at=data.started_at,
+        run_seconds=data.run_seconds,
+        progress=data.progress,
     )
 
 

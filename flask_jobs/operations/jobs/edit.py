@@ -59,7 +59,7 @@ def retry_edited(
     bound.events.of_connection.retried(new_id, retried_from=old.id)
     if by is not None:
         what = f"job {old.id}, with changed {', '.join(fields)}"
-        record_action(driver, Action(by, "retry", what, 1, (old.id,), why=why))
+        record_action(driver, Action(by, "retry", what, 1, (old.id,), why=why, new_ids=(new_id,)))
     return new_id
 
 

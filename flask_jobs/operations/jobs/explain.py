@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from itertools import groupby
 from typing import assert_never
 
 from ...driver import history
@@ -40,17 +41,22 @@ def explain(
     is_served: bool | None = None,
     similar: str | None = None,
     stopped_by: str | None = None,
+    running_since: float | None = None,
 ) -> Explanation:
     """Explain the state of the job at `now`.
 
     `is_served` indicates whether a live worker serves the job's queue. `similar` is a served queue with a similar name.
-    `stopped_by` is the operator who asked to stop the job.
+    `stopped_by` is the operator who asked to stop the job. `running_since` is the start of its running attempt.
     """
     unserved = "no live worker serves this queue" if is_served is False else ""
     if unserved and similar is not None:
         unserved += f", but the queue {similar!r} has workers"
-    sentence = _failed(job, now) if isinstance(job, FailedJob) else _stored(job, now, pause, unserved, stopped_by)
-    return Explanation(sentence, tuple(transition(entry, now) for entry in job.history), _error(job))
+    if isinstance(job, FailedJob):
+        sentence = _failed(job, now)
+    else:
+        sentence = _stored(job, now, pause, unserved, running=_reserved(job, now, running_since, stopped_by))
+    past = tuple(f"{relative(at, now)}: {text}" for at, text in describe_history(job.history))
+    return Explanation(sentence, past, _error(job))
 
 
 def _error(job: StoredJob | FailedJob) -> str:
@@ -78,13 +84,19 @@ def explain_unknown(ended_at: float | None, now: float, *, was_cancelled: bool =
     return f"it {'was cancelled' if was_cancelled else 'ended'} {relative(ended_at, now)}, and no details were kept"
 
 
-def transition(entry: Entry, now: float) -> str:
-    """Describe a history entry with its time."""
-    return f"{relative(entry.at, now)}: {happened(entry)}"
+def describe_history(entries: Sequence[Entry]) -> Iterator[tuple[float, str]]:
+    """Yield the time and text of each event. The checks of one wait, and identical releases, are merged."""
+    for (event, reason), (*earlier, last) in groupby(entries, key=lambda entry: (entry.event, entry.reason)):
+        if wait := history.current_wait([last]):
+            yield last.at, f"{'still ' * bool(earlier)}{_one_line(wait)}"
+        elif event is Event.RELEASED and len(earlier) > 1:
+            why = f" ({_one_line(reason).rstrip('.')})" if reason else ""
+            yield last.at, f"released {len(earlier) + 1:,} times{why}"
+        else:
+            yield from ((entry.at, _happened(entry)) for entry in (*earlier, last))
 
 
-def happened(entry: Entry) -> str:
-    """Describe a history entry without its time."""
+def _happened(entry: Entry) -> str:
     ran = "" if entry.seconds is None else f" after {short(entry.seconds)}"
     text = f"{_event_with_reason(entry)}{ran}"
     return text if entry.until is None else f"{text}; delayed by {duration(entry.until - entry.at)}"
@@ -119,14 +131,13 @@ def _latest_event(batch: StoredBatch, now: float) -> str:
     return f"It was dispatched {relative(batch.created_at, now)}."
 
 
-def _stored(job: StoredJob, now: float, pause: Pause | None, unserved: str, stopped_by: str | None) -> str:
+def _stored(job: StoredJob, now: float, pause: Pause | None, unserved: str, *, running: str) -> str:
     lease_ends = job.leased_until
     if lease_ends is not None and (job.state is State.READY or lease_ends <= now):
         return _sentence(_abandoned(job, lease_ends, pause, now), unserved)
     match job.state:
         case State.RESERVED:
-            stopping = "" if stopped_by is None else f"it is stopping, as requested by {_one_line(stopped_by)}"
-            return _sentence(_reserved(job, now), stopping)
+            return running
         case State.READY:
             return _sentence(_origin(job, now), _ready(job, pause, now), unserved, _deadline(job, now))
         case State.DELAYED if job.due is not None and job.due > now and (wait := history.current_wait(job.history)):
@@ -139,11 +150,11 @@ def _stored(job: StoredJob, now: float, pause: Pause | None, unserved: str, stop
     assert_never(job.state)
 
 
-def _reserved(job: StoredJob, now: float) -> str:
-    running = f"attempt {job.counters.attempts} is running"
-    if job.leased_until is None:
-        return running
-    return f"{running}; its worker holds the lease for another {duration(job.leased_until - now)}"
+def _reserved(job: StoredJob, now: float, since: float | None, stopped_by: str | None) -> str:
+    lease = f"its worker holds the lease for another {duration(job.leased_until - now)}" if job.leased_until else ""
+    stopping = "" if stopped_by is None else f"it is stopping, as requested by {_one_line(stopped_by)}"
+    detail = lease if since is None else f"it started {duration(now - since)} ago"
+    return _sentence(f"attempt {job.counters.attempts} is running", detail, stopping)
 
 
 def _abandoned(job: StoredJob, lease_ended: float, pause: Pause | None, now: float) -> str:
@@ -236,6 +247,8 @@ def _hook(hook: Hook) -> str:
 
 
 def _event_with_reason(entry: Entry) -> str:
+    if wait := history.current_wait([entry]):
+        return f"it was {_one_line(wait)}"
     reason = _one_line(entry.reason).rstrip(".")
     text = _event(entry)
     return f"{text} ({reason})" if reason else text

@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from ... import clock
-from ..._internal.ids import new_id
+from ..._internal.ids import created_at, new_id
 from ...driver import PORTION, Driver, Inspectable, KeepsLocks, KeepsRecords, RunsBatches, RunsChains, StoresFailedJobs
 from ...driver.envelope import Event
 from ...driver.stored import State, StoredBatch, StoredChain, StoredJob, StoredRecord
@@ -42,6 +42,7 @@ class JobReport:
     is_served: bool | None
     stop_request: StopRequest | None
     actions: Sequence[Action]
+    running_since: float | None
 
 
 def report_on(driver: Driver, job: AnyJob) -> JobReport:
@@ -49,6 +50,12 @@ def report_on(driver: Driver, job: AnyJob) -> JobReport:
     queue, retried_from = job.envelope.queue, job.envelope.retried_from
     served = is_served(driver.store, queue) if isinstance(driver, KeepsLocks) else None
     stop = find_stop_request(driver, job)
+    started = None
+    if isinstance(job, StoredJob) and job.state is State.RESERVED:
+        starts = (running_since(driver, job, record) for record in (None, find_record(driver, job.envelope.id)))
+        # A heartbeat or record may still describe the previous attempt.
+        previous = job.history[-1].at if job.history else job.pushed_at - 1
+        started = next((at for at in starts if at is not None and at >= previous), None)
     explanation = explain(
         job,
         now=clock.now(),
@@ -56,11 +63,21 @@ def report_on(driver: Driver, job: AnyJob) -> JobReport:
         is_served=served,
         similar=similar_queue(queue, served_queues(read_heartbeats(driver))) if served is False else None,
         stopped_by=None if stop is None else stop.by,
+        running_since=started,
     )
     # A retried job does not record when the original job was dispatched.
     since = None if retried_from else min([job.pushed_at, *(entry.at for entry in job.history)])
     actions = actions_on(driver, *filter(None, (job.envelope.id, retried_from)), since=since)
-    return JobReport(explanation, served, stop, actions)
+    return JobReport(explanation, served, stop, actions, started)
+
+
+def running_since(driver: Driver, job: StoredJob, record: StoredRecord | None) -> float | None:
+    """Return the start of the job's running attempt, or None if no record or heartbeat tells."""
+    if record is not None and (claimed_at := created_at(record.stamp)) is not None:
+        return claimed_at
+    reports = read_heartbeats(driver)
+    ages = (one.seconds + each.seconds_ago for each in reports for one in each.jobs if one.id == job.envelope.id)
+    return next((clock.now() - age for age in ages), None)
 
 
 def find_stop_request(driver: Driver, job: AnyJob) -> StopRequest | None:

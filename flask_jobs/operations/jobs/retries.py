@@ -52,6 +52,11 @@ class Retry:
             cause=cause_of(job.name, error),
         )
 
+    @property
+    def state(self) -> str:
+        """The name of the job's state: "held back" or "retrying"."""
+        return "held back" if self.error.type.startswith("Held back (") else "retrying"
+
     def document(self) -> dict[str, Any]:
         """Return the retry as JSON."""
         return {

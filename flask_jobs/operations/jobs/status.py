@@ -12,7 +12,7 @@ from itertools import takewhile
 from typing import Any, cast
 
 from ... import clock
-from ..._internal.ids import MAX_PART, created_at, part_id, split_part_id
+from ..._internal.ids import MAX_PART, part_id, split_part_id
 from ...control import running
 from ...dispatch import transactions
 from ...dispatch.pusher import PendingPush
@@ -31,7 +31,7 @@ from ...registry.options import read_or_default
 from ...serializer.codec import JSON
 from ...serializer.records import RecordData
 from ..notes.heartbeats import read_heartbeats
-from .lookup import find_record, find_workflow, read_ending
+from .lookup import find_record, find_workflow, read_ending, running_since
 
 _FIRST_POLL_INTERVAL, _MAX_POLL_INTERVAL = 0.02, 0.5
 
@@ -171,7 +171,7 @@ class JobLookup:
                 info, state=JobState.FAILED, error=error, started_at=_time(started_at), ended_at=_time(job.failed_at)
             )
         if job.state is State.RESERVED:
-            started_at = started_at or _running_since(driver, job, record if is_own else None)
+            started_at = started_at or running_since(driver, job, record if is_own else None)
         return replace(
             info,
             state=JobState.RUNNING if job.state is State.RESERVED else JobState.WAITING,
@@ -272,15 +272,6 @@ def _describe_callback(info: JobInfo[Any], batch: StoredBatch, number: int) -> J
     is_skipped = batch.cancelled_at if is_then else number == BATCH_PARTS[Role.CATCH] and not batch.failed
     ended = replace(info, state=JobState.ENDED)
     return replace(ended, reason="skipped", ended_at=_time(batch.finished_at)) if is_skipped else ended
-
-
-def _running_since(driver: Driver, job: StoredJob, record: StoredRecord | None) -> float | None:
-    """Return the start of a job's first attempt, which is still running."""
-    if record is not None and (claimed_at := created_at(record.stamp)) is not None:
-        return claimed_at
-    reports = read_heartbeats(driver)
-    ages = (one.seconds + each.seconds_ago for each in reports for one in each.jobs if one.id == job.envelope.id)
-    return next((clock.now() - age for age in ages), None)
 
 
 def _time(timestamp: float | None) -> datetime | None:

@@ -202,11 +202,10 @@ def check_heartbeats(reports: Sequence[SupervisorReport], *, retry_after: float)
             if report.host == host and death.seconds_ago + report.seconds_ago <= DEATHS_WITHIN
         ]
         if len(deaths) >= MANY_DEATHS:
-            problem = (
-                f"Workers on {host} have crashed {len(deaths)} times in ten minutes. The last one {min(deaths)[1]}."
-            )
+            title = f"Workers on {host} keep crashing"
+            problem = f"{title}: {len(deaths)} have died in ten minutes. The last one {min(deaths)[1]}."
             advice = "Check the log of `flask jobs work` for the jobs they were running."
-            yield Finding("dying-workers", problem, advice, host, title=f"Workers on {host} keep crashing")
+            yield Finding("dying-workers", problem, advice, host, title=title)
     yield from _old_code(live)
 
 
@@ -218,12 +217,10 @@ def _replaces(new: SupervisorReport, old: SupervisorReport) -> bool:
 def _silence(report: SupervisorReport, retry_after: float) -> Finding:
     left = retry_after - report.seconds_ago
     jobs = f"will be requeued within {duration(left)}" if left > 0 else "have been requeued"
-    problem = (
-        f"The workers on {report.host} (supervisor {report.pid}) have not reported for {duration(report.seconds_ago)}. "
-        f"Their jobs {jobs}."
-    )
+    title, silence = f"Host {report.host} is not reporting", duration(report.seconds_ago)
+    problem = f"{title}: supervisor {report.pid} sent its last heartbeat {silence} ago. Its jobs {jobs}."
     advice = "Check that the host is up and can reach the store, then restart `flask jobs work` on it."
-    return Finding("silent-host", problem, advice, report.host, title=f"Host {report.host} is not reporting")
+    return Finding("silent-host", problem, advice, report.host, title=title)
 
 
 def _old_code(live: Sequence[SupervisorReport]) -> Iterator[Finding]:

@@ -94,7 +94,7 @@ def test_status_reports_an_overdue_schedule(scheduled: Any, clock: Any) -> None:
     status = scheduled.invoke("status", "--check")
 
     assert status.exit_code == 1
-    assert "The schedule daily has been due for 90 min, but no worker has dispatched it." in status.stdout
+    assert "It has been due for 90 min, but no worker has dispatched it." in status.stdout
 
 
 def test_group_options_apply_to_the_subcommand(scheduled: Any) -> None:

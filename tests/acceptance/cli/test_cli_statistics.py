@@ -163,7 +163,7 @@ def test_a_failure_spike_is_reported_until_the_failed_jobs_are_deleted(shop: Any
 
     assert finding["kind"] == "rising-failure"
     assert finding["problem"].startswith(
-        "shop.boom has failed 10 times in the last ten minutes with ValueError in shop.py"
+        "Failure spike in shop.boom: it has failed 10 times in the last ten minutes with ValueError in shop.py"
     )
     assert shop.json("status")["findings"] == []
 

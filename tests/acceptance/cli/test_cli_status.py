@@ -28,8 +28,8 @@ def test_status_lists_findings_first(shop: Any) -> None:
     result, document = shop.invoke("status"), shop.json("status")
 
     title, first, empty, *_ = result.stdout.splitlines()
-    assert title == "! Queue mail has no active workers"
-    assert first.startswith("  No worker serves queue mail: its oldest job has been due for 10 min. Start a worker")
+    assert title == "! No worker serves queue mail"
+    assert first.startswith("  Its oldest job has been due for 10 min. Start a worker")
     assert (result.exit_code, empty) == (0, "")
     assert [(finding["kind"], finding["subject"]) for finding in document["findings"]] == [("unserved-queue", "mail")]
 
@@ -125,4 +125,4 @@ def test_status_reports_a_host_that_stopped_sending_heartbeats(shop: Any) -> Non
     (finding,) = shop.json("status")["findings"]
 
     assert finding["kind"] == "silent-host"
-    assert f"(supervisor {process.pid}) have not reported for 6" in finding["problem"]
+    assert f"supervisor {process.pid} sent its last heartbeat 6" in finding["problem"]

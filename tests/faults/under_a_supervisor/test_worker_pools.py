@@ -193,7 +193,7 @@ def test_a_pool_that_has_stopped_does_not_count_as_serving_its_queue(site: Site)
     wait_until(lambda: "stopped" in site.command("workers"))
     site.dispatch(Brief("mail"), queue="mail")
 
-    wait_until(lambda: "Queue mail has no active workers" in site.command("status"))
+    wait_until(lambda: "All workers of queue mail are shutting down" in site.command("status"))
 
 
 @pytest.mark.slow

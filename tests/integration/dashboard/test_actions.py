@@ -180,7 +180,7 @@ def test_running_job_can_be_stopped(ops: InProcessShop, browser: Browser) -> Non
     after = browser.press(browser.press(job, "Stop"), "Stop the job")
 
     assert "1 job asked to stop." in after.text
-    assert "it is stopping, as requested by ada@shop" in after.text
+    assert "It is stopping, as requested by ada@shop" in after.text
     assert "Stop" not in after.buttons
 
 

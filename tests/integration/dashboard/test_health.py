@@ -83,7 +83,10 @@ def test_an_outage_is_reported_while_retries_are_pending(ops: InProcessShop, ago
     (finding,) = findings(ops)
 
     assert finding["title"] == "crm.sync keeps failing"
-    assert finding["problem"] == "crm.sync failed 30 of its last 32 attempts, most often with ConnectionError."
+    assert (
+        finding["problem"]
+        == "crm.sync keeps failing: 30 of its last 32 attempts failed, most often with ConnectionError."
+    )
     assert leader_findings(ops) == ["failing-attempts"]
     ops.driver().cancel(job_id)
     assert findings(ops) == []
@@ -175,7 +178,7 @@ def test_schedules_page_loads_runs_in_a_bounded_number_of_queries(ops: InProcess
     with count_queries() as queries:
         page = browser.open("schedules")
 
-    assert page.text.count("waiting") == 20
+    assert page.text.count("Queued") == 20
     assert queries.statements <= 15
 
 

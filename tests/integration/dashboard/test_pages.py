@@ -179,7 +179,7 @@ def test_overview_shows_findings_with_advice(
 
     page = browser.open()
 
-    assert re.search("1 problem needs attention Critical: .+ No worker serves queue default", page.text)
+    assert "1 problem needs attention Critical: No worker serves queue default Its oldest job" in page.text
     assert "flask jobs work --queue default" in page.text
 
 
@@ -205,7 +205,7 @@ def test_failures_page_says_when_all_recent_failures_were_retried_or_deleted(
 
     page = browser.open("failures")
 
-    assert "Failures 2 in the last hour All failed jobs have been retried or deleted." in page.text
+    assert "Failures All failed jobs have been retried or deleted." in page.text
 
 
 def test_overview_counts_retried_attempts(ops: InProcessShop, browser: Browser) -> None:
@@ -215,7 +215,7 @@ def test_overview_counts_retried_attempts(ops: InProcessShop, browser: Browser) 
 
     page = browser.open()
 
-    assert "Failed 0 Retried 3" in page.text
+    assert "Retried 3 Failed 0" in page.text
 
 
 def test_workers_page_shows_jobs_timeouts_and_memory(ops: InProcessShop, browser: Browser) -> None:
@@ -392,7 +392,7 @@ def test_failures_show_their_trend_and_the_version_that_introduced_them(ops: InP
 
     failures, overview = browser.open("failures"), browser.open()
 
-    assert "3 in the last hour, 1 total" in failures.text
+    assert "Failures 1 job " in failures.text
     assert "since version <4f2c1e>" in failures.text
     assert '<svg class="spark failed"' in failures.html
     assert "&lt;4f2c1e&gt;</text>" in overview.html
@@ -414,3 +414,12 @@ def test_the_job_page_and_explain_report_the_same_facts(
     assert {key: page[key] for key in command} == command
     assert "(smtp down)" in page["explanation"]
     assert [action["action"] for action in page["actions"]] == ["run-now"]
+
+
+def test_the_overview_charts_retries_with_an_axis_and_a_legend(ops: InProcessShop, browser: Browser) -> None:
+    record_attempts(ops, RETRIED, 70)
+
+    page = browser.open()
+
+    assert '<rect class="retried"' in page.html
+    assert re.search(r"80 40 0 \d\d:\d\d .* Attempts per minute Succeeded Retried Failed", page.text)

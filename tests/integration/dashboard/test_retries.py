@@ -38,7 +38,7 @@ def test_retries_page_groups_jobs_by_cause_and_can_run_one_group(ops: InProcessS
 
     assert counts == {"jobs": "4", "retries": "3", "failures": "2"}
     assert "ConnectionError in crm.push test_retries.py, push · 2 jobs" in page.text
-    assert "crm.push n=0 refused 0 default 1 in " in page.text
+    assert "crm.push n=0 refused 0 default Retrying after attempt 1 of 5 in " in page.text
     assert "2 jobs queued to run now." in after.text
     assert "KeyError" in after.text
     assert ops.driver().size("default").ready == 2

@@ -53,7 +53,7 @@ def test_findings_state_the_problem_give_advice_and_are_sorted_by_severity() -> 
             "Queue mail is backed up: its oldest job has been due for 10 min. "
             "Start more workers, or look for slow jobs with `flask jobs list --queue mail --state running`."
         ),
-        "Queue letters is paused, and its oldest job has been due for 2 h. Resume it with `flask jobs resume letters`.",
+        "Queue letters is paused: its oldest job has been due for 2 h. Resume it with `flask jobs resume letters`.",
     ]
 
 

@@ -57,7 +57,8 @@ def test_finding_names_the_job_error_and_location() -> None:
     (finding,) = check_failures([failure()], Baseline({}, {"c1": 412}), deployed=None, now=NOW)
 
     assert finding.problem == (
-        "billing.charge has failed 412 times in the last ten minutes with PaymentError in payments.py, charge."
+        "Failure spike in billing.charge: it has failed 412 times in the last ten minutes "
+        "with PaymentError in payments.py, charge."
     )
     assert "flask jobs retry --cause c1" in finding.advice
 

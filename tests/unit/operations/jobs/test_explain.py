@@ -7,7 +7,7 @@ import pytest
 from flask_jobs.driver.envelope import Counters, Entry, Envelope, ErrorRecord, Event, Hook
 from flask_jobs.driver.stored import FailedJob, State, StoredJob
 from flask_jobs.operations.formatting import duration, relative
-from flask_jobs.operations.jobs.explain import explain, transition
+from flask_jobs.operations.jobs.explain import explain
 from flask_jobs.operations.queues import Pause
 
 NOW = 1_900_000_000.0
@@ -150,14 +150,14 @@ def test_explanation_omits_the_deadline_for_a_first_attempt() -> None:
 
 @pytest.mark.parametrize("event", list(Event))
 def test_every_history_event_is_described_with_its_reason(event: Event) -> None:
-    text = transition(entry(event), NOW)
+    (text,) = explain(failed(history=(entry(event),)), now=NOW).transitions
 
     assert text.startswith("20 s ago: ")
     assert text.endswith(" (because); delayed by 60 s")
 
 
 def test_history_events_have_distinct_descriptions() -> None:
-    text = {transition(entry(event), NOW) for event in Event}
+    text = {explain(failed(history=(entry(event),)), now=NOW).transitions for event in Event}
 
     assert len(text) == len(Event)
 

@@ -73,7 +73,8 @@ def test_the_finding_for_an_unresponsive_host_says_when_its_jobs_are_requeued() 
     (lately,), (long_ago,) = found(report(ago=60)), found(report(ago=300))
 
     assert lately.startswith(
-        "The workers on web-1 (supervisor 7) have not reported for 60 s. Their jobs will be requeued within 30 s."
+        "Host web-1 is not reporting: supervisor 7 sent its last heartbeat 60 s ago. "
+        "Its jobs will be requeued within 30 s."
     )
     assert "have been requeued" in long_ago
 
@@ -88,7 +89,9 @@ def test_crashing_workers_are_reported_with_the_latest_cause() -> None:
 
     (finding,) = found(report(deaths=deaths))
 
-    assert finding.startswith("Workers on web-1 have crashed 3 times in ten minutes. The last one exited with code 2.")
+    assert finding.startswith(
+        "Workers on web-1 keep crashing: 3 have died in ten minutes. The last one exited with code 2."
+    )
 
 
 @pytest.mark.parametrize(("new_since", "count"), [(590, 0), (700, 1)])

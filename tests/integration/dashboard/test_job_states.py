@@ -1,0 +1,173 @@
+"""What the pages say about a job while it runs, waits or retries, and after it has ended."""
+
+from __future__ import annotations
+
+import json
+import re
+from dataclasses import asdict
+
+import pytest
+
+from flask_jobs import Job, current_job
+from flask_jobs._internal.ids import new_id
+from flask_jobs.cli import jobs_cli
+from flask_jobs.driver.envelope import Room
+from flask_jobs.driver.notes import Note as StoredNote
+from flask_jobs.operations.notes.heartbeats import RunningJob, SupervisorReport, WorkerReport
+from tests.support.apps import Burst, InProcessShop, Note
+
+from .conftest import Browser
+
+
+def flask(shop: InProcessShop, *arguments: str) -> str:
+    return shop.app.test_cli_runner().invoke(jobs_cli, arguments, catch_exceptions=False).stdout
+
+
+def report(shop: InProcessShop, worker: WorkerReport) -> None:
+    heartbeat = SupervisorReport("web-1", 4711, ("default",), 3_600, workers=(worker,))
+    shop.driver().write_notes([StoredNote("roster", "web-1:4711", json.dumps(asdict(heartbeat)), 60)])
+
+
+@pytest.fixture
+def waiting(ops: InProcessShop) -> str:
+    """A job that has completed a step, reported progress and checked its condition three times."""
+
+    @ops.jobs.task("fulfil")
+    def fulfil() -> None:
+        current_job.progress(3, 12, "<i>rows")
+        current_job.step("invoice", int)
+        current_job.wait_until("paid", bool, timeout=86_400)
+
+    job_id = ops.jobs.dispatch(fulfil()).id
+    for _ in range(3):
+        ops.jobs.run_now(job_id)
+        ops.work()
+    return job_id
+
+
+def test_the_checks_of_a_wait_are_one_line_of_history(ops: InProcessShop, browser: Browser, waiting: str) -> None:
+    for text in (browser.open(f"jobs/{waiting}").text, flask(ops, "explain", waiting)):
+        assert text.count("still waiting for 'paid'") == 1
+        assert "released" not in text
+
+
+def test_a_running_job_leads_with_its_time_progress_and_steps(
+    ops: InProcessShop, browser: Browser, waiting: str
+) -> None:
+    ops.jobs.run_now(waiting)
+    ops.driver().pop(["default"], new_id(), Room())
+    report(ops, WorkerReport(1, 4712, jobs=(RunningJob(waiting, "fulfil", "default", 1, 0.0),)))
+
+    page = browser.open(f"jobs/{waiting}")
+
+    assert re.search(r"Running for \d+ s attempt 1 · resumed, .+ in total 3 of 12 \(25%\) <i>rows", page.text)
+    assert re.search(r"Steps invoice .+ · after .+ Running History", page.text)
+    assert '<progress value="3' in page.html
+    assert "Attempt 1 is running; it started" in flask(ops, "explain", waiting)
+
+
+def test_a_retried_job_says_that_it_succeeded(ops: InProcessShop, browser: Browser) -> None:
+    job_id = ops.jobs.dispatch(Burst("once", times=1), max_attempts=1).id
+    ops.work()
+
+    browser.press(browser.open(f"jobs/{job_id}"), "Retry")
+    ops.work()
+
+    assert "Job Succeeded It ended without an error" in browser.open(f"jobs/{job_id}").text
+
+
+@pytest.mark.parametrize(
+    ("button", "path"),
+    [
+        ("Delete all 24", "failures?by=job"),
+        ("Delete all matching", "failures?q=burst"),
+        ("Delete selected", "failures?q="),
+    ],
+)
+def test_each_job_of_a_bulk_deletion_says_who_deleted_it(
+    ops: InProcessShop, browser: Browser, button: str, path: str
+) -> None:
+    ops.jobs.dispatch_many([Burst("bulk")] * 22, max_attempts=1)
+    ops.work()
+    page = browser.open(path)
+
+    question = browser.press(page, button, selected=page.checkboxes)
+    browser.press(question, next(name for name in question.buttons if name.startswith("Delete")))
+
+    for _, job_id in (page.checkboxes[0], page.checkboxes[-1]):
+        assert "Job Deleted ada@shop deleted it" in browser.open(f"jobs/{job_id}").text
+
+
+def test_a_job_of_a_bulk_cancellation_says_who_cancelled_it(ops: InProcessShop, browser: Browser) -> None:
+    job_id = ops.jobs.dispatch(Note("unwanted"), queue="mail").id
+
+    browser.press(browser.press(browser.open("queues/mail"), "Cancel all 1 queued"), "Cancel the job")
+
+    assert "Job Cancelled ada@shop cancelled it" in browser.open(f"jobs/{job_id}").text
+
+
+def test_a_deleted_job_whose_id_was_not_recorded_is_not_called_a_success(
+    ops: InProcessShop, browser: Browser, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("flask_jobs.operations.jobs.bulk.PORTION", 1)
+    newest, oldest = (job.envelope.id for job in ops.driver().failed())
+
+    flask(ops, "flush", "--force")
+
+    assert "Job Deleted" in browser.open(f"jobs/{newest}").text
+    assert "Job Ended" in browser.open(f"jobs/{oldest}").text
+
+
+class Flaky(Job):
+    backoff = 600
+
+    @property
+    def max_attempts(self) -> int:
+        return 9
+
+    def handle(self) -> None:
+        raise ConnectionError
+
+
+def test_a_selected_retry_can_be_run_or_cancelled_without_leaving_the_page(
+    ops: InProcessShop, browser: Browser
+) -> None:
+    ops.jobs.register("flaky")(Flaky)
+    ops.jobs.dispatch_many([Flaky()] * 3)
+    ops.work()
+    page = browser.open("retries")
+
+    ran = browser.press(page, "Run selected now", selected=page.checkboxes[:1])
+    cancelled = browser.press(browser.press(page, "Cancel selected", selected=page.checkboxes[1:2]), "Cancel the job")
+
+    assert "Retrying after attempt 1 in " in page.text  # a property's limit is unknown
+    assert "1 job queued to run now." in ran.text
+    assert "Retries 2 jobs" in ran.text
+    assert "Retries 1 job " in cancelled.text
+
+
+def test_a_state_has_the_same_badge_on_every_page(ops: InProcessShop, browser: Browser, waiting: str) -> None:
+    for path in ("jobs", "jobs?state=delayed", "search?q=fulfil", f"jobs/{waiting}"):
+        assert '<span class="state waiting">Waiting</span>' in browser.open(path).html
+
+
+def test_a_batch_links_to_its_pending_jobs(ops: InProcessShop, browser: Browser) -> None:
+    page = browser.open(f"batches/{ops.driver().batches()[0].id}")
+
+    pending = browser.open(next(link for link in page.links if "jobs?q=batch" in link))
+
+    assert pending.text.count("word=member") == len(pending.checkboxes) == 2
+
+
+def test_workers_page_shows_maintenance_mode(ops: InProcessShop, browser: Browser) -> None:
+    report(ops, WorkerReport(1, 4712, is_in_maintenance=True))
+
+    text = browser.open("workers").text
+
+    assert "Workers 1 process on 1 host web-1 In maintenance mode" in text
+    assert "Idle" not in text
+
+
+def test_lists_refresh(browser: Browser) -> None:
+    for path in ("jobs", "jobs?state=finished", "failures?by=job", "batches", "schedules", "log"):
+        assert "data-live" in browser.open(path).html
