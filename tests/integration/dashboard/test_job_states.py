@@ -8,7 +8,7 @@ from dataclasses import asdict
 
 import pytest
 
-from flask_jobs import Job, current_job
+from flask_jobs import Job, clock, current_job
 from flask_jobs._internal.ids import new_id
 from flask_jobs.cli import jobs_cli
 from flask_jobs.driver.envelope import Room
@@ -171,3 +171,21 @@ def test_workers_page_shows_maintenance_mode(ops: InProcessShop, browser: Browse
 def test_lists_refresh(browser: Browser) -> None:
     for path in ("jobs", "jobs?state=finished", "failures?by=job", "batches", "schedules", "log"):
         assert "data-live" in browser.open(path).html
+
+
+def test_the_link_of_a_job_that_was_retried_with_changes_leads_to_its_success(
+    ops: InProcessShop, browser: Browser
+) -> None:
+    job_id = ops.driver().failed()[0].envelope.id
+
+    flask(ops, "retry", job_id, "--field", "times=0")
+    ops.work()
+
+    assert "Job Succeeded" in browser.open(f"jobs/{job_id}").text
+
+
+def test_a_resumed_job_is_listed_with_its_total_run_time(ops: InProcessShop, browser: Browser) -> None:
+    job = [new_id(), "export", "default", "done", 1, 0, int(clock.now() * 1e6), 2_000_000, 40_000_000]
+    ops.driver().write_notes([StoredNote("finished", "web-1:1", json.dumps({"host": "web-1", "jobs": [job]}), 60)])
+
+    assert "export default 42 s web-1 Succeeded" in browser.open("jobs?state=finished").text
