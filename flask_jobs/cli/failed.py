@@ -32,22 +32,7 @@ from ..serializer.metadata import named
 from . import lookup, output, parameters
 from .fields import read_fields
 from .group import jobs_cli
-from .output import (
-    Interruption,
-    confirm_deletion,
-    exit_with,
-    force_option,
-    format_job_count,
-    is_terminal,
-    json_option,
-    print_error,
-    progress,
-    say,
-    show_json,
-    show_json_with,
-    show_table,
-    why_option,
-)
+from .output import Interruption, exit_with, format_job_count, print_error, say, show_json, show_json_with, show_table
 from .target import CommandTarget, connection_option, with_target
 
 IdPair = tuple[str, str]
@@ -62,7 +47,7 @@ IdPair = tuple[str, str]
 @click.option("--limit", type=parameters.LIMIT, default=50, show_default=True, help="List at most this many jobs.")
 @click.option("--before", type=parameters.POSITION, metavar="POSITION", help="List the jobs before this position.")
 @connection_option
-@json_option
+@output.json_option
 def failed(
     *,
     queue: str | None,
@@ -96,7 +81,7 @@ def failed(
         say("No failed jobs.")
         return
     show_table(("ID", "Job", "Failed", "Error"), [cells for cells, _ in rows])
-    if is_terminal(sys.stdout):
+    if output.is_terminal(sys.stdout):
         say("See what happened with `flask jobs explain ID`, and run a job again with `flask jobs retry ID`.")
     if len(rows) == limit:
         say(f"For more: --before {rows[-1][1]}")
@@ -106,10 +91,9 @@ def _show_causes(target: CommandTarget, limit: int, *, as_json: bool) -> None:
     causes, now = read_causes(target.driver, limit=limit), clock.now()
     if as_json:
         show_json({"connection": target.name, "causes": [documents.failure_cause(cause) for cause in causes]})
-    elif not causes:
-        say("No failed jobs.")
-    else:
-        show_table(("Cause", "Job", "Failed", "Since", "Last", "Error"), [_cause_row(cause, now) for cause in causes])
+        return
+    rows = [_cause_row(cause, now) for cause in causes]
+    output.show_page(("Cause", "Job", "Failed", "Since", "Last", "Error"), rows, empty="No failed jobs.")
 
 
 def _cause_row(cause: FailureCause, now: float) -> tuple[str, ...]:
@@ -125,17 +109,14 @@ def _cause_row(cause: FailureCause, now: float) -> tuple[str, ...]:
 @click.option("--name", help="Retry all failed jobs with this name.")
 @click.option("--cause", type=parameters.cause, metavar="CAUSE", help="Retry all failed jobs with this cause.")
 @click.option(
-    "--spread",
-    type=parameters.seconds,
-    metavar="TIME",
-    help="Spread the retries over this duration, such as 10m.",
+    "--spread", type=parameters.seconds, metavar="TIME", help="Spread the retries over this duration, such as 10m."
 )
 @click.option("--field", "pairs", multiple=True, metavar="KEY=VALUE", help="Change this field of the job.")
 @click.option("--json-fields", metavar="JSON", help="Change fields of the job from one JSON object.")
 @click.option("--from-start", is_flag=True, help="Discard completed steps and cursors instead of resuming.")
-@why_option
+@output.why_option
 @connection_option
-@json_option
+@output.json_option
 def retry(
     *,
     ids: Sequence[str],
@@ -201,7 +182,7 @@ def retry(
 
 @jobs_cli.command()
 @click.argument("ids", nargs=-1, required=True, metavar="ID...")
-@force_option
+@output.force_option
 @with_target
 def forget(*, ids: Sequence[str], force: bool, target: CommandTarget, as_json: bool) -> None:
     """Delete failed jobs by their ids."""
@@ -214,9 +195,8 @@ def forget(*, ids: Sequence[str], force: bool, target: CommandTarget, as_json: b
             known.append(job_id)
         else:
             unknown.append(raw_id)
-    if known and not confirm_deletion(
-        f"{format_job_count(len(known), 'failed')} from connection {target.name!r}", force=force
-    ):
+    jobs = format_job_count(len(known), "failed")
+    if known and not output.confirm_deletion(f"{jobs} from connection {target.name!r}", force=force):
         known = []
     result = forget_jobs(target, known, by=target.operator)
     unknown += result.unknown
@@ -232,7 +212,7 @@ def forget(*, ids: Sequence[str], force: bool, target: CommandTarget, as_json: b
 @click.option("--older-than", type=parameters.seconds, metavar="SECONDS", help="Like --hours, but in seconds.")
 @click.option("--queue", type=parameters.queue, help="Delete only jobs of this queue.")
 @click.option("--cause", type=parameters.cause, metavar="CAUSE", help="Delete only jobs with this cause.")
-@force_option
+@output.force_option
 @with_target
 def flush(
     *,
@@ -254,7 +234,8 @@ def flush(
     target.warn_of_misspelling(queue)
     age = older_than if hours is None else hours * 3600
     selection = select_failed(store, queue=queue, cause=cause, age=age)
-    confirmed = confirm_deletion(f"{_selection(age, queue, cause)} from connection {target.name!r}", force=force)
+    jobs = _selection(age, queue, cause)
+    confirmed = output.confirm_deletion(f"{jobs} from connection {target.name!r}", force=force)
     with Interruption() as interruption:
         count = flush_failed(target, selection, interruption) if confirmed else 0
     document = {"flushed": count, "interrupted": interruption.requested}
@@ -266,12 +247,9 @@ def flush_failed(target: CommandTarget, selection: Selection, interruption: Inte
     """Delete the selected failed jobs in chunks and return the count. Jobs that fail in the meantime are kept."""
     should_continue = interruption.with_progress("deleted", "failed")
     count = forget_selected(target, selection, should_continue=should_continue, by=target.operator).done
-    if (
-        selection.older_than is not None
-        and selection.cause is None
-        and isinstance(target.driver, FindsStoppedPartitions)
-    ):
-        _report_kept(target.driver, selection.queue, before=selection.asked_at - selection.older_than)
+    driver, age = target.driver, selection.older_than
+    if age is not None and selection.cause is None and isinstance(driver, FindsStoppedPartitions):
+        _report_kept(driver, selection.queue, before=selection.asked_at - age)
     return count
 
 
@@ -324,7 +302,7 @@ class RetryRun:
             selection, chunk = retry_selected(target, selection, should_continue=once, by=target.operator, why=self.why)
             yield from chunk
             if chunk and selection.done < (selection.total or 0):
-                progress(f"{selection.done:,} of {selection.total:,} failed jobs retried")
+                output.progress(f"{selection.done:,} of {selection.total:,} failed jobs retried")
 
     def summary(self) -> Iterator[tuple[str, Any]]:
         """Yield the trailing entries of the JSON document, which are only known after the last retry."""

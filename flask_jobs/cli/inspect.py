@@ -5,32 +5,32 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import asdict
 from functools import partial
+from itertools import islice
 from typing import Any
 
 import click
 
 from .. import clock
 from ..driver import Inspectable
-from ..driver.envelope import Hook, Ties
+from ..driver.envelope import Envelope, Hook, Ties
 from ..driver.stored import FailedJob, StoredBatch, StoredChain, StoredJob, StoredRecord
 from ..driver.validation import normalized_id
 from ..operations import documents
-from ..operations.formatting import relative
+from ..operations.formatting import relative, short
 from ..operations.jobs.browsing import AnyJob, stored_jobs
 from ..operations.jobs.checkpoints import summarize_record
-from ..operations.jobs.explain import explain
+from ..operations.jobs.explain import explain, explain_finished
 from ..operations.jobs.lookup import chain_of, find_stop_request, report_on
 from ..operations.notes.audit_log import Action
 from ..operations.notes.control_commands import Commands, read_commands
-from ..operations.notes.finished import EndedJob
+from ..operations.notes.finished import EndedJob, find_finished, finished_body, finished_jobs
 from ..serializer.metadata import named, tick_of, trace_id
 from ..serializer.serializer import Description
 from . import lookup, parameters, workflows
-from .finished import explain_finished_job, list_finished, show_finished, show_record
 from .group import jobs_cli
-from .output import iso, json_option, say, show_facts, show_json, show_json_with, show_lines, show_table
+from .output import iso, plain, say, show_facts, show_json, show_json_with, show_lines, show_page
 from .schedules import explain_schedule
-from .target import CommandTarget, connection_option
+from .target import CommandTarget, with_target
 
 
 class _StateChoice(click.Choice):  # type: ignore[type-arg]  # click 8.1 has no type argument here
@@ -53,17 +53,15 @@ _HOOKS = {Hook.PENDING: "has not run yet", Hook.RAN: "has run", Hook.RAISED: "ra
 @click.option("--state", type=_STATES, help="List only jobs in this state.")
 @click.option("--limit", type=parameters.LIMIT, default=50, show_default=True, help="List at most this many jobs.")
 @click.option("--after", type=parameters.job_id, metavar="ID", help="List the jobs after this one.")
-@connection_option
-@json_option
+@with_target
 def list_jobs(
-    *, queue: str | None, state: str | None, limit: int, after: str | None, connection: str | None, as_json: bool
+    *, queue: str | None, state: str | None, limit: int, after: str | None, target: CommandTarget, as_json: bool
 ) -> None:
     """List waiting and running jobs, sorted by id, oldest first. --state finished lists recently finished jobs."""
-    target = CommandTarget.of(connection)
     driver = target.require(Inspectable)
     target.warn_of_misspelling(queue)
     if state == documents.FINISHED:
-        list_finished(target, queue=queue, limit=limit, after=after, as_json=as_json)
+        _list_finished(target, queue=queue, limit=limit, after=after, as_json=as_json)
         return
     queues = driver.queues() if queue is None else [queue]
     convert = partial(_document if as_json else _row, commands=read_commands(driver))
@@ -73,26 +71,20 @@ def list_jobs(
         show_json_with({"connection": target.name}, "jobs", found)
         return
     rows = list(found)
-    if not rows:
-        say("No jobs.")
-        return
-    show_table(("ID", "Job", "Queue", "State"), [tuple(row.values()) for row in rows])
-    if len(rows) == limit:
-        say(f"For more: --after {rows[-1]['id']}")
+    more = f"--after {rows[-1]['id']}" if len(rows) == limit else ""
+    show_page(("ID", "Job", "Queue", "State"), [tuple(row.values()) for row in rows], empty="No jobs.", more=more)
 
 
 @jobs_cli.command()
 @click.argument("id_", metavar="ID")
-@connection_option
-@json_option
-def show(*, id_: str, connection: str | None, as_json: bool) -> None:
+@with_target
+def show(*, id_: str, target: CommandTarget, as_json: bool) -> None:
     """Show all details of a waiting, running or failed job, or what is kept of a finished one.
 
     Sensitive fields are hidden.
 
     Shows the links of a chain, or the counts of a batch. For a failed job that was retried, it shows the new job.
     """
-    target = CommandTarget.of(connection)
     id_ = _expand_id(target, id_)
     match lookup.find(target, id_):
         case StoredChain() as chain:
@@ -100,24 +92,22 @@ def show(*, id_: str, connection: str | None, as_json: bool) -> None:
         case StoredBatch() as batch:
             workflows.show_batch(target, batch, as_json=as_json)
         case EndedJob() as ended:
-            show_finished(target, ended, as_json=as_json)
+            _show_finished(target, ended, as_json=as_json)
         case StoredRecord(job_id=job_id):
-            show_record(target, job_id, as_json=as_json)
+            _show_record(target, job_id, as_json=as_json)
         case job:
-            _show_job(target, job, retry_of=_retried_id(id_, job), as_json=as_json)
+            _show_job(target, job, raw_id=id_, as_json=as_json)
 
 
 @jobs_cli.command("explain")
 @click.argument("id_", metavar="ID")
-@connection_option
-@json_option
-def explain_job(*, id_: str, connection: str | None, as_json: bool) -> None:
+@with_target
+def explain_job(*, id_: str, target: CommandTarget, as_json: bool) -> None:
     """Explain why a job, a chain or a batch is waiting, running or failed, and show its history.
 
     For a failed job that was retried, the command explains the new job. For the name of a schedule it shows the next
     ticks and the results of the last ones.
     """
-    target = CommandTarget.of(connection)
     if explain_schedule(target, id_, as_json=as_json):
         return
     id_ = _expand_id(target, id_)
@@ -127,22 +117,16 @@ def explain_job(*, id_: str, connection: str | None, as_json: bool) -> None:
         case StoredBatch() as batch:
             workflows.explain_batch(target, batch, as_json=as_json)
         case EndedJob() as ended:
-            explain_finished_job(target, ended, as_json=as_json)
+            _explain_finished_job(target, ended, as_json=as_json)
         case StoredRecord(job_id=job_id):
-            show_record(target, job_id, as_json=as_json)
+            _show_record(target, job_id, as_json=as_json)
         case job:
-            _explain_job(target, job, retry_of=_retried_id(id_, job), as_json=as_json)
+            _explain_job(target, job, raw_id=id_, as_json=as_json)
 
 
 def _expand_id(target: CommandTarget, raw_id: str) -> str:
     sources = (lookup.stored_ids, lookup.failed_ids, lookup.batch_ids, lookup.finished_ids)
     return lookup.expand_one_id(target, raw_id, *sources)
-
-
-def _retried_id(raw_id: str, job: AnyJob) -> str | None:
-    """Return the original id if the user asked for a failed job that was retried as `job`. Otherwise return None."""
-    id_ = normalized_id(raw_id)
-    return None if id_ == job.envelope.id else id_
 
 
 def _document(job: StoredJob, commands: Commands) -> dict[str, Any]:
@@ -158,7 +142,7 @@ def _row(job: StoredJob, commands: Commands) -> dict[str, Any]:
     }
 
 
-def _show_job(target: CommandTarget, job: AnyJob, *, retry_of: str | None, as_json: bool) -> None:
+def _show_job(target: CommandTarget, job: AnyJob, *, raw_id: str, as_json: bool) -> None:
     description, record = target.state.serializer.describe(job.envelope), summarize_record(target, job)
     if as_json:
         stopping = documents.stopping(find_stop_request(target.driver, job))
@@ -167,13 +151,14 @@ def _show_job(target: CommandTarget, job: AnyJob, *, retry_of: str | None, as_js
         )
         return
     now = clock.now()
-    _print_retried(retry_of, job)
+    _print_retried(raw_id, job)
     show_facts([*_job_facts(target, job, now), *record.facts(), *_field_facts(description)])
     show_lines(explain(job, now=now).past())
 
 
-def _print_retried(old_id: str | None, job: AnyJob) -> None:
-    if old_id is not None:
+def _print_retried(raw_id: str, job: AnyJob) -> None:
+    """Tell the user if they asked for a failed job that was retried as `job`."""
+    if (old_id := normalized_id(raw_id)) != job.envelope.id:
         say(f"{old_id} failed and was retried as {job.envelope.id}.")
 
 
@@ -183,13 +168,13 @@ def _action(action: Action) -> str:
     return f"- {relative(action.at, clock.now())}: {action.what} by {action.who}{why}{refused}"
 
 
-def _explain_job(target: CommandTarget, job: AnyJob, *, retry_of: str | None, as_json: bool) -> None:
+def _explain_job(target: CommandTarget, job: AnyJob, *, raw_id: str, as_json: bool) -> None:
     report, record = report_on(target.driver, job), summarize_record(target, job)
     if as_json:
         document = documents.job_explanation(job, report.explanation.sentence)
         show_json({"connection": target.name, **document, **documents.job_report(report), **record.document()})
         return
-    _print_retried(retry_of, job)
+    _print_retried(raw_id, job)
     show_lines((report.explanation.sentence, *record.lines()))
     show_lines((*map(_action, reversed(report.actions)), *report.explanation.past()))
 
@@ -252,3 +237,72 @@ def _field_facts(description: Description) -> Iterator[tuple[str, object]]:
         yield "problem", description["problem"]
     for name, value in description["fields"].items():
         yield f"- {name}", value
+
+
+def _list_finished(target: CommandTarget, *, queue: str | None, limit: int, after: str | None, as_json: bool) -> None:
+    """Print finished jobs, newest first."""
+    last = None if after is None else find_finished(target.driver, after)
+    if after is not None and last is None:
+        raise click.BadParameter(f"The job {after} is no longer in the list of finished jobs.", param_hint="--after")
+    found = islice(finished_jobs(target.driver, queue=queue, after=last), limit)
+    if as_json:
+        show_json_with({"connection": target.name}, "jobs", map(documents.finished_job, found))
+        return
+    rows, now = list(found), clock.now()
+    empty = "No finished jobs are kept." if target.settings.keep_finished else "keep_finished is 0: none are kept."
+    more = f"--after {rows[-1].id}" if len(rows) == limit else ""
+    columns = ("ID", "Job", "Queue", "Finished", "Ran", "Host")
+    show_page(columns, [_finished_row(job, now) for job in rows], empty=empty, more=more)
+
+
+def _show_finished(target: CommandTarget, job: EndedJob, *, as_json: bool) -> None:
+    """Print the retained details of a finished job."""
+    body = finished_body(target.driver, job.id)
+    description = (
+        None if body is None else target.state.serializer.describe(Envelope(job.id, job.name, job.queue, body))
+    )
+    record = summarize_record(target, job.id)
+    if as_json:
+        fields = {} if description is None else {"tags": description["tags"], "fields": description["fields"]}
+        show_json({"connection": target.name, **documents.finished_job(job), **fields, **record.document()})
+        return
+    show_facts([*_finished_facts(job, clock.now()), *record.facts()])
+    if description is not None:
+        show_facts((f"- {name}", value) for name, value in description["fields"].items())
+
+
+def _explain_finished_job(target: CommandTarget, job: EndedJob, *, as_json: bool) -> None:
+    """Print when, where and how a job finished."""
+    record = summarize_record(target, job.id)
+    sentence = explain_finished(job, clock.now(), has_expired=record.end_reason == "expired")
+    document = {**documents.finished_job(job), "explanation": sentence, **record.document()}
+    target.report(document, *map(plain, (sentence, *record.lines())), as_json=as_json)
+
+
+def _show_record(target: CommandTarget, job_id: str, *, as_json: bool) -> None:
+    """Print the recorded steps and result of a job that is no longer stored, and why it ended."""
+    record = summarize_record(target, job_id)
+    if as_json:
+        document = {"id": job_id, "name": record.name, "state": "ended", "explanation": record.explain_end()}
+        show_json({"connection": target.name, **document, **record.document()})
+    else:
+        say(record.explain_end())
+        show_facts([("id", job_id), ("job", record.name or "unknown"), *record.facts()])
+
+
+def _finished_row(job: EndedJob, now: float) -> tuple[str, ...]:
+    return job.id, job.name, job.queue, relative(job.ended_at, now), short(job.run_seconds), job.host
+
+
+def _finished_facts(job: EndedJob, now: float) -> Iterator[tuple[str, object]]:
+    yield "id", job.id
+    yield "job", job.name
+    yield "queue", job.queue
+    yield "state", f"finished {relative(job.ended_at, now)}, {job.outcome}"
+    yield "attempts", job.attempts
+    yield "started_at", iso(job.started_at)
+    yield "ended_at", iso(job.ended_at)
+    if job.waited is not None:
+        yield "waited", short(job.waited)
+    yield "ran", short(job.run_seconds)
+    yield "host", job.host

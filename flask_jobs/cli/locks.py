@@ -9,29 +9,11 @@ from ..app_state import current_state
 from ..driver.stored import StoredJob, StoredLine
 from ..operations import documents
 from ..operations.formatting import duration, relative
-from ..operations.locks import (
-    LockStatus,
-    find_locks,
-    free_locks,
-    lock_connection,
-    read_lines,
-    read_locks,
-    read_turns,
-)
+from ..operations.locks import find_locks, free_locks, lock_connection, read_lines, read_locks, read_turns
 from ..serializer.metadata import named
 from . import output, parameters
 from .group import jobs_cli, without_command
-from .output import (
-    confirm,
-    exit_with,
-    force_option,
-    json_option,
-    print_error,
-    say,
-    show_json,
-    show_table,
-    why_option,
-)
+from .output import confirm, exit_with, force_option, json_option, print_error, show_json, show_page, why_option
 from .target import CommandTarget, connection_option
 
 
@@ -53,9 +35,6 @@ def locks(*, limit: int, connection: str | None, as_json: bool) -> None:
         document = {"connection": target.name, "locks": [*map(documents.slot, held)]}
         show_json({**document, "waiting": [*map(documents.slot, waiting)], "lines": [*map(documents.line, lines)]})
         return
-    if not (held or waiting or lines):
-        say("No locks are held, and no jobs are waiting for a rate limit.")
-        return
     now = clock.now()
     rows = [
         ("lock", lock.key, lock.slot.job_id, _name(lock.job), f"ends {relative(lock.slot.until, now)}") for lock in held
@@ -65,7 +44,8 @@ def locks(*, limit: int, connection: str | None, as_json: bool) -> None:
         ("limit", turn.key, turn.slot.job_id, _name(turn.job), f"its turn ends {relative(turn.slot.until, now)}")
         for turn in waiting
     ]
-    show_table(("Kind", "Key", "ID", "Job", "State"), rows)
+    empty = "No locks are held, and no jobs are waiting for a rate limit."
+    show_page(("Kind", "Key", "ID", "Job", "State"), rows, empty=empty)
 
 
 @locks.command()
@@ -84,7 +64,8 @@ def free(*, key: str, why: str, force: bool, connection: str | None, as_json: bo
     if not found:
         print_error(f"No job holds the lock {key!r} on connection {target.name!r}.")
         exit_with(output.ERROR)
-    if not confirm(f"release the lock {key!r} of {_holders(found)}", force=force):
+    holders = ", ".join(f"{lock.slot.job_id} ({_name(lock.job) or 'ended'})" for lock in found)
+    if not confirm(f"release the lock {key!r} of {holders}", force=force):
         found = []
     freed = free_locks(target, found, by=target.operator, why=why)
     lines = [f"{key} is free: {lock.slot.job_id} held it." for lock in freed]
@@ -93,10 +74,6 @@ def free(*, key: str, why: str, force: bool, connection: str | None, as_json: bo
 
 def _target(connection: str | None) -> CommandTarget:
     return CommandTarget.of(lock_connection(current_state()) if connection is None else connection)
-
-
-def _holders(found: list[LockStatus]) -> str:
-    return ", ".join(f"{lock.slot.job_id} ({_name(lock.job) or 'ended'})" for lock in found)
 
 
 def _name(job: StoredJob | None) -> str | None:

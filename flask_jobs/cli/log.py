@@ -11,7 +11,7 @@ from ..operations.formatting import relative
 from ..operations.notes.audit_log import Action, read_actions
 from . import parameters
 from .group import jobs_cli
-from .output import say, show_json, show_table
+from .output import show_json, show_page
 from .target import CommandTarget, with_target
 
 
@@ -25,13 +25,10 @@ def show_log(*, limit: int, before: str | None, target: CommandTarget, as_json: 
     if as_json:
         show_json({"connection": target.name, "actions": [documents.action(action) for action in actions]})
         return
-    if not actions:
-        say("No actions.")
-        return
     now = clock.now()
-    show_table(("When", "Who", "Action", "On", "Jobs", "Reason"), [_row(action, now) for action in actions])
-    if len(actions) == limit:
-        say(f"For more: --before {actions[-1].key}")
+    rows = [_row(action, now) for action in actions]
+    more = f"--before {actions[-1].key}" if len(actions) == limit else ""
+    show_page(("When", "Who", "Action", "On", "Jobs", "Reason"), rows, empty="No actions.", more=more)
 
 
 def _row(action: Action, now: float) -> tuple[object, ...]:

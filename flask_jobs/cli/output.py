@@ -143,6 +143,16 @@ def show_table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> None
     console.print(table)
 
 
+def show_page(columns: Sequence[str], rows: Sequence[Sequence[object]], *, empty: str, more: str = "") -> None:
+    """Print a table, or the message `empty` if there are no rows. `more` is the option that selects the next page."""
+    if not rows:
+        say(empty)
+        return
+    show_table(columns, rows)
+    if more:
+        say(f"For more: {more}")
+
+
 def show_facts(facts: Iterable[tuple[str, object]]) -> None:
     """Print names and values in two columns. Long values are wrapped."""
     from rich.table import Table

@@ -55,14 +55,6 @@ def push_again(*, logs: Sequence[str], connection: str | None, allow_repeats: bo
 
 
 @dataclass(slots=True)
-class _RecordGroup:
-    """The recovery records of one job, chain, batch or cancellation. `location` is the first record's file and line."""
-
-    location: str
-    records: list[Record]
-
-
-@dataclass(slots=True)
 class RecoveryRun:
     """A single run of `push-again`, which reads the records, pushes their jobs and collects the results."""
 
@@ -70,7 +62,8 @@ class RecoveryRun:
     connection: str | None
     allow_repeats: bool
     quiet: bool
-    groups: dict[str, _RecordGroup] = field(default_factory=dict)
+    groups: dict[str, tuple[str, list[Record]]] = field(default_factory=dict)
+    """The records of each job, chain, batch or cancellation, after the file and line of the first record."""
     done: dict[str, list[str]] = field(default_factory=dict)
     done_on: dict[str, list[str]] = field(default_factory=dict)
     refused: list[dict[str, str]] = field(default_factory=list)
@@ -89,23 +82,23 @@ class RecoveryRun:
 
     def push(self, interruption: Interruption) -> None:
         """Replay the pushes and cancellations in log order, continuing after errors."""
-        for group in self.groups.values():
+        for location, records in self.groups.values():
             if interruption.requested:
                 self.interrupted = True
                 return
-            connection = self.connection or group.records[0].connection
+            connection = self.connection or records[0].connection
             if connection in self.unavailable:
-                self.unavailable[connection].append(group.records[0].id)
+                self.unavailable[connection].append(records[0].id)
                 continue
             try:
-                self._repeat(group.records, connection)
-                self.done_on.setdefault(connection, []).append(group.records[0].id)
+                self._repeat(records, connection)
+                self.done_on.setdefault(connection, []).append(records[0].id)
             except ConnectionLost as error:
                 # Skip this connection's remaining jobs, because each would wait for the same unavailable store.
-                self.unavailable[connection] = [group.records[0].id]
-                print_error(f"{group.location}: {error}")
+                self.unavailable[connection] = [records[0].id]
+                print_error(f"{location}: {error}")
             except JobsError as error:
-                self._reject(group.location, str(error))
+                self._reject(location, str(error))
 
     def record_actions(self) -> None:
         """Write an audit log entry for each affected connection."""
@@ -135,7 +128,7 @@ class RecoveryRun:
             self._reject(location, str(error))
             return
         key = record.whole or (record.id if record.push is not None else f"cancel {record.id}")
-        records = self.groups.setdefault(key, _RecordGroup(location, [])).records
+        _, records = self.groups.setdefault(key, (location, []))
         if all(known.id != record.id for known in records):
             records.append(record)
 

@@ -16,17 +16,7 @@ from ..operations.jobs.search import queue_typo_hint
 from ..operations.jobs.selection import select_waiting
 from . import lookup, output, parameters
 from .group import jobs_cli
-from .output import (
-    Interruption,
-    confirm_deletion,
-    exit_with,
-    force_option,
-    format_job_count,
-    json_option,
-    print_error,
-    say,
-    why_option,
-)
+from .output import Interruption, confirm_deletion, exit_with, force_option, format_job_count, print_error, say
 from .target import CommandTarget, connection_option, with_target
 
 
@@ -35,7 +25,7 @@ from .target import CommandTarget, connection_option, with_target
 @click.option("--queue", "option", type=parameters.queues, metavar="A,B", help="The same as the argument.")
 @force_option
 @connection_option
-@json_option
+@output.json_option
 def clear(
     *, queues: list[str] | None, option: list[str] | None, force: bool, connection: str | None, as_json: bool
 ) -> None:
@@ -52,7 +42,8 @@ def clear(
     selections = [select_waiting(driver, queue=queue) for queue in names]
     if total := sum(selection.total or 0 for selection in selections):
         jobs = format_job_count(total, "waiting")
-        if not confirm_deletion(f"{jobs} from {_named(names)} of connection {target.name!r}", force=force):
+        named = f"{'queue' if len(names) == 1 else 'queues'} {', '.join(map(repr, names))}"
+        if not confirm_deletion(f"{jobs} from {named} of connection {target.name!r}", force=force):
             selections = []
     with Interruption() as interruption:
         cleared = dict.fromkeys(names, 0)
@@ -71,7 +62,7 @@ def clear(
 @jobs_cli.command()
 @click.argument("queue", type=parameters.queue)
 @click.option("--for", "span", type=parameters.seconds, metavar="SECONDS", help="Resume after this many seconds.")
-@why_option
+@output.why_option
 @with_target
 def pause(*, queue: str, span: float | None, why: str, target: CommandTarget, as_json: bool) -> None:
     """Pause a queue: workers take no jobs from it until it is resumed."""
@@ -142,7 +133,3 @@ def run_now(*, ids: Sequence[str], target: CommandTarget, as_json: bool) -> None
     for job_id in waiting:
         print_error(f"{job_id} is waiting for other jobs in its partition or line: see `flask jobs explain {job_id}`.")
     exit_with(output.ERROR if report.unknown or report.kept else output.OK)
-
-
-def _named(queues: Sequence[str]) -> str:
-    return f"{'queue' if len(queues) == 1 else 'queues'} {', '.join(map(repr, queues))}"

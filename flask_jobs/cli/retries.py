@@ -19,7 +19,7 @@ from ..operations.jobs.selection import Selection
 from ..operations.notes.kinds import store_time
 from . import output, parameters
 from .group import jobs_cli
-from .output import Interruption, exit_with, format_job_count, json_option, say, show_json, show_table
+from .output import Interruption, exit_with, format_job_count, json_option, show_json, show_page
 from .target import CommandTarget, connection_option
 
 
@@ -57,11 +57,9 @@ def retries(
     found: Sequence[Retry | RetryCause] = group_retries(matching)[:limit] if by_cause else [*islice(matching, limit)]
     if as_json:
         show_json({"connection": target.name, "causes" if by_cause else "retries": [one.document() for one in found]})
-    elif found:
-        first = ("Cause", "Job", "Jobs") if by_cause else ("ID", "Job", "Attempts")
-        show_table((*first, "Next run", "Error"), [_row(one) for one in found])
-    else:
-        say("No matching jobs are waiting to retry.")
+        return
+    first = ("Cause", "Job", "Jobs") if by_cause else ("ID", "Job", "Attempts")
+    show_page((*first, "Next run", "Error"), [*map(_row, found)], empty="No matching jobs are waiting to retry.")
 
 
 def _row(one: Retry | RetryCause) -> tuple[str, ...]:

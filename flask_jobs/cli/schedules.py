@@ -8,15 +8,9 @@ import click
 
 from ..driver.validation import normalized_id
 from ..operations import documents
+from ..operations import schedules as operations
 from ..operations.health.checks import check_declared_schedules, check_store
-from ..operations.schedules import (
-    ScheduleStatus,
-    check_schedules,
-    pause_schedule,
-    read_outcomes,
-    read_schedules,
-    run_schedule,
-)
+from ..operations.schedules import ScheduleStatus, check_schedules, read_outcomes, read_schedules
 from ..scheduling.state import KEPT_TICKS, Tick
 from .group import jobs_cli, without_command
 from .output import say, show_json, show_lines, why_option
@@ -57,7 +51,7 @@ def schedules(*, target: CommandTarget, as_json: bool) -> None:
 @with_target
 def run(*, name: str, target: CommandTarget, as_json: bool) -> None:
     """Dispatch a schedule's job now, without changing its next run."""
-    pushed = run_schedule(target, name, by=target.operator)
+    pushed = operations.run_schedule(target, name, by=target.operator)
     message = f"{pushed.id} pushed: the job of {name}."
     if pushed.holder is not None:
         message = f"Nothing was pushed: the job {pushed.holder} holds the unique key."
@@ -82,7 +76,7 @@ def resume(*, name: str, target: CommandTarget, as_json: bool) -> None:
 
 
 def _pause(name: str, target: CommandTarget, *, as_json: bool, paused: bool, why: str = "") -> None:
-    has_changed = pause_schedule(target, name, paused=paused, by=target.operator, why=why)
+    has_changed = operations.pause_schedule(target, name, paused=paused, by=target.operator, why=why)
     if has_changed:
         message = f"The schedule {name} is {'paused until it is resumed' if paused else 'resumed'}."
     else:

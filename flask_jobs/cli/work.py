@@ -5,7 +5,10 @@ from __future__ import annotations
 import gc
 import json
 import os
+import signal
 import socket
+import sys
+import threading
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import replace
@@ -15,6 +18,7 @@ import click
 from flask.cli import ScriptInfo
 
 from .._internal.portability import can_fork_workers, can_supervise, read_peak_memory
+from .._internal.threads import install_handler, restore_handler
 from ..app_state import current_state
 from ..errors import ConfigurationError, ConnectionLost, StoreRefused
 from ..supervisor.spawn.command import own_command_line
@@ -23,37 +27,54 @@ from ..supervisor.spawn.fork_safety import LoadObserver
 from ..supervisor.spawn.fork_server import ForkServer
 from ..supervisor.spawn.preload import renew_fork_server, start_fork_server
 from ..worker import main as worker_main
-from ..worker.main import (
-    SUPERVISOR_NAME,
-    WORKER_NAME,
-    reject_green_threads,
-)
+from ..worker.main import SUPERVISOR_NAME, WORKER_NAME, reject_green_threads
 from ..worker.process import VARIABLE, SupervisorHandle
 from ..worker.settings import WorkSettings
+from ..worker.signals import handled_stop_signals
 from . import parameters
-from .group import jobs_cli
+from .group import defer_to_app_command, jobs_cli
 from .log_output import json_events, log_to_stderr, thread_named
 from .output import exit_with, say
 from .pools import Options, build_settings, find_unserved_queues, merge_pools, plan_pools, select_pools
-from .stoppable import StoppableCommand, watch_outputs
+from .streams import resilient_streams
 from .target import CommandTarget, connection_option
 
-_LOADING = "flask_jobs.loading"
+_LOADING, _WATCH_OUTPUTS = "flask_jobs.loading", "flask_jobs.watch_outputs"
 
 # The garbage collector's threshold while the application loads. Imports create many objects and little garbage.
 _LOADING_THRESHOLD = 50_000
 
 
-class WorkCommand(StoppableCommand):
-    """Observes the loading of the application, if this process may fork the first worker afterwards."""
+class WorkCommand(click.Command):
+    """Observes the loading of the application, if this process may fork the first worker afterwards.
+
+    Exits with code 0 on a stop signal, until the command installs its own signal handlers. A container's PID 1 would
+    otherwise ignore the signals while the application loads. Worker processes keep the default handlers, so that their
+    supervisor can see which signal terminated them.
+    """
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Parse the options. If they are invalid, first check whether the app has its own command with this name."""
+        try:
+            return super().parse_args(ctx, args)
+        except click.UsageError:
+            defer_to_app_command(ctx)
+            raise
 
     def invoke(self, ctx: click.Context) -> Any:
         """Load the application and run the command."""
-        with ExitStack() as loading:
+        with ExitStack() as loading, ExitStack() as running:
             observer = loading.enter_context(LoadObserver()) if _may_fork_first_worker(ctx) else None
             loading.callback(_restore_gc_threshold, gc.get_threshold()[0])
             gc.set_threshold(_LOADING_THRESHOLD)
             ctx.meta[_LOADING] = loading, observer
+            # Replace the streams before loading the application, because log handlers keep references to them.
+            ctx.meta[_WATCH_OUTPUTS] = running.enter_context(resilient_streams())
+            if VARIABLE not in os.environ and threading.current_thread() is threading.main_thread():
+                # Skip SIGINT, for which Python already installs a handler.
+                for number in set(handled_stop_signals()) - {signal.SIGINT}:
+                    running.callback(restore_handler, number, install_handler(number, lambda *_: sys.exit(0)))
+            defer_to_app_command(ctx)
             return super().invoke(ctx)
 
 
@@ -118,11 +139,7 @@ def _check_preload(context: click.Context, parameter: click.Parameter, enabled: 
     help="With a range: the maximum number of processes across all hosts.",
 )
 @click.option(
-    "--threads",
-    type=parameters.Number(1, 256),
-    default=1,
-    show_default=True,
-    help="Concurrent jobs per process.",
+    "--threads", type=parameters.Number(1, 256), default=1, show_default=True, help="Concurrent jobs per process."
 )
 @click.option(
     "--preload/--no-preload",
@@ -245,7 +262,8 @@ def work(**options: Any) -> None:
     # A forked process gets new drivers. Look up the connection again, so the worker and its jobs share a driver.
     target = CommandTarget.of(options["connection"])
     settings = build_settings(target, options | _sent_options(handle))
-    watch_outputs(click.get_current_context())
+    # Start this thread only now, because monkey-patching and forking are unsafe once a thread exists.
+    click.get_current_context().meta.get(_WATCH_OUTPUTS, lambda: None)()
     process_name = _process_name(settings, handle, is_supervisor=command is not None)
     with ExitStack() as stack:
         stack.enter_context(thread_named(process_name))

@@ -12,13 +12,8 @@ from .. import clock
 from ..driver import Inspectable, KeepsNotes
 from ..operations.formatting import duration
 from ..operations.jobs.actions import stop_jobs
-from ..operations.notes.control_commands import (
-    ControlCommand,
-    StopOutcome,
-    choose_workers,
-    outcome_of_stop,
-    send_command,
-)
+from ..operations.notes import control_commands
+from ..operations.notes.control_commands import ControlCommand, StopOutcome
 from ..operations.notes.heartbeats import SupervisorReport, WorkerReport, read_heartbeats
 from . import lookup, output
 from .group import jobs_cli, without_command
@@ -117,8 +112,8 @@ def leave(*, id_: str, why: str, target: CommandTarget, as_json: bool) -> None:
 
 def _send_command(id_: str, command: ControlCommand, target: CommandTarget, *, as_json: bool, why: str = "") -> None:
     driver = target.require(KeepsNotes, "control workers remotely")
-    chosen = choose_workers(driver, id_)
-    send_command(driver, chosen, command, by=target.operator, why=why)
+    chosen = control_commands.choose_workers(driver, id_)
+    control_commands.send_command(driver, chosen, command, by=target.operator, why=why)
     each = [{"host": one.supervisor.host, "pid": (one.worker or one.supervisor).pid} for one in chosen]
     lines = [f"{str(one)[0].upper()}{str(one)[1:]} {_COMMAND_EFFECTS[command]}." for one in chosen]
     target.report({"order": command.value, "workers": each}, *lines, as_json=as_json)
@@ -140,7 +135,7 @@ def stop(*, ids: Sequence[str], why: str, target: CommandTarget, as_json: bool) 
     while StopOutcome.RUNNING in outcomes.values() and clock.monotonic() < deadline:
         time.sleep(_POLL_INTERVAL)
         running = [job_id for job_id, outcome in outcomes.items() if outcome is StopOutcome.RUNNING]
-        outcomes |= {job_id: outcome_of_stop(driver, job_id) for job_id in running}
+        outcomes |= {job_id: control_commands.outcome_of_stop(driver, job_id) for job_id in running}
     by_outcome = {
         outcome.value: [job_id for job_id, found in outcomes.items() if found is outcome] for outcome in StopOutcome
     }

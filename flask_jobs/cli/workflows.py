@@ -10,7 +10,7 @@ from .. import clock
 from ..driver import PORTION, RunsBatches, StoresFailedJobs
 from ..driver.stored import FailedJob, StoredBatch, StoredChain
 from ..operations import documents
-from ..operations.formatting import relative
+from ..operations.formatting import format_job_count, relative
 from ..operations.jobs.actions import cancel_batch
 from ..operations.jobs.browsing import AnyJob
 from ..operations.jobs.explain import batch_state, explain_batch_state
@@ -21,22 +21,7 @@ from . import output, parameters
 from .failed import RetryRun, flush_failed, show_retried
 from .group import jobs_cli, without_command
 from .lookup import catch_of, find_job
-from .output import (
-    Interruption,
-    confirm,
-    confirm_deletion,
-    exit_with,
-    force_option,
-    format_job_count,
-    iso,
-    print_error,
-    say,
-    show_facts,
-    show_json,
-    show_lines,
-    show_table,
-    why_option,
-)
+from .output import Interruption, exit_with, force_option, iso, plain, print_error, say, show_json, why_option
 from .target import CommandTarget, with_target
 
 
@@ -54,14 +39,10 @@ def batches(*, limit: int, before: str | None, target: CommandTarget, as_json: b
     if as_json:
         show_json({"connection": target.name, "batches": [documents.batch(batch) for batch in found]})
         return
-    if not found:
-        say("No batches.")
-        return
     now = clock.now()
     columns = ("ID", "Name", "Pending", "Done", "Failed", "Skipped", "State")
-    show_table(columns, [_batch_row(batch, now) for batch in found])
-    if len(found) == limit:
-        say(f"For more: --before {found[-1].id}")
+    more = f"--before {found[-1].id}" if len(found) == limit else ""
+    output.show_page(columns, [_batch_row(batch, now) for batch in found], empty="No batches.", more=more)
 
 
 @batches.command("cancel")
@@ -74,7 +55,7 @@ def cancel_one(*, id_: str, why: str, force: bool, target: CommandTarget, as_jso
     driver = target.require(RunsBatches)
     batch = driver.batch(id_)
     is_open = batch is not None and batch.finished_at is None and batch.cancelled_at is None
-    if is_open and not confirm(f"cancel the batch {id_}", force=force):
+    if is_open and not output.confirm(f"cancel the batch {id_}", force=force):
         target.report({"batch": id_, "cancelled": False}, as_json=as_json)
     elif cancel_batch(target, id_, by=target.operator, why=why):
         target.report({"batch": id_, "cancelled": True}, f"The batch {id_} is cancelled.", as_json=as_json)
@@ -116,7 +97,7 @@ def prune(
     driver = None if only_failed and not only_batches else target.require(RunsBatches)
     what = " and ".join(word for word, part in (("failed jobs", failed), ("finished batches", driver)) if part)
     cutoff = clock.monotonic() - age
-    if not confirm_deletion(f"the {what} older than {hours:g} h from connection {target.name!r}", force=force):
+    if not output.confirm_deletion(f"the {what} older than {hours:g} h from connection {target.name!r}", force=force):
         failed = driver = None
     with Interruption() as interruption:
         jobs = 0 if failed is None else flush_failed(target, failed, interruption)
@@ -135,15 +116,10 @@ def show_chain(target: CommandTarget, chain: StoredChain, *, as_json: bool) -> N
         return
     now = clock.now()
     stopped = "stopped " if isinstance(job, FailedJob) else ""
-    show_facts(
-        [
-            ("chain", chain.id),
-            ("state", f"{stopped}at link {chain.link} of {chain.total}"),
-            ("created at", f"{iso(chain.created_at)} ({relative(chain.created_at, now)})"),
-        ]
-    )
+    facts = {"chain": chain.id, "state": f"{stopped}at link {chain.link} of {chain.total}"}
+    output.show_facts([*facts.items(), ("created at", f"{iso(chain.created_at)} ({relative(chain.created_at, now)})")])
     say()
-    show_table(("Link", "Job", "ID", "State"), _link_rows(target, chain, job, now))
+    output.show_table(("Link", "Job", "ID", "State"), _link_rows(target, chain, job, now))
 
 
 def show_batch(target: CommandTarget, batch: StoredBatch, *, as_json: bool) -> None:
@@ -154,7 +130,7 @@ def show_batch(target: CommandTarget, batch: StoredBatch, *, as_json: bool) -> N
     now = clock.now()
     counts = {name: getattr(batch, name) for name in ("total", "pending", "done", "failed", "skipped")}
     facts = {"batch": batch.id, "name": batch.name or "-", "state": batch_state(batch, now), **counts}
-    show_facts([*facts.items(), ("created at", f"{iso(batch.created_at)} ({relative(batch.created_at, now)})")])
+    output.show_facts([*facts.items(), ("created at", f"{iso(batch.created_at)} ({relative(batch.created_at, now)})")])
 
 
 def explain_chain(target: CommandTarget, chain: StoredChain, *, as_json: bool) -> None:
@@ -166,19 +142,14 @@ def explain_chain(target: CommandTarget, chain: StoredChain, *, as_json: bool) -
     if job is not None:
         explanation = report_on(target.driver, job).explanation
         sentence, past = f"{sentence} {explanation.sentence}", explanation.past()
-    if as_json:
-        show_json({"connection": target.name, **documents.chain(chain, job), "explanation": sentence})
-        return
-    show_lines((sentence, *past))
+    document = {**documents.chain(chain, job), "explanation": sentence}
+    target.report(document, *map(plain, (sentence, *past)), as_json=as_json)
 
 
 def explain_batch(target: CommandTarget, batch: StoredBatch, *, as_json: bool) -> None:
     """Print a sentence that says how many of a batch's jobs have finished."""
     sentence = explain_batch_state(batch, clock.now())
-    if as_json:
-        show_json({"connection": target.name, **documents.batch(batch), "explanation": sentence})
-        return
-    show_lines((sentence,))
+    target.report({**documents.batch(batch), "explanation": sentence}, plain(sentence), as_json=as_json)
 
 
 def _prune_batches(driver: RunsBatches, cutoff: float, interruption: Interruption, *, by: str) -> int:
