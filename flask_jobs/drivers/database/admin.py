@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
-from functools import cache, cached_property
+from functools import cached_property
 from typing import Any
 
 import sqlalchemy as sa
@@ -53,8 +53,7 @@ class AdminQueries(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promota
     def size(self, queue: str) -> Sizes:
         """Count the queue's jobs by state."""
         queue_name(queue)
-        with self.reading() as transaction:
-            return Sizes(*transaction.rows(self._queue_statements.sizes, {"queue": queue})[0])
+        return Sizes(*self.read_rows(self._queue_statements.sizes, {"queue": queue})[0])
 
     def levels(self, queue: str, *, upto: int) -> Levels:
         """Count the queue's jobs, up to `upto`, and find the oldest due job. Uses only the index for popping."""
@@ -72,9 +71,8 @@ class AdminQueries(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promota
 
     def ended_at(self, job_id: str) -> float | None:
         """Return when the job with this id finished, or None."""
-        with self.reading() as transaction:
-            (ended_at,) = transaction.rows(self._queue_statements.ended_at, {"job_id": job_id})[0]
-            return None if ended_at is None else float(ended_at)
+        (ended_at,) = self.read_rows(self._queue_statements.ended_at, {"job_id": job_id})[0]
+        return None if ended_at is None else float(ended_at)
 
     def was_cancelled(self, job_id: str) -> bool:
         """Whether the job with this id is known to have been cancelled or cleared."""
@@ -111,9 +109,8 @@ class AdminQueries(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promota
 
     def all_jobs(self, *, after: str | None = None, limit: int = 50) -> list[StoredJob]:
         """Return a page of the jobs of all queues by id."""
-        with self.reading() as transaction:
-            rows = transaction.rows(self._queue_statements.all_jobs, {"after": after or "", "limit": limit})
-            return [job_row(row).stored_job(now) for now, *row in rows]
+        rows = self.read_rows(self._queue_statements.all_jobs, {"after": after or "", "limit": limit})
+        return [job_row(row).stored_job(now) for now, *row in rows]
 
     def find(self, job_id: str) -> StoredJob | None:
         """Return the stored job with this id, or None."""
@@ -199,8 +196,7 @@ class AdminQueries(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promota
 
     def paused(self) -> Mapping[str, float | None]:
         """Map each paused queue to the time its pause expires, or to None if the pause is indefinite."""
-        with self.reading() as transaction:
-            return dict(transaction.rows(self._queue_statements.paused, {}))
+        return dict(self.read_rows(self._queue_statements.paused, {}))
 
     @cached_property
     def _queue_statements(self) -> _QueueStatements:
@@ -224,7 +220,7 @@ class _QueueStatements:
         is_cancelled = (ended.c.id == _ID, ended.c.settlement.is_(None), ended.c.until > compile_.now)
         self.was_cancelled = compile_(sa.select(constant(1)).where(*is_cancelled))
         self.levels = compile_(_select_levels(compile_, _QUEUE))
-        self.levels_of = cache(lambda size: compile_(_select_levels_of(compile_, size)))
+        self.levels_of = compile_.for_each_size(lambda size: _select_levels_of(compile_, size))
         used = [_walk()] if compile_.dialect.knows_subquery_bounds else _distinct_queues()
         self.queues = compile_(
             sa.union(*used, sa.select(constant(READY), paused.c.queue).where(paused.c.queue > _NO_NAME, is_active))

@@ -263,6 +263,11 @@ class DatabaseBase(Driver):
         """Run one read-only statement, and return its rows."""
         return self.read_each([(statement, parameters)])[0]
 
+    def read_rows(self, statement: Statement, parameters: Parameters) -> Sequence[Row]:
+        """Run one statement in a `reading` block, and return its rows."""
+        with self.reading() as transaction:
+            return transaction.rows(statement, parameters)
+
     def _transaction(self, connection: PoolProxiedConnection) -> OwnTransaction:
         if (send := self.dialect.pipeline(connection)) is not None:
             return PipelinedTransaction(connection, self.dialect, send)

@@ -6,8 +6,8 @@ never used by a given process, so each is compiled on first use.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from functools import cached_property
+from collections.abc import Callable, Sequence
+from functools import cache, cached_property
 from typing import Any
 
 import sqlalchemy as sa
@@ -90,6 +90,10 @@ class Compiler:
     def __call__(self, statement: sa.sql.ClauseElement) -> Statement:
         """Wrap the statement so that it is compiled on first use."""
         return _CompiledStatement(statement, self._engine.dialect)
+
+    def for_each_size(self, build: Callable[[int], sa.sql.ClauseElement]) -> Callable[[int], Statement]:
+        """Return a function that builds and compiles the statement once per number of `placeholders`."""
+        return cache(lambda size: self(build(size)))
 
     def timestamp(self, name: str) -> sa.ColumnElement[float]:
         """Return an SQL expression for a timestamp, whose values come from `rows.timestamp_parameters`."""

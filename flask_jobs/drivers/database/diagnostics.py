@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from functools import cache, cached_property
+from functools import cached_property
 from typing import Any
 
 import sqlalchemy as sa
@@ -37,8 +37,7 @@ class Diagnostics(DatabaseBase, FindsStoppedPartitions, ReportsJobStates):
     def stopped_partitions(self) -> list[StoppedPartition]:
         """Return the blocked partitions that have waiting jobs."""
         self.require_table(partitions)
-        with self.reading() as transaction:
-            return [StoppedPartition(*row) for row in transaction.rows(self._diagnostic_statements.stopped, {})]
+        return [StoppedPartition(*row) for row in self.read_rows(self._diagnostic_statements.stopped, {})]
 
     def waiting_behind(self, envelope: Envelope) -> int:
         """Count the jobs waiting behind the first job of a partition."""
@@ -54,7 +53,7 @@ class Diagnostics(DatabaseBase, FindsStoppedPartitions, ReportsJobStates):
 
 class _DiagnosticStatements:
     def __init__(self, compile_: Compiler) -> None:
-        self.states = cache(lambda size: compile_(_states(compile_, size)))
+        self.states = compile_.for_each_size(lambda size: _states(compile_, size))
         self.stopped = compile_(_stopped())
         number = parameter("partition", sa.Double)
         is_first = sa.exists().where(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from functools import cache, cached_property
+from functools import cached_property
 from itertools import combinations
 from typing import Any, NamedTuple
 
@@ -50,21 +50,18 @@ class FailedJobs(Records, Diagnostics, GroupsFailedJobs, RetriesInPlace, Spreads
         """Return a page of failed jobs, newest first. `before` is the last `position` of the previous page."""
         filters = self._filters(queue, name, cause)
         page = {**filters, "before": _MAX_POSITION if before is None else before, "limit": limit}
-        with self.reading() as transaction:
-            rows = transaction.rows(self._failed_statements.page[tuple(filters)], page)
-            return [FailedRow._make(row).failed_job() for row in rows]
+        rows = self.read_rows(self._failed_statements.page[tuple(filters)], page)
+        return [FailedRow._make(row).failed_job() for row in rows]
 
     def find_failed(self, job_id: str) -> FailedJob | None:
         """Return the failed job with this id, or None."""
-        with self.reading() as transaction:
-            rows = transaction.rows(self._failed_statements.find, {"job_id": job_id})
-            return FailedRow._make(rows[0]).failed_job() if rows else None
+        rows = self.read_rows(self._failed_statements.find, {"job_id": job_id})
+        return FailedRow._make(rows[0]).failed_job() if rows else None
 
     def count_failed(self, *, queue: str | None = None, name: str | None = None, cause: str | None = None) -> int:
         """Count the failed jobs."""
         filters = self._filters(queue, name, cause)
-        with self.reading() as transaction:
-            return int(transaction.rows(self._failed_statements.count[tuple(filters)], filters)[0][0])
+        return int(self.read_rows(self._failed_statements.count[tuple(filters)], filters)[0][0])
 
     def causes(self, *, limit: int = 50) -> list[FailureCause]:
         """Return the failure causes, most recent first."""
@@ -86,9 +83,8 @@ class FailedJobs(Records, Diagnostics, GroupsFailedJobs, RetriesInPlace, Spreads
     def group_failed(self, *, limit: int = PORTION) -> int:
         """Assign causes to one chunk of ungrouped failed jobs, and return how many were updated."""
         self.require_table(failed)
-        with self.reading() as transaction:
-            # Small chunks, because each row includes a traceback.
-            found = transaction.rows(self._failed_statements.without_cause, {"limit": min(limit, _GROUP_CHUNK_SIZE)})
+        # Small chunks, because each row includes a traceback.
+        found = self.read_rows(self._failed_statements.without_cause, {"limit": min(limit, _GROUP_CHUNK_SIZE)})
         numbers: dict[str, list[int]] = {}
         for seq, name, *error in found:
             numbers.setdefault(cause_of(name, ErrorRecord(*error)), []).append(seq)
@@ -114,17 +110,14 @@ class FailedJobs(Records, Diagnostics, GroupsFailedJobs, RetriesInPlace, Spreads
 
     def newest_failed(self) -> int:
         """Return the `position` of the newest failed job, or 0 if there is none."""
-        with self.reading() as transaction:
-            return int(transaction.rows(self._failed_statements.newest, {})[0][0])
+        return int(self.read_rows(self._failed_statements.newest, {})[0][0])
 
     @retry_on_conflict
     def retry(self, job_id: str, new_id: str, *, body: str | None = None) -> bool:
         """Push the failed job again as `new_id`, in one transaction. Return False if there is no such failed job."""
         has_records = self.has_records_table()
         with self.writing() as transaction:
-            found = [
-                _Retried._make(row) for row in transaction.rows(self._failed_statements.to_retry, {"job_id": job_id})
-            ]
+            found = [*map(_Retried._make, transaction.rows(self._failed_statements.to_retry, {"job_id": job_id}))]
             if found and body is not None:
                 transaction.run(self._failed_statements.set_body, {"job_id": job_id, "new_body": body})
             retried_ids, holder = self._put_back(transaction, found, lambda: new_id)
@@ -237,12 +230,10 @@ class FailedJobs(Records, Diagnostics, GroupsFailedJobs, RetriesInPlace, Spreads
 
     def _update_chains(self, transaction: OwnTransaction, retried_: Sequence[tuple[_Retried, Parameters]]) -> None:
         for job, row in retried_:
-            ties = load_ties(job.ties, job_id=job.id)
-            if ties is not None:
-                self.workflows.chains.replace_failed_link(transaction, ties, str(row["new_id"]))
-                self.partitions.job_retried(
-                    transaction, ties, old_id=job.id, new_id=str(row["new_id"]), due=row.get("due")
-                )
+            if (ties := load_ties(job.ties, job_id=job.id)) is not None:
+                new_id = str(row["new_id"])
+                self.workflows.chains.replace_failed_link(transaction, ties, new_id)
+                self.partitions.job_retried(transaction, ties, old_id=job.id, new_id=new_id, due=row.get("due"))
 
     def _insert_again(
         self, transaction: OwnTransaction, found: Sequence[_Retried], rows: Sequence[Parameters], *, is_delayed: bool
@@ -350,8 +341,8 @@ class _FailedStatements:
         grouped = grouped.where(failed.c.cause.is_not(None)).group_by(failed.c.cause)
         self.causes = compile_(limited(grouped.order_by(last.desc())))
         about = sa.select(failed.c.seq, failed.c.failed_at, failed.c.id, failed.c.name, *error)
-        self.errors = cache(
-            lambda size: compile_(about.where(failed.c.seq.in_(placeholders("seq", size, sa.BigInteger))))
+        self.errors = compile_.for_each_size(
+            lambda size: about.where(failed.c.seq.in_(placeholders("seq", size, sa.BigInteger)))
         )
 
 

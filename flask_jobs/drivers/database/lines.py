@@ -49,11 +49,7 @@ class Lines:
             .where(jobs.c.seq == parameter("row_seq", sa.BigInteger))
             .values(state=constant(DELAYED), at=sa.case((not_before > compile_.now, not_before), else_=compile_.now))
         )
-        self._join = compile_(
-            sa.update(jobs)
-            .where(jobs.c.id == parameter("job_id", sa.String))
-            .values(state=constant(WAITING), at=_NUMBER, ties=parameter("ties_now", sa.Text))
-        )
+        self._join = compile_(start_waiting())
         self._oldest = compile_(_select_oldest(compile_))
 
     def settled(self, transaction: Transaction, settlements: Sequence[Ack | Fail | Release]) -> None:
@@ -133,6 +129,12 @@ class Lines:
             if limit == heads + 1:
                 return first
         return transaction.rows(self._waiting, {**line, "limit": limit - heads}) if limit > heads else ()
+
+
+def start_waiting() -> sa.Update:
+    """Build an UPDATE that makes a job wait in a line or a partition."""
+    of_job = sa.update(jobs).where(jobs.c.id == parameter("job_id", sa.String))
+    return of_job.values(state=constant(WAITING), at=_NUMBER, ties=parameter("ties_now", sa.Text))
 
 
 def _parameters(number: int, queue: str) -> dict[str, object]:

@@ -100,10 +100,9 @@ class Listing(DatabaseBase, ListsInOrder):
             "limit": limit,
         }
         statements = self._listing_statements
-        with self.reading() as transaction:
-            statement = statements.of_all if queue is None else statements.previous if backwards else statements.next
-            rows = [(float(now), job_row(row)) for now, *row in transaction.rows(statement, values)]
-            return [(str(_cursor_of(cursor.range, row)), row.stored_job(now)) for now, row in rows]
+        statement = statements.of_all if queue is None else statements.previous if backwards else statements.next
+        rows = [(float(now), job_row(row)) for now, *row in self.read_rows(statement, values)]
+        return [(str(_cursor_of(cursor.range, row)), row.stored_job(now)) for now, row in rows]
 
     @cached_property
     def _listing_statements(self) -> _ListingStatements:

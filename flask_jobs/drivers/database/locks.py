@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from itertools import count
 from typing import Any
 
@@ -103,8 +103,7 @@ class Locks(InspectableStore):
         """Return a page of held slots, starting after the given (key, slot) pair."""
         key, place = after
         page = {"lock_key": key, "lock_place": place, "limit": limit, "now": clock.now()}
-        with self._database.reading() as transaction:
-            return [Hold(*row) for row in transaction.rows(self._page, page)]
+        return [Hold(*row) for row in self._database.read_rows(self._page, page)]
 
     @retry_on_conflict
     def _sweep_locks(self) -> None:
@@ -134,17 +133,13 @@ class Locks(InspectableStore):
         held = {place for place, _, _, _ in live}
         free_slot = next((place for place in range(int(str(row["places"]))) if place not in held), None)
         if free_slot is None:
-            return _taken(live)
+            _, _, job_id, until = min(live, key=lambda slot: float(slot[3]))
+            return Taken(job_id, float(until))
         if free_slot in known:
             transaction.run(self._take_over, {**row, "lock_place": free_slot, "now": clock.now()})
             return Held()
         transaction.run(self._add, {**row, "lock_place": free_slot, "now": clock.now()})
         return None
-
-
-def _taken(live: Sequence[tuple[Any, ...]]) -> Taken:
-    _, _, job_id, until = min(live, key=lambda row: float(row[3]))
-    return Taken(job_id, float(until))
 
 
 def _in_seconds(compile_: Compiler) -> sa.ColumnElement[float]:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
-from functools import cache, cached_property
+from functools import cached_property
 from typing import Any
 
 import sqlalchemy as sa
@@ -65,8 +65,7 @@ class Notes(DatabaseBase, KeepsSchedules):
             "limit": min(limit, PORTION),
         }
         self.require_table(table)
-        with self.reading() as transaction:
-            return [StoredNote(kind, *row) for row in transaction.rows(self._note_statements.page, page)]
+        return [StoredNote(kind, *row) for row in self.read_rows(self._note_statements.page, page)]
 
     def newest_notes(self, limits: Mapping[str, int]) -> Mapping[str, list[StoredNote]]:
         """Return the newest notes of several kinds, with one statement."""
@@ -77,9 +76,8 @@ class Notes(DatabaseBase, KeepsSchedules):
         for index, (kind, limit) in enumerate(limits.items()):
             pages |= {f"note_kind{index}": kind, f"most{index}": min(limit, PORTION)}
         found: dict[str, list[StoredNote]] = {kind: [] for kind in limits}
-        with self.reading() as transaction:
-            for row in transaction.rows(self._note_statements.newest(len(limits)), pages):
-                found[row[0]].append(StoredNote(*row))
+        for row in self.read_rows(self._note_statements.newest(len(limits)), pages):
+            found[row[0]].append(StoredNote(*row))
         for notes in found.values():
             notes.sort(key=lambda note: (note.at, note.key), reverse=True)
         return found
@@ -87,9 +85,8 @@ class Notes(DatabaseBase, KeepsSchedules):
     def find_note(self, kind: str, key: str) -> StoredNote | None:
         """Return the note, or None."""
         self.require_table(table)
-        with self.reading() as transaction:
-            found = transaction.rows(self._note_statements.find, {"note_kind": kind, "note_key": key})
-            return StoredNote(kind, *found[0]) if found else None
+        found = self.read_rows(self._note_statements.find, {"note_kind": kind, "note_key": key})
+        return StoredNote(kind, *found[0]) if found else None
 
     @retry_on_conflict
     def delete_notes(self, kind: str, keys: Collection[str]) -> int:
@@ -195,12 +192,12 @@ class _NoteStatements:
         self.write = compile_(compile_.dialect.insert_or_replace(table, row))
         self.page = compile_(limited(page.order_by(*newest_first)))
         live = stored.where(is_live).order_by(*newest_first)
-        self.newest = cache(lambda size: compile_(sa.union_all(*(_newest(live, index) for index in range(size)))))
+        self.newest = compile_.for_each_size(
+            lambda size: sa.union_all(*(_newest(live, index) for index in range(size)))
+        )
         self.find = compile_(stored.where(of_kind, of_key, is_live))
-        self.delete = cache(
-            lambda size: compile_(
-                sa.delete(table).where(of_kind, table.c.key.in_(placeholders("note_key", size, sa.String)))
-            )
+        self.delete = compile_.for_each_size(
+            lambda size: sa.delete(table).where(of_kind, table.c.key.in_(placeholders("note_key", size, sa.String)))
         )
         self.ended = compile_(limited(names.where(table.c.until <= compile_.now).order_by(table.c.until)))
         self.surplus = compile_(surplus.offset(parameter("keep", sa.Integer)))

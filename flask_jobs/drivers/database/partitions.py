@@ -11,7 +11,6 @@ process can die between the app's commit and the advance. Drivers that pop there
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import cache
 from typing import Any
 
 import sqlalchemy as sa
@@ -19,12 +18,12 @@ import sqlalchemy as sa
 from ...driver.envelope import Partition, Ties, is_line_number
 from ...driver.stored import PlaceInLine
 from ..transitions import chunked
-from .compiler import Compiler, constant, in_chunks, limited, lowest, parameter, placeholders, update_columns
-from .lines import Lines
+from .compiler import Compiler, constant, limited, lowest, parameter, placeholders, update_columns
+from .lines import Lines, start_waiting
 from .notifier import QueueNotifier
 from .rows import dump_waiting_ties, load_not_before, load_ties
 from .schema import DELAYED, WAITING, failed, jobs, partitions
-from .statements import OwnTransaction, Transaction, run_for_each
+from .statements import OwnTransaction, Transaction, rows_in_chunks, run_for_each
 
 _NUMBER = partitions.c.number == parameter("partition", sa.Double)
 _OF_PARTITION = (
@@ -42,7 +41,7 @@ class Partitions:
         self.lines = Lines(compile_, notifier)
         row = {"number": parameter("partition", sa.Double), "queue": parameter("queue", sa.String)}
         self._lock = compile_(compile_.dialect.insert_or_replace(partitions, row))
-        self._vacant = cache(lambda size: compile_(_vacant(size)))
+        self._vacant = compile_.for_each_size(_vacant)
         not_before = parameter("not_before", sa.Double)
         self._run = compile_(
             sa.update(jobs)
@@ -53,17 +52,10 @@ class Partitions:
         self._remove = compile_(sa.delete(partitions).where(_NUMBER))
         is_first = partitions.c.first == parameter("job_id", sa.String)
         self._replace_first = compile_(update_columns(partitions, "first").where(_NUMBER, is_first))
-        self._wait = compile_(
-            sa.update(jobs)
-            .where(jobs.c.id == parameter("job_id", sa.String))
-            .values(state=constant(WAITING), at=parameter("partition", sa.Double), ties=parameter("ties_now", sa.Text))
-        )
+        self._wait = compile_(start_waiting())
         self._line = compile_(_line())
-        self._next_queue = compile_(
-            sa.select(
-                lowest(jobs.c.queue, jobs.c.state == constant(WAITING), jobs.c.queue > parameter("after", sa.String))
-            )
-        )
+        is_later = jobs.c.queue > parameter("after", sa.String)
+        self._next_queue = compile_(sa.select(lowest(jobs.c.queue, jobs.c.state == constant(WAITING), is_later)))
         self._stopped = compile_(_stopped(compile_))
         self._next_rows = compile_(_next_rows())
         # The last partition numbers that `find_stopped` has scanned. Both are 0 at the start of a scan.
@@ -119,14 +111,11 @@ class Partitions:
         return stopped, bool(self._scan_cursor or self._row_cursor)
 
     def _advance(self, transaction: Transaction, changed: dict[int, str]) -> None:
-        rows: Sequence[dict[str, object]] = [
-            {"partition": float(number), "queue": queue} for number, queue in changed.items()
-        ]
+        rows = [{"partition": float(number), "queue": queue} for number, queue in changed.items()]
         run_for_each(transaction, self._lock, rows)
         remaining = list(map(float, changed))
         while remaining:
-            chunks = in_chunks("number", remaining)
-            found = [row for numbers in chunks for row in transaction.rows(self._vacant(len(numbers)), numbers)]
+            found = rows_in_chunks(transaction, self._vacant, "number", remaining)
             if ended := [{"partition": number} for number, seq, *_ in found if seq is None]:
                 run_for_each(transaction, self._remove, ended)
             following = [_first_parameters(*row) for row in found if row[1] is not None]

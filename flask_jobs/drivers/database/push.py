@@ -5,7 +5,6 @@ from __future__ import annotations
 import secrets
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
-from functools import cache
 from typing import Any
 
 import sqlalchemy as sa
@@ -14,13 +13,13 @@ from ...driver.envelope import After, Envelope, Key, Ties
 from ...driver.pushes import Push, Pushed
 from ..transitions import chunked
 from .base import DatabaseBase
-from .compiler import Compiler, column_parameters, constant, in_chunks, lowest, padded, parameter, placeholders
+from .compiler import Compiler, column_parameters, constant, lowest, padded, parameter, placeholders
 from .receipts import EndedJobs
 from .rows import dump_ties, timestamp_parameters
 from .schema import DELAYED, READY, WAITING, ended, failed, jobs
 from .servers.dialect import Parameters, Statement
 from .servers.errors import TransactionConflict
-from .statements import OwnTransaction, Row, Transaction
+from .statements import OwnTransaction, Row, Transaction, rows_in_chunks
 
 
 class JobInserter:
@@ -34,8 +33,8 @@ class JobInserter:
         # With concurrent writers, rows would stay locked until the app's transaction ends, and block other pushes.
         self._has_one_writer = compile_.dialect.has_one_writer
         dialect, is_new = compile_.dialect, [~is_used for is_used in id_is_used(compile_)]
-        self._insert = compile_(dialect.insert_new(jobs, row_values(compile_), *is_new, unique="id"))
-        self._insert_with_ties = compile_(dialect.insert_unless_taken(jobs, tied_row_values(compile_), *is_new))
+        self._insert = compile_(dialect.insert_new(jobs, row_values(compile_, tied=False), *is_new, unique="id"))
+        self._insert_with_ties = compile_(dialect.insert_unless_taken(jobs, row_values(compile_, tied=True), *is_new))
         self._find_known_id = compile_(_find_known_id(compile_))
         self._stored_by = compile_(
             sa.select(jobs.c.seq).where(
@@ -43,8 +42,10 @@ class JobInserter:
             )
         )
         self._head = compile_(select_head())
-        self._find_used_ids = cache(lambda size: compile_(_find_used_ids(compile_, size)))
-        self._expired_keys = cache(lambda size: compile_(compile_.dialect.skip_locked(_expired_keys(compile_, size))))
+        self._find_used_ids = compile_.for_each_size(lambda size: _find_used_ids(compile_, size))
+        self._expired_keys = compile_.for_each_size(
+            lambda size: compile_.dialect.skip_locked(_expired_keys(compile_, size))
+        )
         self._remove_again = compile_(sa.delete(jobs).where(jobs.c.id == parameter("id", sa.String)))
 
     def store_in_one_statement(self, pushes: Sequence[Push]) -> list[Pushed] | None:
@@ -93,10 +94,7 @@ class JobInserter:
 
     def find_used_ids(self, transaction: Transaction, ids: Sequence[str]) -> set[str]:
         """Return the ids that belong to failed jobs or are still within the deduplication window."""
-        found: set[str] = set()
-        for rows in in_chunks("id", ids):
-            found |= {row[0] for row in transaction.rows(self._find_used_ids(len(rows)), rows)}
-        return found
+        return {row[0] for row in rows_in_chunks(transaction, self._find_used_ids, "id", ids)}
 
     def lock_keys(self, transaction: Transaction, pushes: Sequence[Push]) -> None:
         """Wait for other transactions that acquire any of the same unique keys, to avoid a deadlock.
@@ -206,7 +204,7 @@ def push_row(push: Push, push_token: str, heads: Mapping[str, float]) -> dict[st
     }
     if envelope.ties is not None and (group := envelope.partition_or_line) is not None:
         return {**row, "state": WAITING, "due_amount": float(group.number), "due_relative": 0}
-    if not _is_due_now(push):
+    if not (isinstance(push.due, After) and push.due.seconds <= 0):
         return {**row, "state": DELAYED, **timestamp_parameters("due", push.due)}
     position = heads[envelope.queue] if push.front else 0.0
     return {**row, "state": READY, "due_amount": position, "due_relative": 0}
@@ -246,12 +244,9 @@ def have_unused_ids(transaction: Transaction, pushes: Sequence[Push]) -> bool:
     return not isinstance(transaction, OwnTransaction) and all(push.has_new_id for push in pushes)
 
 
-def _is_due_now(push: Push) -> bool:
-    return isinstance(push.due, After) and push.due.seconds <= 0
-
-
-def row_values(compile_: Compiler) -> dict[str, sa.ColumnElement[Any]]:
-    """Map the columns of a new job row to the parameters that `push_row` provides."""
+def row_values(compile_: Compiler, *, tied: bool) -> dict[str, sa.ColumnElement[Any]]:
+    """Map the columns of a new job row to the parameters that `push_rows` provides. `tied` adds those for ties."""
+    ties = {**column_parameters(jobs, "ties", "unique_key"), "key_until": compile_.timestamp("key")}
     return {
         **column_parameters(jobs, "id", "name", "queue", "state"),
         "at": compile_.timestamp("due"),
@@ -259,15 +254,7 @@ def row_values(compile_: Compiler) -> dict[str, sa.ColumnElement[Any]]:
         "pushed_at": compile_.now,
         "retry_until": compile_.timestamp("retry"),
         **column_parameters(jobs, "retried_from", "body"),
-    }
-
-
-def tied_row_values(compile_: Compiler) -> dict[str, sa.ColumnElement[Any]]:
-    """Map the columns of a new job row with ties to the parameters that `push_rows` provides."""
-    return {
-        **row_values(compile_),
-        **column_parameters(jobs, "ties", "unique_key"),
-        "key_until": compile_.timestamp("key"),
+        **(ties if tied else {}),
     }
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from functools import cache
 from typing import Any
 
 import sqlalchemy as sa
@@ -12,9 +11,9 @@ import sqlalchemy as sa
 from ... import clock
 from ...driver.locks import BookedTurn, Granted, Place, Turn
 from ...driver.rate_limits import Line, Quota, earliest, is_now, reopens, turn_begins
-from .compiler import Compiler, column_parameters, constant, in_chunks, limited, parameter, placeholders, update_columns
+from .compiler import Compiler, column_parameters, constant, limited, parameter, placeholders, update_columns
 from .schema import bookings, limits, slices
-from .statements import OwnTransaction, Row, Transaction
+from .statements import OwnTransaction, Row, Transaction, rows_in_chunks
 
 _QUOTA = parameter("quota_key", sa.String)
 _NUMBER = parameter("slice_number", sa.BigInteger)
@@ -53,12 +52,13 @@ class RateLimits:
         self._add_limit = compile_(dialect.insert_new(limits, {**new, "until": compile_.now}))
         self._update_limit = compile_(update_columns(limits, "amount", "frontier", "last", "until").where(_OF_QUOTA))
         self._reopen = compile_(_reopen())
-        self._taken = compile_(_taken())
+        window = (slices.c.key == _QUOTA, slices.c.number >= parameter("first", sa.BigInteger), slices.c.number < _END)
+        self._taken = compile_(sa.select(slices.c.number, slices.c.taken).where(*window))
         self._take = compile_(sa.update(slices).where(*_SLICE).values(taken=slices.c.taken + constant(1)))
         self._add_slice = compile_(sa.insert(slices).values(key=_QUOTA, number=_NUMBER, taken=constant(1)))
         is_taken = slices.c.taken > constant(0)
         self._put_back = compile_(sa.update(slices).where(*_SLICE, is_taken).values(taken=slices.c.taken - constant(1)))
-        self._find_bookings = cache(lambda amount: compile_(_find_bookings(amount)))
+        self._find_bookings = compile_.for_each_size(_find_bookings)
         booking = {"name": _NAME, "key": _QUOTA, "number": _NUMBER, **column_parameters(bookings, "reopens", "until")}
         self._add_booking = compile_(sa.insert(bookings).values(owner=_OWNER, **booking))
         self._remove_booking = compile_(sa.delete(bookings).where(*_BOOKING))
@@ -92,7 +92,8 @@ class RateLimits:
         if own:
             self._release(transaction, own)
             held = self._lock_limits(transaction, quotas)
-        return self._book_new(transaction, quotas, held, now, owner=owner, name=name, ahead=ahead)
+        lines = [self._line(transaction, quota, held[quota.key], now) for quota in quotas]
+        return self._book_new(transaction, lines, now, owner=owner, name=name, ahead=ahead)
 
     def release(self, transaction: Transaction, *owners: str) -> bool:
         """Cancel these owners' reserved slots. Return whether there were any."""
@@ -125,17 +126,8 @@ class RateLimits:
         return float(transaction.rows(self.select_now, {"now": clock.now()})[0][0])
 
     def _book_new(
-        self,
-        transaction: OwnTransaction,
-        quotas: Sequence[Quota],
-        held: Mapping[str, Row],
-        now: float,
-        *,
-        owner: str,
-        name: str,
-        ahead: bool,
+        self, transaction: OwnTransaction, lines: Sequence[Line], now: float, *, owner: str, name: str, ahead: bool
     ) -> Granted | Turn:
-        lines = [self._line(transaction, quota, held[quota.key], now) for quota in quotas]
         found = earliest(now, lines)
         places: list[Place] = []
         if found.blocker is None or ahead:
@@ -199,10 +191,7 @@ class RateLimits:
         return bool(old)
 
     def _booked_by(self, transaction: Transaction, *owners: str) -> list[_Booking]:
-        booked: list[_Booking] = []
-        for rows in in_chunks("owner", owners):
-            booked += [_Booking(*row) for row in transaction.rows(self._find_bookings(len(rows)), rows)]
-        return booked
+        return [_Booking(*row) for row in rows_in_chunks(transaction, self._find_bookings, "owner", owners)]
 
     def _release(self, transaction: Transaction, booked: Sequence[_Booking]) -> None:
         for one in sorted(booked, key=lambda one: one.key):
@@ -217,13 +206,6 @@ def _reopen() -> sa.Update:
     first = parameter("reopens", sa.BigInteger)
     earlier = sa.case((limits.c.frontier > first, first), else_=limits.c.frontier)
     return sa.update(limits).where(_OF_QUOTA).values(frontier=earlier)
-
-
-def _taken() -> sa.Select[Any]:
-    first = parameter("first", sa.BigInteger)
-    return sa.select(slices.c.number, slices.c.taken).where(
-        slices.c.key == _QUOTA, slices.c.number >= first, slices.c.number < _END
-    )
 
 
 def _find_bookings(amount: int) -> sa.Select[Any]:

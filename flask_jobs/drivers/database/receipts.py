@@ -7,7 +7,6 @@ detect.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import cache
 from typing import Any
 
 import sqlalchemy as sa
@@ -31,8 +30,8 @@ class RowLocks:
     """Locks job rows until the transaction ends."""
 
     def __init__(self, compile_: Compiler) -> None:
-        self._lock_live = cache(lambda size: compile_(_lock_in_order(compile_, *all_live(size))))
-        self._lock_all = cache(lambda size: compile_(_lock_in_order(compile_, _seq_in(size))))
+        self._lock_live = compile_.for_each_size(lambda size: _lock_in_order(compile_, *all_live(size)))
+        self._lock_all = compile_.for_each_size(lambda size: _lock_in_order(compile_, _seq_in(size)))
 
     def lock_live(self, transaction: OwnTransaction, holder: str, numbers: Sequence[int]) -> set[int]:
         """Lock the rows still reserved under the token `holder`, and return their `seq` values."""
@@ -92,7 +91,7 @@ class EndedJobs:
         self._keep = max(remember_ids, retry_after)
         self._compile = compile_
         self._expired = compile_(_expired(compile_))
-        self._forget = cache(lambda size: compile_(_forget(compile_, size)))
+        self._forget = compile_.for_each_size(lambda size: _forget(compile_, size))
         self._delete_oldest = compile_(_delete_oldest(compile_))
         self._find = compile_(
             sa.select(ended.c.settlement).where(

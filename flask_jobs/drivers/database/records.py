@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
-from functools import cache, cached_property
+from functools import cached_property
 from typing import Any
 
 import sqlalchemy as sa
@@ -16,14 +16,14 @@ from ...driver.envelope import Reservation
 from ...driver.stored import StoredRecord
 from ...errors import SchemaMissing
 from .base import DatabaseBase
-from .compiler import Compiler, constant, in_chunks, limited, parameter, placeholders
+from .compiler import Compiler, constant, limited, parameter, placeholders
 from .receipts import IS_LIVE, receipt_parameters
 from .schema import RESERVED, batches, chains, failed, jobs
 from .schema import records as table
 from .servers.errors import NotAllowed, retry_on_conflict
 from .servers.postgresql.dialect import Postgresql, text_statement
 from .servers.postgresql.sql import WRITE_RECORD
-from .statements import OwnTransaction, Transaction
+from .statements import OwnTransaction, Transaction, rows_in_chunks
 
 
 class _StaleClaim(Exception):
@@ -120,9 +120,8 @@ class Records(DatabaseBase, WritesRecordsWithin):
     def move_records(self, transaction: Transaction, new_ids: Mapping[str, str]) -> None:
         """Move the records of retried jobs from their old ids to their new ones."""
         statements = self._record_statements
-        existing: set[str] = set()
-        for ids in in_chunks("record_id", [*new_ids, *new_ids.values()]):
-            existing.update(job_id for (job_id,) in transaction.rows(statements.existing(len(ids)), ids))
+        ids = [*new_ids, *new_ids.values()]
+        existing = {job_id for (job_id,) in rows_in_chunks(transaction, statements.existing, "record_id", ids)}
         for old_id, new_id in sorted(new_ids.items()):
             if old_id in existing and new_id not in existing:
                 transaction.run(statements.move, {"record_id": old_id, "new_id": new_id, "new_stamp": new_stamp()})
@@ -171,10 +170,8 @@ class _RecordStatements:
         self.by_id = compile_(select.where(of_job))
         self.by_first_id = compile_(select.where(table.c.first_id == job_id))
         self.page = compile_(limited(page.order_by(table.c.first_id)))
-        self.existing = cache(
-            lambda size: compile_(
-                sa.select(table.c.job_id).where(table.c.job_id.in_(placeholders("record_id", size, sa.String)))
-            )
+        self.existing = compile_.for_each_size(
+            lambda size: sa.select(table.c.job_id).where(table.c.job_id.in_(placeholders("record_id", size, sa.String)))
         )
         self.move = compile_(update.values(job_id=parameter("new_id", sa.String), stamp=stamp))
         self.due = compile_(_select_due(compile_))

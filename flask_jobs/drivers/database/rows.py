@@ -7,7 +7,7 @@ import logging
 import operator
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 from ..._internal import log
 from ...driver import history
@@ -33,6 +33,8 @@ from ..transitions import load_progress
 from .schema import COUNTERS, DELAYED, RESERVED, WAITING, failed, jobs
 
 logger = logging.getLogger(__name__)
+
+T = TypeVar("T")
 
 
 class JobRow(NamedTuple):
@@ -190,12 +192,7 @@ def error_parameters(error: ErrorRecord, encodable: Callable[[str], str]) -> dic
 
 def counter_parameters(counters: Counters) -> dict[str, object]:
     """Return the counters as parameters."""
-    return {
-        "attempts": counters.attempts,
-        "errors": counters.errors,
-        "releases": counters.releases,
-        "interruptions": counters.interruptions,
-    }
+    return {name: getattr(counters, name) for name in COUNTERS}
 
 
 def timestamp_parameters(name: str, when: When | None) -> dict[str, object]:
@@ -269,7 +266,7 @@ def load_push(text: object) -> Push | None:
     try:
         row = _load_object(text)
         ties = None if row["ties"] is None else _read_ties(row["ties"])
-        job_id, name, queue, body = (_require_text(row[field]) for field in ("id", "name", "queue", "body"))
+        job_id, name, queue, body = (_require(str, row[field]) for field in ("id", "name", "queue", "body"))
         envelope = Envelope(job_id, name, queue, body, ties=ties)
         retry_until = None if row["retry_until"] is None else _read_when(row["retry_until"])
         return Push(envelope, _read_when(row["due"]), bool(row["front"]), retry_until)
@@ -282,12 +279,7 @@ def _dump(value: object) -> str:
 
 
 def _load_object(text: object) -> dict[str, Any]:
-    if not isinstance(text, str):
-        raise TypeError("no text")
-    value = json.loads(text)
-    if not isinstance(value, dict):
-        raise TypeError("no object")
-    return value
+    return _require(dict, json.loads(_require(str, text)))
 
 
 def _ties_object(ties: Ties) -> dict[str, object]:
@@ -315,13 +307,13 @@ def _read_ties(row: dict[str, Any]) -> Ties:
     chain, batch, stored = row.get("chain"), row.get("batch"), row.get("partition")
     partition, line = None if stored is None else _read_partition(*stored), None
     if partition is not None and is_line_number(partition.number):
-        limit = _require_int(row.get("limit", 1))  # an earlier release drops the limit when it retries the job
+        limit = _require(int, row.get("limit", 1))  # an earlier release drops the limit when it retries the job
         line = WaitingLine(partition.queue, partition.number, partition.said, limit)
     return Ties(
         key=None if key is None else _read_key(*key),
-        chain=None if chain is None else _require_text(chain),
-        link=_require_int(row.get("link", 0)),
-        batch=None if batch is None else _require_text(batch),
+        chain=None if chain is None else _require(str, chain),
+        link=_require(int, row.get("link", 0)),
+        batch=None if batch is None else _require(str, batch),
         is_callback=bool(row.get("callback")),
         partition=None if line else partition,
         line=line,
@@ -329,21 +321,17 @@ def _read_ties(row: dict[str, Any]) -> Ties:
 
 
 def _read_partition(queue: object, number: object, said: object, stops: object) -> Partition:
-    return Partition(_require_text(queue), _require_int(number), _require_text(said), bool(stops))
+    return Partition(_require(str, queue), _require(int, number), _require(str, said), bool(stops))
 
 
 def _read_key(digest: object, said: object, until_processing: object, seconds: object) -> Key:
     if seconds is not None and not isinstance(seconds, int | float):
         raise TypeError("no seconds")
-    return Key(_require_text(digest), _require_text(said), bool(until_processing), seconds)
+    return Key(_require(str, digest), _require(str, said), bool(until_processing), seconds)
 
 
 def _when_list(when: When) -> list[object]:
-    match when:
-        case After(seconds):
-            return ["after", seconds]
-        case At(timestamp):
-            return ["at", timestamp]
+    return ["after", when.seconds] if isinstance(when, After) else ["at", when.instant]
 
 
 def _read_when(row: list[Any]) -> When:
@@ -351,13 +339,7 @@ def _read_when(row: list[Any]) -> When:
     return At(float(amount)) if kind == "at" else After(float(amount))
 
 
-def _require_text(value: object) -> str:
-    if not isinstance(value, str):
-        raise TypeError("no text")
-    return value
-
-
-def _require_int(value: object) -> int:
-    if not isinstance(value, int):
-        raise TypeError("no number")
+def _require(kind: type[T], value: object) -> T:
+    if not isinstance(value, kind):
+        raise TypeError(f"no {kind.__name__}")
     return value

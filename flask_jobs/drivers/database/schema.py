@@ -300,9 +300,7 @@ def missing_sql(connection: sa.Connection, elsewhere: Mapping[str, str | None] =
 
 def found_version(connection: sa.Connection) -> int | None:
     """Return the version of the existing tables, or None if there are no tables."""
-    if not sa.inspect(connection).has_table(schema.name):
-        return None
-    return read_version(connection)
+    return read_version(connection) if sa.inspect(connection).has_table(schema.name) else None
 
 
 def read_version(connection: sa.Connection) -> int | None:

@@ -45,8 +45,8 @@ class SettlementWriter:
         self._charsets = Charsets(compile_)
         self._record_end = ended_jobs.insert_end(*IS_LIVE)
         self._record_ends = cache(lambda size: ended_jobs.insert_ends(size, _ack_settlement(compile_)))
-        self._remove_all = cache(
-            lambda size: compile_(compile_.dialect.delete_by_primary_key(jobs).where(*all_live(size)))
+        self._remove_all = compile_.for_each_size(
+            lambda size: compile_.dialect.delete_by_primary_key(jobs).where(*all_live(size))
         )
         self._record_release = ended_jobs.insert_release(*IS_LIVE)
         self._remove = compile_(sa.delete(jobs).where(*IS_LIVE))
@@ -64,7 +64,7 @@ class SettlementWriter:
         statements.
         """
         acks = [settlement for settlement in settlements if isinstance(settlement, Ack)]
-        plain = [ack for ack in acks if not _is_tied(ack)]
+        plain = [ack for ack in acks if ack.reservation.envelope.ties is None]
         rows = rows_by_token(plain)
         # A single statement locks its rows in `seq` order, but a series of statements does not.
         if len(settlements) > 1 and (len(plain) < len(settlements) or len(rows) > 1):
@@ -72,9 +72,10 @@ class SettlementWriter:
         acked = self._ack(transaction, rows)
         stale: list[Settlement] = []
         ended: list[Ack | Fail] = []
-        if tied := [ack for ack in acks if _is_tied(ack)]:
+        if tied := [ack for ack in acks if ack.reservation.envelope.ties is not None]:
             ended += self.end_with_ties(transaction, tied)
-            stale += self.unapplied(transaction, _without(tied, ended))
+            applied = {one.reservation.receipt for one in ended}
+            stale += self.unapplied(transaction, [ack for ack in tied if ack.reservation.receipt not in applied])
         released: list[Release] = []
         for settlement in settlements:
             if isinstance(settlement, Release) and self._release(transaction, settlement):
@@ -156,15 +157,6 @@ class SettlementWriter:
         reservation = settlement.reservation
         kind = f"{type(settlement).__name__.lower()} {reservation.receipt}"
         return self._ended_jobs.has_settlement(transaction, reservation.envelope.id, kind)
-
-
-def _is_tied(ack: Ack) -> bool:
-    return ack.reservation.envelope.ties is not None
-
-
-def _without(acks: Sequence[Ack], ended: Sequence[Ack | Fail]) -> list[Ack]:
-    receipts = {one.reservation.receipt for one in ended}
-    return [ack for ack in acks if ack.reservation.receipt not in receipts]
 
 
 def settlement_parameters(kind: str, reservation: Reservation) -> dict[str, Any]:

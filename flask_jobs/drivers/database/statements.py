@@ -15,8 +15,9 @@ from sqlalchemy.pool import PoolProxiedConnection
 
 from ... import clock
 from ..transitions import chunked
+from .compiler import in_chunks
 from .schema import metadata
-from .servers.dialect import BoundStatement, Dialect, Parameters, Statement, StatementResult
+from .servers.dialect import BoundStatement, Dialect, Parameters, Pipeline, Statement, StatementResult
 
 Row = tuple[Any, ...]
 
@@ -132,6 +133,13 @@ def run_for_each(transaction: Transaction, statement: Statement, rows: Sequence[
         transaction.run_many(statement, rows)
 
 
+def rows_in_chunks(
+    transaction: Transaction, of_size: Callable[[int], Statement], name: str, values: Sequence[object]
+) -> list[Row]:
+    """Run a query from `Compiler.for_each_size` once per chunk of the values, and return all rows."""
+    return [row for chunk in in_chunks(name, values) for row in transaction.rows(of_size(len(chunk)), chunk)]
+
+
 PARAMETER_STYLES = frozenset({"format", "pyformat", "qmark"})
 """The DBAPI parameter styles that a statement can be adapted to."""
 
@@ -199,12 +207,7 @@ _COMMIT: BoundStatement = ("COMMIT", {})
 class PipelinedTransaction(OwnTransaction):
     """Pipelines deferred statements with the next statement. After an error, the remaining statements are skipped."""
 
-    def __init__(
-        self,
-        connection: PoolProxiedConnection,
-        dialect: Dialect,
-        send: Callable[[Sequence[BoundStatement]], Iterator[StatementResult]],
-    ) -> None:
+    def __init__(self, connection: PoolProxiedConnection, dialect: Dialect, send: Pipeline) -> None:
         super().__init__(connection, dialect)
         self._send = send
         self._deferred: list[_DeferredStatement] = []

@@ -5,7 +5,6 @@ from __future__ import annotations
 import itertools
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
-from functools import cache
 from typing import Any
 
 import sqlalchemy as sa
@@ -15,10 +14,11 @@ from ...driver.rate_limits import Quota
 from ...driver.validation import seconds as length
 from ...errors import StoreRefused
 from .base import DatabaseBase
-from .compiler import Compiler, constant, in_chunks, parameter, placeholders, update_columns
+from .compiler import Compiler, constant, parameter, placeholders, update_columns
 from .locks import Locks
 from .schema import tallies
 from .servers.errors import retry_on_conflict
+from .statements import rows_in_chunks
 
 # The number of rate limit reservations or counter updates between sweeps of expired rows.
 _SWEEP_THRESHOLD = 50
@@ -73,10 +73,9 @@ class DatabaseStore(Locks):
     @retry_on_conflict
     def counts(self, keys: Collection[str]) -> Mapping[str, int]:
         """Read several counters. An expired counter reads as 0."""
-        stored_keys, found = [stored_key(key) for key in keys], dict[str, int]()
+        stored_keys = [stored_key(key) for key in keys]
         with self._database.reading() as transaction:
-            for params in in_chunks("tally_key", stored_keys):
-                found.update(transaction.rows(self._counts.read_many(len(params)), params))
+            found: dict[str, int] = dict(rows_in_chunks(transaction, self._counts.read_many, "tally_key", stored_keys))
         return {key: found.get(stored_key(key), 0) for key in keys}
 
     @retry_on_conflict
@@ -133,7 +132,7 @@ class _CountStatements:
         count, until = (sa.select(column).where(of_key).scalar_subquery() for column in columns)
         self.find = compile_(sa.select(*columns).where(of_key))
         self.read = compile_(sa.select(compile_.now, count, until))
-        self.read_many = cache(lambda size: compile_(_live_counts(compile_, size)))
+        self.read_many = compile_.for_each_size(lambda size: _live_counts(compile_, size))
         self.lock = compile_(compile_.dialect.for_update(sa.select(*columns).where(of_key)))
         new = {"key": key, "count": constant(0), "until": compile_.now}
         self.add = compile_(compile_.dialect.insert_new(tallies, new))

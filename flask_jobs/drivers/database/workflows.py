@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Sequence
+from contextlib import suppress
+from itertools import groupby
 
 from ...driver import PORTION, HoldsKeys, RunsBatches, RunsChains, RunsLines, RunsPartitions
 from ...driver.envelope import Followed, Partition, WaitingLine
@@ -62,14 +64,12 @@ class WorkflowOperations(DatabaseBase, HoldsKeys, RunsChains, RunsBatches, RunsP
         """Push more members in one transaction. Return None if the batch does not exist or has finished."""
         check_names(members)
         self.require_partitions(members)
-        try:
-            with self.writing() as transaction:
-                results = self.workflows.batches.add(transaction, batch_id, members)
-                if results is None:
-                    raise _BatchFinished
-                return results
-        except _BatchFinished:
-            return None
+        with suppress(_BatchFinished), self.writing() as transaction:
+            results = self.workflows.batches.add(transaction, batch_id, members)
+            if results is None:
+                raise _BatchFinished
+            return results
+        return None
 
     def batch(self, batch_id: str) -> StoredBatch | None:
         """Return the batch, or None."""
@@ -128,14 +128,18 @@ class Workflows:
         """Store the packages in order, and return the results for `Transactional.push_within`."""
         self._inserter.lock_keys(transaction, _pushed_now(packages))
         results: list[Pushed] = []
-        for group in _grouped(packages):
-            match group:
-                case ChainPush():
-                    results.append(self.chains.push(transaction, group))
-                case BatchPush():
-                    results += self.batches.push(transaction, group)
-                case _:
-                    results += self._inserter.store(transaction, group)
+        for _, of_type in groupby(packages, key=type):
+            singles: list[Push] = []
+            for package in of_type:
+                match package:
+                    case ChainPush():
+                        results.append(self.chains.push(transaction, package))
+                    case BatchPush():
+                        results += self.batches.push(transaction, package)
+                    case _:
+                        singles.append(package)
+            if singles:
+                results += self._inserter.store(transaction, singles)
         return results
 
     def handle_ends(self, transaction: Transaction, job_ends: Sequence[JobEnd]) -> list[Followed]:
@@ -180,16 +184,3 @@ def _pushed_now(packages: Sequence[Package]) -> list[Push]:
             case _:
                 stored.append(package)
     return stored
-
-
-def _grouped(packages: Sequence[Package]) -> list[list[Push] | ChainPush | BatchPush]:
-    """Group consecutive single jobs. Each chain or batch is its own group."""
-    groups: list[list[Push] | ChainPush | BatchPush] = []
-    for package in packages:
-        if not isinstance(package, Push):
-            groups.append(package)
-        elif groups and isinstance(groups[-1], list):
-            groups[-1].append(package)
-        else:
-            groups.append([package])
-    return groups

@@ -27,6 +27,7 @@ Values = Mapping[str, sa.ColumnElement[Any]]
 """Maps the column names of a new row to SQL expressions."""
 
 Condition = sa.ColumnElement[bool]
+Columns = Sequence[sa.ColumnElement[Any]]
 
 
 def select_row(values: Values, *where: Condition) -> Select:
@@ -128,21 +129,17 @@ class Dialect(ABC):
         """Run the statement and commit, without waiting for the response if possible."""
         self.run_autocommit(connection, single, module)
 
-    def pipeline(
-        self, connection: PoolProxiedConnection
-    ) -> Callable[[Sequence[BoundStatement]], Iterator[StatementResult]] | None:
+    def pipeline(self, connection: PoolProxiedConnection) -> Pipeline | None:
         """Return a function that sends several statements in one round trip, or None if unsupported.
 
         If a statement fails, the server skips the rest, and the function raises the error.
         """
         return None
 
-    def read_each(
-        self, connection: PoolProxiedConnection, reads: Sequence[SingleStatement], module: Any
-    ) -> list[Sequence[tuple[Any, ...]]]:
+    def read_each(self, connection: PoolProxiedConnection, reads: Sequence[SingleStatement], module: Any) -> list[Rows]:
         """Run read-only statements, and return the rows of each."""
         cursor = connection.cursor()
-        found: list[Sequence[tuple[Any, ...]]] = []
+        found: list[Rows] = []
         for read in reads:
             cursor.execute(read.statement.text, read.parameters)
             found.append(cursor.fetchall())
@@ -168,13 +165,7 @@ class Dialect(ABC):
         """Build a DELETE that examines only the rows with the given keys. See `by_primary_key`."""
         return sa.delete(table)
 
-    def follows(
-        self,
-        columns: Sequence[sa.ColumnElement[Any]],
-        values: Sequence[sa.ColumnElement[Any]],
-        *,
-        backwards: bool = False,
-    ) -> sa.ColumnElement[bool]:
+    def follows(self, columns: Columns, values: Columns, *, backwards: bool = False) -> Condition:
         """Return the keyset pagination condition for rows after `values`, ordered by the indexed `columns`."""
         row, last = sa.tuple_(*columns), sa.tuple_(*values)
         return row < last if backwards else row > last
@@ -304,6 +295,8 @@ class OnConflictDialect(Dialect):
 
 Parameters = Mapping[str, object]
 
+Rows = Sequence[tuple[Any, ...]]
+
 BoundStatement = tuple[str, Any]
 """A statement's text, and its parameters in the DBAPI's format."""
 
@@ -356,7 +349,11 @@ class StatementResult:
     """A statement's row count and the rows that it returned."""
 
     row_count: int
-    rows: Sequence[tuple[Any, ...]] = ()
+    rows: Rows = ()
+
+
+Pipeline = Callable[[Sequence[BoundStatement]], Iterator[StatementResult]]
+"""Sends several statements in one round trip, and yields their results."""
 
 
 def _in_order(names: tuple[str, ...]) -> Callable[[Parameters], Any]:

@@ -159,9 +159,7 @@ def _with_driver(url: sa.URL, known: Mapping[str, str]) -> sa.URL:
     )
 
 
-def _open_postgresql(
-    url: sa.URL, app: AppConnections | None = None, *, answer_within: float | None = None
-) -> sa.Engine:
+def _open_postgresql(url: sa.URL, app: AppConnections | None, *, answer_within: float | None) -> sa.Engine:
     """Open an engine for PostgreSQL."""
     url = _with_driver(url, _POSTGRESQL)
     arguments: dict[str, Any] = {
@@ -215,7 +213,7 @@ def _postgresql_session(answer_within: float | None, connection: Any, entry: Con
     return lambda: session.use() and session.drain(connection) and _has_no_input(connection)
 
 
-def _open_mysql(url: sa.URL, app: AppConnections | None = None, *, answer_within: float | None = None) -> sa.Engine:
+def _open_mysql(url: sa.URL, app: AppConnections | None, *, answer_within: float | None) -> sa.Engine:
     """Open an engine for MySQL or MariaDB."""
     url = _with_driver(url, _MYSQL)
     arguments: dict[str, Any] = {

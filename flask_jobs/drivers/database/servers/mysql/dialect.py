@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from typing import Any
@@ -13,18 +13,8 @@ from sqlalchemy.pool import PoolProxiedConnection
 
 from .....config.urls import mask_password
 from .....errors import ConfigurationError, ConnectionLost, JobsError, Stored, StoreRefused
-from ..dialect import (
-    BoundStatement,
-    Condition,
-    Dialect,
-    Select,
-    SingleStatement,
-    Statement,
-    StatementResult,
-    Values,
-    Watch,
-    select_row,
-)
+from .. import dialect as base
+from ..dialect import Columns, Condition, Rows, Select, SingleStatement, Statement, StatementResult, Values
 from ..errors import ErrorCodes, TransactionConflict, driver_error, lost_connection, pool_timeout, refused_statement
 from .watch import PollingWatch
 
@@ -42,7 +32,7 @@ _LOCK_SECONDS = 8
 _quote = mysql.dialect().identifier_preparer.quote
 
 
-class Mysql(Dialect):
+class Mysql(base.Dialect):
     """Runs the driver's transactions as READ COMMITTED, which avoids InnoDB's gap locks and their deadlocks."""
 
     knows_subquery_bounds = False
@@ -99,14 +89,10 @@ class Mysql(Dialect):
             raise
         return StatementResult(cursor.rowcount)
 
-    def pipeline(
-        self, connection: PoolProxiedConnection
-    ) -> Callable[[Sequence[BoundStatement]], Iterator[StatementResult]] | None:
+    def pipeline(self, connection: PoolProxiedConnection) -> base.Pipeline | None:
         return partial(_send_pipelined, connection) if CONFIGURED in connection.info else None
 
-    def read_each(
-        self, connection: PoolProxiedConnection, reads: Sequence[SingleStatement], module: Any
-    ) -> list[Sequence[tuple[Any, ...]]]:
+    def read_each(self, connection: PoolProxiedConnection, reads: Sequence[SingleStatement], module: Any) -> list[Rows]:
         if (send := self.pipeline(connection)) is None:
             return super().read_each(connection, reads, module)
         steps = [(read.statement.text, read.parameters) for read in reads]
@@ -124,13 +110,7 @@ class Mysql(Dialect):
         # Only the multiple-table syntax, DELETE t FROM t, accepts an index hint.
         return sa.delete(table).prefix_with(table.name).with_hint("FORCE INDEX (PRIMARY)")
 
-    def follows(
-        self,
-        columns: Sequence[sa.ColumnElement[Any]],
-        values: Sequence[sa.ColumnElement[Any]],
-        *,
-        backwards: bool = False,
-    ) -> sa.ColumnElement[bool]:
+    def follows(self, columns: Columns, values: Columns, *, backwards: bool = False) -> Condition:
         # A row comparison would not use an index.
         column, value = columns[0], values[0]
         is_behind = column < value if backwards else column > value
@@ -173,7 +153,7 @@ class Mysql(Dialect):
         # Before SQLAlchemy 2.0.33, `on_duplicate_key_update` adds a row alias, which MySQL rejects after a SELECT.
         column = _quote(unique or table.primary_key.columns[0].name)
         keep_existing = f"ON DUPLICATE KEY UPDATE {column} = {table.name}.{column}"
-        return sa.insert(table).from_select(list(row), select_row(row, *where).suffix_with(keep_existing))
+        return sa.insert(table).from_select(list(row), base.select_row(row, *where).suffix_with(keep_existing))
 
     def insert_or_replace(self, table: sa.Table, row: Values) -> sa.Insert:
         insert = mysql.insert(table).values(**row)
@@ -181,12 +161,12 @@ class Mysql(Dialect):
         return insert.on_duplicate_key_update(others)
 
     def insert_unless_taken(self, table: sa.Table, row: Values, *where: Condition) -> sa.Insert:
-        return sa.insert(table).from_select(list(row), select_row(row, *where))
+        return sa.insert(table).from_select(list(row), base.select_row(row, *where))
 
     def is_duplicate(self, error: BaseException) -> bool:
         return number(error) == DUPLICATE
 
-    def watch(self, engine: sa.Engine, *, notify: bool) -> Watch:
+    def watch(self, engine: sa.Engine, *, notify: bool) -> base.Watch:
         return PollingWatch(engine, marked=CONFIGURED)
 
     def translate(self, error: BaseException, engine: sa.Engine, stored: Stored) -> JobsError | None:
@@ -260,7 +240,9 @@ def _message(cause: BaseException) -> str:
 _MAX_MESSAGE_SIZE = 100_000
 
 
-def _send_pipelined(connection: PoolProxiedConnection, steps: Sequence[BoundStatement]) -> Iterator[StatementResult]:
+def _send_pipelined(
+    connection: PoolProxiedConnection, steps: Sequence[base.BoundStatement]
+) -> Iterator[StatementResult]:
     """Send the statements together, and return their results. The server stops at the first error, which is raised."""
     raw: Any = connection.driver_connection
     cursor = raw.cursor()

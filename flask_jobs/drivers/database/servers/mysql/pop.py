@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
-from functools import cache
 from typing import Any, ClassVar
 
 import sqlalchemy as sa
@@ -44,7 +43,7 @@ class MysqlJobReserver(JobReserver):
         self._due_by_now = compile_(_due_by_now(compile_))
         # Reading rows briefly locks them, so limit the read-ahead based on the previous pop.
         self._read_ahead = 1
-        self._reserve_all = cache(lambda size: compile_(_reserve(size)))
+        self._reserve_all = compile_.for_each_size(_reserve)
 
     def queue_states(self, transaction: OwnTransaction, queues: Sequence[str], room: Room) -> Sequence[QueueState]:
         """Read the state of the queues, together with the next jobs of the first queue."""

@@ -12,17 +12,7 @@ from .....driver.pushes import Push, Pushed
 from .....errors import StoreRefused
 from ...base import DatabaseBase
 from ...compiler import parameter
-from ...push import (
-    JobInserter,
-    have_ties,
-    have_unused_ids,
-    id_is_used,
-    key_digests,
-    push_row,
-    push_rows,
-    row_values,
-    tied_row_values,
-)
+from ...push import JobInserter, have_ties, have_unused_ids, id_is_used, key_digests, push_row, push_rows, row_values
 from ...receipts import EndedJobs
 from ...schema import bookings, jobs, schema
 from ...statements import OwnTransaction, Transaction, multi_row_insert
@@ -45,8 +35,7 @@ class MysqlJobInserter(JobInserter):
         assert isinstance(dialect, Mysql)
         self._dialect = dialect
         self._insert_row = {
-            tied: compile_(sa.insert(jobs).values(**values(compile_)))
-            for tied, values in ((False, row_values), (True, tied_row_values))
+            tied: compile_(sa.insert(jobs).values(**row_values(compile_, tied=tied))) for tied in (False, True)
         }
         self._lock_version_row = compile_(dialect.for_update(sa.select(schema.c.version)))
         is_pushed = (jobs.c.id == parameter("id", sa.String), jobs.c.token == parameter("push", sa.String))

@@ -16,7 +16,7 @@ from sqlalchemy.pool import PoolProxiedConnection
 
 from .....errors import JobsError, Stored
 from ...schema import ended, failed, jobs, schema
-from ..dialect import NO_OP, IntervalWatch, OnConflictDialect, SingleStatement, Statement, StatementResult, Watch
+from ..dialect import NO_OP, IntervalWatch, OnConflictDialect, Rows, SingleStatement, Statement, StatementResult, Watch
 from ..errors import NotAllowed, describe_lagging_sequence
 from . import protocol, sessions
 from .protocol import PreparedStatements
@@ -121,9 +121,7 @@ class Postgresql(OnConflictDialect):
     ) -> StatementResult:
         return self._prepared.run(connection, single, module)
 
-    def read_each(
-        self, connection: PoolProxiedConnection, reads: Sequence[SingleStatement], module: Any
-    ) -> list[Sequence[tuple[Any, ...]]]:
+    def read_each(self, connection: PoolProxiedConnection, reads: Sequence[SingleStatement], module: Any) -> list[Rows]:
         # Use prepared statements, because planning these queries takes far longer than running them.
         return [self.run_autocommit(connection, read, module).rows for read in reads]
 
