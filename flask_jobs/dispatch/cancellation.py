@@ -46,16 +46,10 @@ Pending = PendingPush | PendingCancel
 """An operation that can be deferred until a transaction commits."""
 
 
-def separate(pending: Iterable[Pending]) -> tuple[list[PendingPush], list[PendingCancel]]:
+def separate(pending: Sequence[Pending]) -> tuple[list[PendingPush], list[PendingCancel]]:
     """Split the pending operations into pushes and cancellations."""
-    pushes: list[PendingPush] = []
-    cancels: list[PendingCancel] = []
-    for item in pending:
-        if isinstance(item, PendingCancel):
-            cancels.append(item)
-        else:
-            pushes.append(item)
-    return pushes, cancels
+    pushes = [item for item in pending if isinstance(item, PendingPush)]
+    return pushes, [item for item in pending if isinstance(item, PendingCancel)]
 
 
 def latest_id(driver: Driver, job_id: str) -> str:

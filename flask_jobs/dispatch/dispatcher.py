@@ -36,15 +36,7 @@ from . import cancellation, transactions
 from .builder import EnvelopeBuilder, NamedConnection
 from .cancellation import Pending, PendingCancel, separate
 from .commit_queue import Reason
-from .pusher import (
-    PendingPush,
-    Pusher,
-    as_deferred,
-    id_of,
-    leading_pushes,
-    new_result,
-    unique_key_of,
-)
+from .pusher import PendingPush, Pusher, as_deferred, id_of, leading_pushes, new_result, unique_key_of
 from .recovery import Failure, add_lost, combine_failures, is_only_logged, log_for_recovery
 from .resending import retry_once
 from .results import Cancellation, CancelStatus, Dispatched, Options, Status
@@ -131,12 +123,8 @@ class Dispatcher:
 
     def cancel(self, job: object, options: Options) -> Cancellation:
         """Cancel a waiting job, immediately or when the current transaction commits."""
-        job_id = job
-        if isinstance(job, Dispatched):
-            job_id = job.id
-            options = replace(options, connection=options.connection or job.connection)
-        result = Cancellation(checked_id(job_id), CancelStatus.DEFERRED)
-        connection = self.builder.connection_for(None, options, result.id)
+        job_id, connection = self._locate(job, options)
+        result = Cancellation(job_id, CancelStatus.DEFERRED)
         cancel = PendingCancel(connection, result)
         session = self.session_for(options)
         if not cancellation.is_job_queued(transactions.queued_for(session, self), cancel):
@@ -152,11 +140,7 @@ class Dispatcher:
 
     def run_now(self, job: object, options: Options) -> bool:
         """Make a delayed job due immediately. Return False if the job was not delayed."""
-        if isinstance(job, Dispatched):
-            options = replace(options, connection=options.connection or job.connection)
-            job = job.id
-        job_id = checked_id(job)
-        connection = self.builder.connection_for(None, options, job_id)
+        job_id, connection = self._locate(job, options)
         if connection.driver.runs_inline:
             return False
         if not isinstance(connection.driver, Promotable):
@@ -294,6 +278,14 @@ class Dispatcher:
             events = self._events(group[0].connection.settings.name)
             events.discarded(envelopes, reason=reason.text, lacks_commit=reason.is_mistake)
 
+    def _locate(self, job: object, options: Options) -> tuple[str, NamedConnection]:
+        """Return the id and connection of a job that is given by its id or its dispatch result."""
+        if isinstance(job, Dispatched):
+            options = replace(options, connection=options.connection or job.connection)
+            job = job.id
+        job_id = checked_id(job)
+        return job_id, self.builder.connection_for(None, options, job_id)
+
     def _must_wait(self, push: PendingPush, session: Session | None, options: Options) -> bool:
         """Whether the job must wait for the commit. Raises if the job can neither be deferred nor stored now."""
         default = push.connection.settings.after_commit if push.after_commit is None else push.after_commit
@@ -342,9 +334,8 @@ class Dispatcher:
         for job in jobs:
             require_job(job)
             name, cls = job.connection, type(job)
-            if (
-                connection is None or name is not last_name or cls is not last_class
-            ):  # consecutive jobs usually share a connection
+            # Consecutive jobs usually share a connection.
+            if connection is None or name is not last_name or cls is not last_class:
                 connection, last_name, last_class = self.builder.connection_for(job, options), name, cls
             yield self._build(job, connection, options)
 

@@ -29,17 +29,7 @@ from ..execution.runner import HeldJob
 from ..job import Job, Task
 from ..registry.registry import Registry
 from ..scheduling.scheduler import KIND, ScheduleKeeper, report_tick
-from .pushed import (
-    Condition,
-    Expectation,
-    PushedBatch,
-    PushedChain,
-    PushedJob,
-    batches_text,
-    chains_text,
-    nearest_text,
-    pushed_text,
-)
+from .pushed import Condition, PushedBatch, PushedChain, PushedJob, batches_text, chains_text, nearest_text, pushed_text
 from .run import Result, run_attempt
 
 __tracebackhide__ = True  # make pytest show the failing line of the test instead of this module
@@ -397,8 +387,8 @@ class FakeQueue:
         differs: Callable[[PushedJob], str] = lambda push: "",
         distance: Callable[[PushedJob], float] = lambda push: 0.0,
     ) -> None:
-        expected = Expectation(self._names(job), where, differs, distance)
-        raise AssertionError(f"{message}.\n{nearest_text(self.pushed(), expected)}{self._deferred_text()}")
+        nearest = nearest_text(self.pushed(), self._names(job), where, differs=differs, distance=distance)
+        raise AssertionError(f"{message}.\n{nearest}{self._deferred_text()}")
 
     def _deferred_text(self) -> str:
         """List the jobs that are waiting for the session to commit, in case the test forgot to commit."""

@@ -176,41 +176,35 @@ def batches_text(batches: Sequence[PushedBatch]) -> str:
     return "\n".join(["Dispatched batches:", *lines]) if lines else "No batch was dispatched."
 
 
-@dataclass(frozen=True, slots=True)
-class Expectation:
-    """The jobs that an assertion expects, specified by job names and a condition on their fields.
+def nearest_text(
+    pushed: Sequence[PushedJob],
+    names: Collection[str],
+    where: Condition | None,
+    *,
+    differs: Callable[[PushedJob], str],
+    distance: Callable[[PushedJob], float],
+) -> str:
+    """Describe how the closest match differs from a job with one of these names, and list the pushed jobs.
 
-    If a job matches both but still fails the assertion, `differs` describes the mismatch and `distance` measures it.
+    If a job also satisfies `where` but still fails the assertion, `differs` describes the mismatch and `distance`
+    measures it.
     """
-
-    names: Collection[str]
-    where: Callable[[Any], bool] | None
-    differs: Callable[[PushedJob], str]
-    distance: Callable[[PushedJob], float]
-
-
-def nearest_text(pushed: Sequence[PushedJob], expected: Expectation) -> str:
-    """Describe how the closest match differs from the expected job, and list the pushed jobs."""
     if not pushed:
         return "Nothing was pushed."
-    closest, difference = _nearest(pushed, expected)
+    same_name = [push for push in pushed if push.name in names]
+    reasons = ["" if where is None else push.why_not(where) for push in same_name]
+    if matching := [push for push, reason in zip(same_name, reasons, strict=True) if not reason]:
+        closest = min(matching, key=distance)
+        difference = differs(closest)
+    elif same_name:
+        number = reasons.index(_ROW_DELETED) if _ROW_DELETED in reasons else -1
+        closest, difference = same_name[number], reasons[number]
+    else:
+        name = next(iter(names))
+        closest = max(pushed, key=lambda push: difflib.SequenceMatcher(None, name, push.name).ratio())
+        difference = f"its name is {closest.name!r}, not {name!r}"
     match = f"{_line(closest)}: {difference}" if difference else _line(closest)
     return f"The closest match is {match}.\nPushed jobs:\n{pushed_text(pushed)}"
-
-
-def _nearest(pushed: Sequence[PushedJob], expected: Expectation) -> tuple[PushedJob, str]:
-    same_name = [push for push in pushed if push.name in expected.names]
-    if not same_name:
-        name = next(iter(expected.names))
-        closest = max(pushed, key=lambda push: difflib.SequenceMatcher(None, name, push.name).ratio())
-        return closest, f"its name is {closest.name!r}, not {name!r}"
-    reasons = ["" if expected.where is None else push.why_not(expected.where) for push in same_name]
-    matching = [push for push, reason in zip(same_name, reasons, strict=True) if not reason]
-    if not matching:
-        number = reasons.index(_ROW_DELETED) if _ROW_DELETED in reasons else -1
-        return same_name[number], reasons[number]
-    closest = min(matching, key=expected.distance)
-    return closest, expected.differs(closest)
 
 
 def _line(push: PushedJob) -> str:

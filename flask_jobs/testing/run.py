@@ -134,12 +134,7 @@ class Result:
 
 
 def run_attempt(
-    state: AppState,
-    driver: Driver,
-    held_job: HeldJob,
-    connection: str,
-    *,
-    executor: Executor | None = None,
+    state: AppState, driver: Driver, held_job: HeldJob, connection: str, *, executor: Executor | None = None
 ) -> Result:
     """Run and settle the reserved job as a worker does, including logs and signals, and return the result.
 

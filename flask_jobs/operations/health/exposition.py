@@ -9,14 +9,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import accumulate
 
 from prometheus_client import CONTENT_TYPE_LATEST, generate_latest
-from prometheus_client.core import (
-    CollectorRegistry,
-    CounterMetricFamily,
-    GaugeMetricFamily,
-    HistogramMetricFamily,
-    Metric,
-)
-from prometheus_client.registry import Collector
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
+from prometheus_client.registry import Collector, CollectorRegistry
 
 from ...execution.attempt_log import OUTCOMES
 from ..findings import KINDS
@@ -79,12 +73,9 @@ def _store_metrics(status: StoreStatus | None) -> Iterator[Metric]:
         "flask_jobs_queue_oldest_seconds", "Queue latency: how long the oldest due job has waited", labels=("queue",)
     )
     for queue in status.queues:
-        for state, count in (
-            ("ready", queue.size.ready),
-            ("delayed", queue.size.delayed),
-            ("running", queue.size.reserved),
-            ("waiting", queue.size.waiting),
-        ):
+        size = queue.size
+        counts = {"ready": size.ready, "delayed": size.delayed, "running": size.reserved, "waiting": size.waiting}
+        for state, count in counts.items():
             jobs.add_metric((queue.name, state), count)
         oldest.add_metric((queue.name,), queue.waiting)
     findings = GaugeMetricFamily("flask_jobs_findings", "Open alerts, by kind", labels=("kind",))

@@ -36,7 +36,9 @@ def job_class(registry: Registry, name: str) -> type[Job]:
     try:
         return registry.job_class(name)
     except UnknownJob as error:
-        raise UnknownJob(f"{error}{_suggestion(name, registry.jobs())}") from None
+        of_class = [job for job, cls in registry.jobs().items() if cls.__name__ == name.rpartition(".")[2]]
+        similar = of_class or difflib.get_close_matches(name, registry.jobs(), n=3)
+        raise UnknownJob(f"{error} Similar names: {', '.join(similar)}." if similar else str(error)) from None
 
 
 def make_job(cls: type[Job], name: str, fields: Mapping[str, object]) -> Job:
@@ -98,12 +100,6 @@ def _key_part(column: sa.ColumnElement[Any], text: str) -> object:
     except NotImplementedError:  # some column types, such as INET, have no Python type
         return text
     return kind(text) if kind in (int, str, float, uuid.UUID) else text
-
-
-def _suggestion(name: str, known: Mapping[str, type[Job]]) -> str:
-    of_class = [job for job, cls in known.items() if cls.__name__ == name.rpartition(".")[2]]
-    similar = of_class or difflib.get_close_matches(name, known, n=3)
-    return f" Similar names: {', '.join(similar)}." if similar else ""
 
 
 @dataclass(frozen=True, slots=True)
