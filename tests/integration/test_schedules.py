@@ -370,5 +370,5 @@ def test_a_hanging_constructor_is_reported_and_blocks_only_its_own_schedule(
         released.set()
         wait_until(lambda: host.waiting == 4, what="both ticks of the blocked schedule")
 
-    assert "report has been due for 15 min, but its job's constructor has not returned" in blocked
+    assert "it has been due for 15 min, but its job's constructor has not returned" in blocked
     assert "problem" not in host.note

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from ...driver import Inspectable, history
 from ...driver.envelope import Event
-from ...driver.holds import Hold, held_entries, hold_of, lock_holder
+from ...driver.holds import HoldCause, held_entries, hold_of, lock_holder
 from ...driver.operator_capabilities import FindsStoppedPartitions
 from ...driver.stored import State, StoredJob
 from ..findings import Finding
@@ -28,12 +28,12 @@ _STARTED_AFTER = 2.0
 _RUN_NOW = "then run the jobs with `flask jobs retries --run-now`."
 
 _ADVICE = {
-    Hold.UNKNOWN_KEY: f"Give the workers the app's SECRET_KEY, or add it to their SECRET_KEY_FALLBACKS, {_RUN_NOW}",
-    Hold.NEWER_VERSION: f"Deploy the current code to the workers, {_RUN_NOW}",
-    Hold.UNKNOWN_JOB: f"Deploy the current code to the workers and check that they import the job, {_RUN_NOW}",
-    Hold.MISSING_TABLE: f"Run `flask jobs init-db`, {_RUN_NOW}",
-    Hold.LOCK: "`flask jobs locks` shows the lock. Stop its holder if that job is stuck.",
-    Hold.CIRCUIT: "Check the service that the job depends on. The jobs run when the circuit closes.",
+    HoldCause.UNKNOWN_KEY: f"Give the workers the app's SECRET_KEY, or add it to SECRET_KEY_FALLBACKS, {_RUN_NOW}",
+    HoldCause.NEWER_VERSION: f"Deploy the current code to the workers, {_RUN_NOW}",
+    HoldCause.UNKNOWN_JOB: f"Deploy the current code to the workers and check that they import the job, {_RUN_NOW}",
+    HoldCause.MISSING_TABLE: f"Run `flask jobs init-db`, {_RUN_NOW}",
+    HoldCause.LOCK: "`flask jobs locks` shows the lock. Stop its holder if that job is stuck.",
+    HoldCause.CIRCUIT: "Check the service that the job depends on. The jobs run when the circuit closes.",
 }
 
 
@@ -78,7 +78,7 @@ class _Stall(NamedTuple):
 
     job: StoredJob
     since: float
-    hold: Hold | None = None
+    hold: HoldCause | None = None
     behind: int = 0
 
 
@@ -92,7 +92,7 @@ def check_stalls(
     with_partitions = [name for name, queue in active.items() if queue.size.waiting]
     followers = [job for job in sample.first_in(State.WAITING, with_partitions) if now - job.pushed_at > threshold]
     stalls = [*filter(None, (_find_hold(job, now) for job in jobs)), *_blocked_partitions(sample, jobs, followers, now)]
-    groups: defaultdict[tuple[str, Hold | None], list[_Stall]] = defaultdict(list)
+    groups: defaultdict[tuple[str, HoldCause | None], list[_Stall]] = defaultdict(list)
     for stall in sorted(stalls, key=lambda stall: stall.since):
         queue = active.get(stall.job.envelope.queue)
         if queue is None or now - stall.since <= late_after(queue.name):

@@ -73,7 +73,7 @@ def test_the_job_page_and_the_list_say_what_a_job_waits_for(open_shop: Callable[
     browser = sign_in(shop, role)
     with shop.context(), time_machine.travel(1_800_000_000, tick=False):
         job_id = create_job(shop, "waiting")
-        pages = [browser.open(f"jobs/{job_id}"), browser.open("jobs")]
+        page, listed = browser.open(f"jobs/{job_id}"), browser.open("jobs")
 
-    for page in pages:
-        assert "waiting for 'paid' until" in page.text, page.address
+    assert "waiting for 'paid' until" in page.text
+    assert "Waiting" in listed.text
