@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from enum import Enum
 from itertools import takewhile
 
+from .._internal.redaction import HIDDEN
 from ..errors import MalformedEnvelope, SchemaMissing
 from .envelope import Entry, Event
 
@@ -16,7 +17,7 @@ _LOCK = re.compile(r"(?:all \d+ slots of )?the key .* is held by job (?P<holder>
 _CIRCUIT = re.compile(r"the circuit .* is open until", re.DOTALL)
 
 
-class Hold(Enum):
+class HoldCause(Enum):
     """What keeps a job from running. The value describes it without quoting any key, which may contain arguments."""
 
     UNKNOWN_KEY = "the workers cannot verify its signature"
@@ -29,20 +30,22 @@ class Hold(Enum):
     MIDDLEWARE = "middleware keeps releasing it"
 
 
-def hold_of(entry: Entry) -> Hold | None:
+def hold_of(entry: Entry) -> HoldCause | None:
     """Return what kept this attempt from running. None if it ran, or if it waits for its turn under a rate limit."""
     match entry.event:
         case Event.NEWER_VERSION if MalformedEnvelope.__name__ in entry.reason:
-            return Hold.UNKNOWN_KEY
+            return HoldCause.UNKNOWN_KEY
         case Event.NEWER_VERSION:
-            return Hold.MISSING_TABLE if SchemaMissing.__name__ in entry.reason else Hold.NEWER_VERSION
+            return HoldCause.MISSING_TABLE if SchemaMissing.__name__ in entry.reason else HoldCause.NEWER_VERSION
         case Event.UNKNOWN_JOB:
-            return Hold.UNKNOWN_JOB
+            return HoldCause.UNKNOWN_JOB
         case Event.INTERRUPTED:
-            return Hold.INTERRUPTED
+            return HoldCause.INTERRUPTED
         case Event.RELEASED if entry.seconds is None and not _RATE_LIMIT.match(entry.reason):
             is_open = _CIRCUIT.match(entry.reason)
-            return Hold.CIRCUIT if is_open else Hold.LOCK if _LOCK.match(entry.reason) else Hold.MIDDLEWARE
+            return (
+                HoldCause.CIRCUIT if is_open else HoldCause.LOCK if _LOCK.match(entry.reason) else HoldCause.MIDDLEWARE
+            )
         case _:
             return None
 
@@ -54,10 +57,19 @@ def held_entries(history: Sequence[Entry]) -> Sequence[Entry]:
     """
     held = history[len(history) - sum(1 for _ in takewhile(hold_of, reversed(history))) :]
     first = [hold_of(entry) for entry in held[:2]]
-    is_single = first[:1] in ([Hold.MIDDLEWARE], [Hold.INTERRUPTED]) and first[1:] != first[:1]
+    is_single = first[:1] in ([HoldCause.MIDDLEWARE], [HoldCause.INTERRUPTED]) and first[1:] != first[:1]
     return held[1:] if is_single else held
 
 
 def lock_holder(entry: Entry) -> str | None:
     """Return the id of the job whose lock blocked this attempt, or None."""
     return (found := _LOCK.match(entry.reason)) and found["holder"]
+
+
+def without_key(reason: str) -> str:
+    """Return a release reason with the same cause but no key. Reasons that the app wrote are hidden entirely."""
+    if found := _LOCK.match(reason):
+        return f"the key {HIDDEN} is held by job {found['holder']} until it ends"
+    if _CIRCUIT.match(reason):
+        return f"the circuit {HIDDEN} is open until it resets"
+    return f"the limit {HIDDEN} is exhausted" if _RATE_LIMIT.match(reason) else HIDDEN
