@@ -75,6 +75,8 @@ def _runs(report: SupervisorReport, worker: WorkerReport) -> str:
         return "is starting"
     is_paused = report.is_paused or worker.is_paused
     jobs = [f"{job.name} {job.id} for {duration(job.seconds + report.seconds_ago)}" for job in worker.jobs]
+    if worker.is_unresponsive:
+        jobs.append("unresponsive")
     if worker.is_stopping:
         jobs.append("shutting down")
     return "; ".join(jobs) or ("paused" if is_paused else "maintenance mode" if worker.is_in_maintenance else "-")

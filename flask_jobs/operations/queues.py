@@ -15,7 +15,7 @@ from ..driver.stored import Sizes, State, StoredJob, StoredLine
 from .findings import Finding
 from .formatting import duration
 from .notes.audit_log import Action, latest_pauses
-from .notes.heartbeats import SupervisorReport, served
+from .notes.heartbeats import SupervisorReport, WorkerReport, served
 from .notes.kinds import store_time
 from .notes.queue_sizes import QueueRates, measure_queues
 from .notes.stats import OTHERS, Stats
@@ -56,7 +56,7 @@ class QueueStatus:
     `paused_by` says who paused the queue and why, if known. `has_paused_workers` is true if all of the queue's workers
     are paused, and `has_draining_workers` if some are finishing their last jobs. If the queue has no workers, `similar`
     suggests a similarly named queue that does. `line` is the queue's oldest line, if it determines the latency,
-    and `holders` are the jobs that hold its lock. `is_in_maintenance` is true if all workers are in maintenance mode.
+    and `holders` are the jobs that hold its lock. `is_in_maintenance` and `is_unresponsive` refer to all workers.
     """
 
     name: str
@@ -72,6 +72,7 @@ class QueueStatus:
     line: StoredLine | None = None
     holders: Sequence[str] = ()
     is_in_maintenance: bool = False
+    is_unresponsive: bool = False
 
     @property
     def has_latency(self) -> bool:
@@ -115,9 +116,10 @@ def _read(
             is_served=are_served[queue],
             is_paused=queue in paused,
             paused_until=paused[queue].until if queue in paused else None,
-            has_paused_workers=_all_workers(supervisors, queue, lambda report: report.is_paused),
+            has_paused_workers=_are_paused(supervisors, queue),
             has_draining_workers=queue in draining,
-            is_in_maintenance=_all_workers(supervisors, queue, lambda report: report.is_in_maintenance),
+            is_in_maintenance=_all_workers(supervisors, queue, lambda worker: worker.is_in_maintenance),
+            is_unresponsive=_all_workers(supervisors, queue, lambda worker: worker.is_unresponsive),
             paused_by=paused[queue].by if queue in paused else "",
             similar=similar_queue(queue, served_queues(supervisors)) if are_served[queue] is False else None,
         )
@@ -178,6 +180,9 @@ def _check_queue(queue: QueueStatus, late_after: float, rates: QueueRates | None
     if queue.is_in_maintenance and queue.waiting > late_after:
         advice = "Turn JOBS_MAINTENANCE off. If it is a function, check the workers' log for its errors."
         return unserved(f"The workers of queue {name} are in maintenance mode and take no jobs", advice)
+    if queue.is_unresponsive and is_overdue:
+        advice = "`flask jobs workers` shows their pids. Kill them, and their supervisor starts new ones."
+        return unserved(f"All workers of queue {name} are unresponsive", advice)
     if queue.has_paused_workers and is_overdue:
         return unserved(f"All workers of queue {name} are paused", "Resume them with `flask jobs workers resume HOST`.")
     if queue.is_served is False and queue.has_draining_workers and queue.waiting >= DRAINING_AFTER:
@@ -194,7 +199,10 @@ def _check_queue(queue: QueueStatus, late_after: float, rates: QueueRates | None
         jobs = "1 job is" if count == 1 else f"{count:,} jobs are"
         held = f", held by job {queue.holders[0]}" if queue.holders else ""
         in_line = f" {jobs} in line for a lock with a limit of {line.limit}{held}."
-        advice = "`flask jobs locks` shows the lock and its holders. Raise its limit, or start more workers."
+        advice = (
+            "`flask jobs locks` shows its holders. Stop any that is stuck with `flask jobs stop`; otherwise the jobs "
+            "need to be faster, or the lock a higher limit or a narrower key."
+        )
         return finding("late-queue", late, advice, in_line, count)
     if queue.waiting > late_after:
         advice = f"Start more workers, or look for slow jobs with `flask jobs list --queue {name} --state running`."
@@ -241,9 +249,14 @@ def _are_served(
     return dict.fromkeys(reported, True) | {queue: None if marked is None else queue in marked for queue in others}
 
 
-def _all_workers(supervisors: Sequence[SupervisorReport], queue: str, test: Callable[[SupervisorReport], bool]) -> bool:
-    of_queue = [test(report) for report in supervisors if queue in report.queues and not report.is_silent]
+def _are_paused(supervisors: Sequence[SupervisorReport], queue: str) -> bool:
+    of_queue = [report.is_paused for report in supervisors if queue in report.queues and not report.is_silent]
     return bool(of_queue) and all(of_queue)
+
+
+def _all_workers(supervisors: Sequence[SupervisorReport], queue: str, test: Callable[[WorkerReport], bool]) -> bool:
+    workers = [worker for one in supervisors if queue in one.queues and not one.is_silent for worker in one.workers]
+    return bool(workers) and all(map(test, workers))
 
 
 def _longest_wait(driver: Inspectable, queue: str) -> float:

@@ -87,6 +87,11 @@ class Probes:
             return _unhealthy(f"The store has not responded for {duration(silent)}.")
         return ProbeResponse("A worker has started, and the store is available.")
 
+    def is_unresponsive(self, slot: int) -> bool:
+        """Whether no thread of this worker has recently fetched jobs, paused, or run a job within its time limit."""
+        times = [at for (number, _), at in self._workers.active_at.items() if number == slot]
+        return bool(times) and clock.monotonic() - max(times) > self._fetch_timeout
+
     def popping(self) -> ProbeResponse:
         """Report whether every worker is fetching, paused, or running a job within its time limit."""
         workers, now = self._workers, clock.monotonic()

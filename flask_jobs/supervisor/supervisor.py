@@ -185,6 +185,7 @@ class Supervisor:
             process.report(
                 is_paused=self._remote_control.must_pause(settings, process),
                 is_draining=restart is not None and restart.is_draining(pool),
+                is_unresponsive=self._probes.is_unresponsive(process.slot),
             )
             for process in pool.processes
         ]

@@ -200,7 +200,7 @@ class WorkerProcess:
         jobs = self.running_jobs
         return f"; it was running {names_of(jobs)}" if jobs else ""
 
-    def report(self, *, is_paused: bool, is_draining: bool) -> WorkerReport:
+    def report(self, *, is_paused: bool, is_draining: bool, is_unresponsive: bool) -> WorkerReport:
         """Return the state of the process for the heartbeat. `is_draining` means that its pool fetches no more jobs."""
         now, views = clock.monotonic(), self.views()
         jobs = [_running_job(job, view, now) for view in views if (job := view.current_job) is not None]
@@ -209,7 +209,8 @@ class WorkerProcess:
         # An idle worker that the supervisor has not held back has no other reason to stop fetching.
         is_held_back = is_stopping or bool(jobs) or self.scoreboard.has_flag(ControlFlag.PAUSE)
         is_in_maintenance = not is_held_back and any(view.not_fetching_at > view.fetched_at for view in views[:1])
-        counts, flags = (memory_of(self.pid), self._done), (is_stopping, is_in_maintenance)
+        counts = memory_of(self.pid), self._done
+        flags = is_stopping, is_in_maintenance and not is_unresponsive, is_unresponsive and self.has_been_ready
         return WorkerReport(self.slot, self.pid, self.has_been_ready, tuple(jobs), is_paused, *counts, *flags)
 
     def request_hook(self, job_id: str) -> bool:

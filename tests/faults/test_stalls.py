@@ -94,7 +94,18 @@ def paused_workers(site: Site) -> Repair:
     return lambda: site.command("workers", "resume", os.uname().nodename)
 
 
+def frozen_worker(site: Site) -> Repair:
+    site.environment["FAULTS_CONSTANTS"] = json.dumps({"flask_jobs.supervisor.probes.FETCH_WITHIN": 1})
+    supervisor = site.supervise().started()
+    (pid,) = supervisor.children
+    wait_until(lambda: "starting" not in (listed := site.command("workers")) and str(pid) in listed)
+    os.kill(pid, signal.SIGSTOP)
+    site.dispatch(Stalling(), Stalling(), Stalling())
+    return lambda: os.kill(pid, signal.SIGKILL)
+
+
 WAYS = {
+    "frozen worker": (frozen_worker, "are unresponsive"),
     "wrong key": (redeploying({"SECRET_KEY": "another"}), "cannot verify its signature"),
     "old code": (redeploying(FAULTS_OLD_CODE="1"), "code is older than the job"),
     "unknown job": (redeploying(FAULTS_UNKNOWN="1"), "do not know its name"),

@@ -143,9 +143,13 @@ def _describe(stall: _Stall, count: int, now: float) -> Finding:
         )
         advice += " Fix, stop or cancel that job to let the others run."
         return Finding("stalled-partition", problem, advice, job.envelope.id, title=title, affected=stall.behind)
-    holder = lock_holder(job.history[-1])
-    why = stall.hold.value if holder is None else f"job {holder} holds its lock"
+    why, advice = stall.hold.value, _ADVICE.get(stall.hold, advice)
+    if len(holders := {*filter(None, map(lock_holder, job.history[-3:]))}) > 1 and not job.envelope.line:
+        why = "other jobs keep taking its lock first"
+        advice = "Jobs that poll for a lock do not take turns. Remove release_after, so that they wait in line."
+    elif holders and stall.hold is HoldCause.LOCK:
+        why = f"job {lock_holder(job.history[-1])} holds its lock"
     problem = f"{job.name} (job {job.envelope.id}) has been unable to run for {waited}, because {why}."
     problem += f" The same goes for at least {format_job_count(count - 1, 'other')}." if count > 1 else ""
     title = f"Jobs in queue {queue} are not running"
-    return Finding("stalled-jobs", problem, _ADVICE.get(stall.hold, advice), queue, title=title, affected=count)
+    return Finding("stalled-jobs", problem, advice, queue, title=title, affected=count)

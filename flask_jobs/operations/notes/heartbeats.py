@@ -67,7 +67,8 @@ class WorkerReport:
     """A worker process. `is_ready` is false during startup, and `is_stopping` is true during graceful shutdown.
 
     `memory` is its resident size in bytes, and `done` is its job count. Either is None if it was not reported.
-    `is_in_maintenance` means that the worker fetches no jobs because of JOBS_MAINTENANCE.
+    `is_in_maintenance` means that the worker fetches no jobs because of JOBS_MAINTENANCE, and `is_unresponsive` that it
+    is frozen or blocked outside a job.
     """
 
     number: int
@@ -79,6 +80,7 @@ class WorkerReport:
     done: int | None = None
     is_stopping: bool = False
     is_in_maintenance: bool = False
+    is_unresponsive: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,11 +135,6 @@ class SupervisorReport:
     def is_draining(self) -> bool:
         """Whether all workers are shutting down, and the command is waiting for jobs to finish."""
         return self.is_closed or (bool(self.jobs) and all(worker.is_stopping for worker in self.workers))
-
-    @property
-    def is_in_maintenance(self) -> bool:
-        """Whether all workers are in maintenance mode."""
-        return bool(self.workers) and all(worker.is_in_maintenance for worker in self.workers)
 
     @property
     def started_ago(self) -> float:
@@ -298,7 +295,7 @@ def _worker(values: dict[str, Any]) -> WorkerReport:
     )
     is_ready, is_paused = bool(values.get("is_ready", True)), bool(values.get("is_paused"))
     memory, done = (None if values.get(key) is None else int(values[key]) for key in ("memory", "done"))
-    flags = (bool(values.get(key)) for key in ("is_stopping", "is_in_maintenance"))
+    flags = (bool(values.get(key)) for key in ("is_stopping", "is_in_maintenance", "is_unresponsive"))
     return WorkerReport(int(values["number"]), int(values["pid"]), is_ready, jobs, is_paused, memory, done, *flags)
 
 

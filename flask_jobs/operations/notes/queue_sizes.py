@@ -153,7 +153,9 @@ def backlog_trend(sizes: Mapping[float, int], *, ready: int, latency: float, now
     points = sorted((at, size) for at, size in sizes.items() if at > now - min(latency, _TREND_SECONDS))
     # The size of a long queue is itself the latest snapshot.
     end = points.pop()[0] if len(points) > 1 and points[-1][1] == ready else now
-    trends = [(ready - size) * MINUTE / (end - at) for at, size in points if end - at >= _MIN_PERIOD]
+    changes = [(ready - size, end - at) for at, size in points if end - at >= _MIN_PERIOD]
+    # A queue that is fed as fast as it drains still fluctuates, by about the square root of its size.
+    trends = [change * MINUTE / seconds if change**2 > ready else 0.0 for change, seconds in changes]
     return trends[0] if trends and min(trends) * max(trends) >= 0 and (end < now or trends[0]) else None
 
 

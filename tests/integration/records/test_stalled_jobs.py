@@ -59,6 +59,17 @@ def test_a_job_that_polls_a_lock_is_late_from_its_first_release(shop, jobs, trav
     assert findings(shop) == []
 
 
+def test_a_job_that_loses_its_lock_to_one_job_after_another_is_told_to_wait_in_line(shop, jobs, travel):
+    lock = WithoutOverlapping("key", release_after=200)
+    jobs.dispatch(jobs.task("blocked", middleware=[lock])(lambda: None)())
+    for _ in range(3):
+        travel(201)
+        jobs.driver().store.acquire(lock.lock_key("blocked"), Holder(str(uuid.uuid4()), "receipt"), seconds=100)
+        drain(jobs)
+
+    assert "Remove release_after" in findings(shop)[0]["advice"]
+
+
 @on(*STORES)
 def test_held_jobs_are_listed_as_retries_and_can_be_run_now(shop, jobs):
     task = jobs.task("sms", backoff=600, middleware=[ThrottlesExceptions(max_exceptions=1, decay=600)])(lambda: 1 / 0)

@@ -104,6 +104,7 @@ def test_late_threshold_is_configurable() -> None:
         ([0, 0, 100, 400], 300, 130, "due for 2 min."),
         ([0, 100, 200, 250], 300, 200, "The backlog is growing."),
         ([300, 300, 300, 300], 300, 900, "The backlog is not shrinking."),
+        ([0, 290, 305, 295], 302, 900, "due for 15 min."),
         ([0, 50_000, 40_000, 30_000], 30_000, 200, "It will be empty in about 3 min."),
     ],
 )
