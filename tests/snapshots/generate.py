@@ -1,4 +1,4 @@
-"""Lists the full text of each SQL statement that the database driver sends, with its operations and arguments.
+"""Lists the full text of each precompiled SQL statement of the database driver, with its operations and arguments.
 
 `python -m tests.snapshots.generate` updates the SQL files in this folder. No server is needed: the driver compiles its
 statements without connecting.

@@ -19,7 +19,7 @@ from flask_jobs.drivers.memory.driver import MemoryDriver
 from flask_jobs.events import ConnectionEvents
 from flask_jobs.execution.stop_requests import StopRequest
 from flask_jobs.operations.jobs.lookup import id_of_retry
-from flask_jobs.operations.notes.audit_log import read_actions
+from flask_jobs.operations.notes.audit_log import actions_on, read_actions
 from flask_jobs.operations.notes.control_commands import read_commands
 from flask_jobs.operations.notes.deploys import Deploy, read_deploys
 from flask_jobs.operations.notes.finished import EndedJob, finished_body, finished_jobs
@@ -30,7 +30,8 @@ from flask_jobs.operations.notes.heartbeats import (
     WorkerReport,
     read_heartbeats,
 )
-from flask_jobs.operations.notes.kinds import NoteStore
+from flask_jobs.operations.notes.kinds import REMOVED_IDS, NoteStore
+from flask_jobs.operations.notes.postponed import read_postponed
 from flask_jobs.operations.notes.queue_sizes import read_queue_sizes
 from flask_jobs.operations.notes.stats import read_rows, read_stats, sum_rows, sum_stats
 from flask_jobs.scheduling.scheduler import read_notes
@@ -136,3 +137,15 @@ def test_recent_and_rolled_up_statistics_are_summed(driver: MemoryDriver, span: 
     assert (total.runs.seconds, total.waits.seconds) == (1.0, 4.0)
     assert total.runs.quantile(0.95) == 0.5
     assert sum_rows([row for _, row in read_rows(NoteStore(driver), since=NOW - 3_600, span=span)]) == total
+
+
+def test_the_notes_that_version_0_3_added_are_readable() -> None:
+    held, resumed, deleted = (f"01a3185c-0000-7000-8000-00000000000{number}" for number in "456")
+    with time_machine.travel(NOW, tick=False):
+        driver = MemoryDriver()
+        for note in map(json.loads, Path(__file__).with_name("notes-0.3.jsonl").read_text().splitlines()):
+            driver.write_notes([Note(note["kind"], note["key"], note["text"], 86_400.0, At(note["at"]))])
+
+        assert [*read_postponed(NoteStore(driver), now=NOW)] == [(held, "mail", False, NOW - 400, NOW + 60)]
+        assert [(job.id, job.run_seconds) for job in finished_jobs(driver)] == [(resumed, 12.0)]
+        assert [action.who for action in actions_on(driver, deleted, kind=REMOVED_IDS)] == ["ada"]
