@@ -1,4 +1,4 @@
-"""The recipes that need real processes: Flask-SocketIO, the single container and Sentry."""
+"""The recipes that need real processes: Flask-SocketIO, the single container, Sentry and the quickstart's Redis."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import re
 import socket
 import subprocess
 import sys
+import textwrap
 import threading
 from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, HTTPServer
@@ -19,7 +20,7 @@ import pytest
 from tests.support.processes import free_port, wait_until
 from tests.support.servers import redis_server
 
-from .pages import ROOT
+from .pages import ROOT, python_blocks
 
 pytestmark = pytest.mark.slow
 
@@ -125,3 +126,17 @@ def test_sentry_receives_each_failure_before_the_processes_exit(options: list[st
             server.shutdown()
 
     assert sorted(tags) == ["crashes", "hangs", "raises"]
+
+
+def test_the_quickstart_runs_its_job_on_redis(tmp_path: Path) -> None:
+    app, *_, settings = python_blocks(ROOT / "docs/quickstart.md")
+    request = "from app import create_app; create_app().test_client().post('/greet/Ada/en')"
+
+    with redis_server(tmp_path) as redis:
+        settings = textwrap.indent(settings.replace("redis://127.0.0.1:6379/0", redis.url), "    ")
+        Path("app.py").write_text(app.replace("    jobs.init_app(app)", f"{settings}    jobs.init_app(app)"))
+        subprocess.run([sys.executable, "-c", request], check=True)
+        output = subprocess.check_output(["flask", "jobs", "work", "--stop-when-empty"], text=True)
+
+    assert output == "Hello, Ada!\n"
+    assert not Path("instance/jobs.sqlite").exists()
