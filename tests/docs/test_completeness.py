@@ -38,7 +38,7 @@ def test_every_setting_is_documented() -> None:
 
 
 def test_every_job_option_is_documented() -> None:
-    assert set(OPTIONS) <= documented_names("guides/jobs.md")
+    assert set(OPTIONS) <= documented_names("reference/jobs.md")
 
 
 def test_every_signal_is_documented() -> None:
@@ -66,7 +66,7 @@ def test_every_error_is_documented() -> None:
 
 @pytest.mark.parametrize("cls", [FakeQueue, Result])
 def test_every_assertion_is_documented(cls: type) -> None:
-    assert public(cls) - {"installed", "name"} <= documented_names("guides/testing.md")
+    assert public(cls) - {"installed", "name"} <= documented_names("reference/jobs.md")
 
 
 def test_every_driver_method_and_capability_is_documented() -> None:
