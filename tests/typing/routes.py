@@ -1,5 +1,7 @@
 """The routes of docs/guides/results.md."""
 
+import secrets
+
 from flask import Flask, abort, session
 
 from flask_jobs import Jobs, JobState
@@ -15,13 +17,14 @@ def export(year: int) -> str:
 
 @app.post("/exports/<int:year>")
 def start_export(year: int) -> tuple[dict[str, str], int]:
-    return {"id": jobs.dispatch(export(year), meta={"owner": session["user_id"]}).id}, 202
+    owner = session.setdefault("owner", secrets.token_hex())  # or the logged-in user's id
+    return {"id": jobs.dispatch(export(year), meta={"owner": owner}).id}, 202
 
 
 @app.get("/exports/<job_id>")
 def export_status(job_id: str) -> dict[str, object]:
     info = jobs.find_job(job_id, of=export)  # JobInfo[str] | None
-    if info is None or info.meta.get("owner") != session["user_id"]:
+    if info is None or "owner" not in session or info.meta.get("owner") != session["owner"]:
         abort(404)
     times = {"started_at": info.started_at, "ended_at": info.ended_at}
     url = info.value if info.state is JobState.DONE else None
