@@ -25,6 +25,18 @@ GUIDE = (ROOT / "docs/guides/deploying.md").read_text("utf-8")
 # Shutdown time beyond `--grace`: three seconds to interrupt jobs, and ten to release them.
 STOP_SECONDS = 13
 
+HEROKU_STOP_SECONDS = 30
+
+# Without Flask-SQLAlchemy, so that nothing connects to the documented database.
+APP_FROM_ENVIRONMENT = """
+from flask import Flask
+from flask_jobs import Jobs
+
+app = Flask(__name__)
+app.config.from_prefixed_env()
+Jobs(app)
+"""
+
 
 def block(language: str, prefix: str) -> str:
     found = re.search(rf"```{language}\n({re.escape(prefix)}.*?)```", GUIDE, re.DOTALL)
@@ -83,6 +95,31 @@ def test_the_systemd_command_starts_and_stops_in_time(start: Any) -> None:
 
     assert worker.wait() == 0
     assert max_shutdown_seconds(command) <= int(settings["TimeoutStopSec"])
+
+
+@pytest.mark.slow
+def test_the_procfile_prepares_the_store_and_its_worker_stops_in_time(site: Site, start: Any) -> None:
+    commands = dict(line.split(": ") for line in block("text", "release:").splitlines())
+    site.command(*commands["release"].removeprefix("flask --app shop jobs ").split())
+    command = commands["worker"].split()
+    worker, _ = start(command)
+    worker.started().send_all(signal.SIGTERM)  # Heroku signals every process
+
+    assert worker.wait() == 0
+    assert max_shutdown_seconds(command) <= HEROKU_STOP_SECONDS
+
+
+@pytest.mark.slow
+def test_the_env_file_configures_the_app_and_the_worker(tmp_path: Path) -> None:
+    pytest.importorskip("dotenv")
+    (tmp_path / ".env").write_text(block("text", "FLASK_SECRET_KEY"))
+    (tmp_path / "shop.py").write_text(APP_FROM_ENVIRONMENT)
+    command = [sys.executable, "-m", "flask", "--app", "shop", "jobs", "work", "--stop-when-empty"]
+
+    worked = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False)
+
+    assert worked.returncode == 0, worked.stderr
+    assert "8 threads" in worked.stderr
 
 
 @pytest.mark.slow
