@@ -20,6 +20,7 @@ default_role = "code"  # docstrings write `names` in single backticks
 
 smartquotes = False  # it would make dashes of option names
 
+autodoc_default_options = {"members": True}
 autodoc_member_order = "bysource"
 autodoc_typehints = "signature"
 autodoc_preserve_defaults = True
@@ -39,6 +40,16 @@ def add_navigation(app: Sphinx, page: str, source: list[str]) -> None:
             source[0] += f"\n```{{toctree}}\n:caption: {caption}\n:hidden:\n\n{pages}\n```\n"
 
 
+def embed_benchmark_results(app: Sphinx, page: str, source: list[str]) -> None:
+    """Show the results on the performance page, because Sphinx cannot link to a page outside this folder."""
+    link = r"\]\((?:\.\./)+benchmarks/RESULTS\.md(#[\w-]+)?\)"
+    source[0] = re.sub(link, lambda found: f"](/guides/performance.md{found[1] or '#shop-workload'})", source[0])
+    if page == "guides/performance":
+        results = "```{include} ../../benchmarks/RESULTS.md\n:start-line: 1\n:heading-offset: 1\n```"
+        source[0] = source[0].replace("\n## Running the benchmarks", f"\n{results}\n\n## Running the benchmarks")
+
+
 def setup(app: Sphinx) -> None:
-    """Register the hook above."""
+    """Register the hooks above."""
     app.connect("source-read", add_navigation)
+    app.connect("source-read", embed_benchmark_results)
