@@ -2,7 +2,7 @@
 
 The signals are blinker signals, sent by the app object. Receivers get ``job_id``, ``job_name``, ``queue``, ``attempt``
 and ``connection``, and the details of the transition (``job``, ``error``, ``delay``, ``reason``, ``seconds``). Errors
-in receivers and log handlers are logged and ignored. The values of a job's fields are never logged.
+in receivers and log handlers are logged and ignored. A log line never lists the job's fields.
 """
 
 from __future__ import annotations

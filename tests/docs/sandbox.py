@@ -54,9 +54,8 @@ def open_shop(folder: Path) -> ModuleType:
         outbox.append(Mail(to, subject, body))
         deliver(to, subject, body)
 
-    names["mail"].send, sent = send, []
+    names["mail"].send = send
     names.update(outbox=outbox, folder=folder)
-    names.update(sent=sent, send=sent.append, render=lambda order: f"invoice of order {order.id}")  # LEGACY
     return module
 
 

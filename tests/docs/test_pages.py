@@ -14,7 +14,7 @@ from .sandbox import close_app, open_sandbox
 
 LANGUAGES = {"python", "console", "bash", "text", "ini", "sql", "dockerfile", "yaml"}
 
-HIDDEN_NAMES = {"order", "outbox", "folder", "sent", "send", "render"}
+HIDDEN_NAMES = {"order", "outbox", "folder"}
 
 GUIDES = [page for page in PAGES if page.parent.name == "guides" and python_blocks(page)]
 
@@ -57,7 +57,7 @@ def test_examples_are_application_code(page: Path) -> None:
     assert re.findall(r"(?<![\w.])(?<!def )(?:send|sent|render)[(.,)]", "".join(python_blocks(page))) == []
 
 
-@each_page
+@pytest.mark.parametrize("page", sorted({*PAGES, *ROOT.glob("*.md")}), ids=lambda page: str(page.relative_to(ROOT)))
 def test_links_resolve_in_the_repository(page: Path) -> None:
     """`make docs` checks the same links as Sphinx renders them."""
     links = re.findall(r"\]\((?!https?://)([^)#\s]*)#?([^)\s]*)\)", prose(page))
