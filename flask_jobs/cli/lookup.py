@@ -15,7 +15,15 @@ from ..driver.stored import State, StoredBatch, StoredChain, StoredRecord
 from ..driver.validation import did_you_mean, normalized_id, split_short_id
 from ..operations.jobs.browsing import AnyJob, failed_jobs, stored_jobs
 from ..operations.jobs.explain import explain_unknown
-from ..operations.jobs.lookup import find_record, find_stored_job, find_workflow, first_newer, id_of_retry, trace_job
+from ..operations.jobs.lookup import (
+    find_chain_of_link,
+    find_record,
+    find_stored_job,
+    find_workflow,
+    first_newer,
+    id_of_retry,
+    trace_job,
+)
 from ..operations.notes.finished import EndedJob, ended_at, find_finished, finished_jobs
 from ..operations.schedules import read_schedules
 from ..records.endings import find_ending
@@ -52,7 +60,7 @@ def find(target: CommandTarget, raw_id: str) -> Found:
         found = find_job(target, found) or find_finished(driver, found) or find_record(driver, found)
     if (found := found or find_record(driver, id_)) is None and find_ending(target.state.records, driver, id_):
         return StoredRecord(id_, id_, None, "", "")
-    return found or _exit_with_unknown(target, raw_id, id_)
+    return found or find_chain_of_link(driver, id_) or _exit_with_unknown(target, raw_id, id_)
 
 
 def find_job(target: CommandTarget, job_id: str) -> AnyJob | None:

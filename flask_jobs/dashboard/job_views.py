@@ -26,11 +26,11 @@ from ..operations.jobs.browsing import SEARCHED_JOBS, AnyJob, Page, first_matche
 from ..operations.jobs.checkpoints import RecordSummary, summarize_record
 from ..operations.jobs.edit import position_lost_by_editing
 from ..operations.jobs.explain import describe_history, explain_batch_state, explain_finished
-from ..operations.jobs.lookup import chain_of, find_stored_job, find_workflow, report_on, trace_job
+from ..operations.jobs.lookup import chain_of, find_chain_of_link, find_stored_job, find_workflow, report_on, trace_job
 from ..operations.jobs.retries import Retry, latest_error
 from ..operations.jobs.search import Search
 from ..operations.jobs.selection import Selection, select_failed_of_batch
-from ..operations.notes.audit_log import Action, actions_on, may_have_removed_failures
+from ..operations.notes.audit_log import Action, actions_on, is_last_seen_as_retry
 from ..operations.notes.control_commands import read_commands
 from ..operations.notes.finished import EndedJob, FinishedBodies, ended_at, find_finished, finished_body, finished_jobs
 from ..operations.notes.kinds import REMOVED_IDS, store_time
@@ -43,6 +43,9 @@ from .rendering import PAGE_ROWS, browser_zone, link
 from .responses import DashboardRequest, RequestError, wants_json
 
 _NEEDS_KEEP_FIELDS = "Searching finished jobs by argument or tag requires the keep_fields setting."
+
+# For how many seconds after a manual retry the job's page may infer its outcome.
+_RECENT_RETRY = 600.0
 
 # Maps each operator action that removes a job from the store to its past tense.
 _REMOVING_ACTIONS = {"retry": "retried", "forget": "deleted", "cancel": "cancelled"}
@@ -237,27 +240,33 @@ def _missing_job(current: DashboardRequest, driver: Inspectable, raw_id: str, id
         case EndedJob() as ended:
             return _finished_job(current, ended)
         case str(new_id):
-            return Response(status=303, headers={"Location": link("job", job_id=new_id, json=request.args.get("json"))})
+            return _redirect_to_job(new_id)
     actions = [*actions_on(driver, id_), *actions_on(driver, id_, kind=REMOVED_IDS)]
     done = next((action for action in actions if action.what in _REMOVING_ACTIONS and not action.refused), None)
     # Supervisors record finished jobs in chunks, so a job that has just finished may not be recorded yet.
     at = ended_at(driver, id_)
     record = summarize_record(current.bound, id_, hide_values=not current.access.may_act)
     if done is None and at is None and not record.document():
+        if (chain := find_chain_of_link(driver, id_)) is not None:
+            return _redirect_to_job(chain.job_id)
         raise RequestError(unknown, 404)
-    outcome = _REMOVING_ACTIONS[done.what] if done else _outcome(current, record, at)
+    outcome = _REMOVING_ACTIONS[done.what] if done else _outcome(current, id_, record)
     sentence = f"{done.who} {outcome} it" if done else "It was cancelled" if outcome == "cancelled" else None
     document = {"id": id_, "ended_at": iso(at), "explanation": sentence, "outcome": outcome, **record.document()}
     return current.show("ended_job.html", document, job=document, at=done.at if done else at, record=record)
 
 
-def _outcome(current: DashboardRequest, record: RecordSummary, at: float | None) -> str:
-    """Name the outcome of a job that ended at this time. It has not failed, unless its failure was since removed."""
+def _redirect_to_job(job_id: str) -> Response:
+    return Response(status=303, headers={"Location": link("job", job_id=job_id, json=request.args.get("json"))})
+
+
+def _outcome(current: DashboardRequest, job_id: str, record: RecordSummary) -> str:
+    """Name the outcome of a job whose details are not recorded. Only a recent manual retry is presumed to succeed."""
     if record.end_reason or record.finished:
         return {"forgotten": "deleted"}.get(record.end_reason or "", record.end_reason or "succeeded")
-    kept = current.settings.keep_failed
-    is_unknown = at is None or (kept is not None and at + kept < store_time(current.driver) + 1)
-    return "ended" if is_unknown or may_have_removed_failures(current.driver, since=at or 0) else "succeeded"
+    # A second failure would still be stored, and a retried job neither expires nor is skipped with its batch.
+    since = store_time(current.driver) - min(_RECENT_RETRY, current.settings.keep_failed or _RECENT_RETRY)
+    return "succeeded" if is_last_seen_as_retry(current.driver, job_id, since=since) else "ended"
 
 
 def _finished_job(current: DashboardRequest, job: EndedJob) -> Response:

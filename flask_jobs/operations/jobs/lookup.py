@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from ... import clock
-from ..._internal.ids import created_at, new_id
+from ..._internal.ids import created_at, new_id, split_part_id
 from ...driver import PORTION, Driver, Inspectable, KeepsLocks, KeepsRecords, RunsBatches, RunsChains, StoresFailedJobs
 from ...driver.envelope import Event
 from ...driver.stored import State, StoredBatch, StoredChain, StoredJob, StoredRecord
@@ -94,6 +94,12 @@ def find_workflow(driver: Driver, id_: str) -> StoredChain | StoredBatch | None:
     """Return the chain or batch with this id."""
     chain = driver.chain(id_) if isinstance(driver, RunsChains) else None
     return chain or (driver.batch(id_) if isinstance(driver, RunsBatches) else None)
+
+
+def find_chain_of_link(driver: Driver, job_id: str) -> StoredChain | None:
+    """Return the chain in which the job with this id is waiting for its turn."""
+    chain = driver.chain(split_part_id(job_id)[0]) if isinstance(driver, RunsChains) else None
+    return chain if chain and any(link and link.id == job_id for link in (*chain.waiting, chain.catch)) else None
 
 
 def trace_job(driver: Inspectable, job_id: str) -> EndedJob | str | None:

@@ -94,11 +94,14 @@ def actions_on(driver: Driver, *job_ids: str, since: float | None = None, kind: 
     return [action for action in named if action is not None and not set(job_ids).isdisjoint(action.ids)]
 
 
-def may_have_removed_failures(driver: Driver, *, since: float) -> bool:
-    """Whether a failed job may have been deleted or retried since this time without being listed in the log."""
-    actions = [*filter(None, map(_parse, NoteStore(driver).newest(AUDIT_LOG, since=since, limit=PORTION)))]
-    unlisted = (one for one in actions if one.what in ("forget", "retry") and (one.count or 0) > len(one.ids))
-    return len(actions) == PORTION or any(unlisted)
+def is_last_seen_as_retry(driver: Driver, job_id: str, *, since: float) -> bool:
+    """Whether an operator has created this job by a retry since then, and no unlisted job has been removed after it."""
+    for action in filter(None, map(_parse, NoteStore(driver).newest(AUDIT_LOG, since=since, limit=PORTION))):
+        if job_id in action.new_ids:
+            return True
+        if action.what in ("forget", "retry") and (action.count or 0) > len(action.ids):
+            break
+    return False
 
 
 def latest_pauses(driver: Driver) -> Mapping[str, Action]:

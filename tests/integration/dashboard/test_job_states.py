@@ -8,7 +8,7 @@ from dataclasses import asdict
 
 import pytest
 
-from flask_jobs import Job, clock, current_job
+from flask_jobs import Job, Skip, clock, current_job
 from flask_jobs._internal.ids import new_id
 from flask_jobs.cli import jobs_cli
 from flask_jobs.driver.envelope import Room
@@ -64,6 +64,21 @@ def test_a_running_job_leads_with_its_time_progress_and_steps(
     assert re.search(r"Steps invoice .+ · after .+ Running History", page.text)
     assert '<progress value="3' in page.html
     assert "Attempt 1 is running; it started" in flask(ops, "explain", waiting)
+
+
+def test_a_job_without_a_recorded_outcome_is_not_called_a_success(ops: InProcessShop, browser: Browser) -> None:
+    skipped = ops.jobs.task("skipped", middleware=[Skip.when(True)])(lambda: None)
+    job_id = ops.jobs.dispatch(skipped()).id
+    ops.work()
+
+    assert "Job Ended" in browser.open(f"jobs/{job_id}").text
+
+
+def test_a_link_that_is_waiting_for_its_turn_leads_to_its_chain(ops: InProcessShop, browser: Browser) -> None:
+    chain = ops.jobs.chain([Note("first"), Note("second")])
+
+    assert chain.id in browser.open(f"jobs/{chain.job_ids[1]}").text
+    assert chain.chain in flask(ops, "show", chain.job_ids[1])
 
 
 def test_a_retried_job_says_that_it_succeeded(ops: InProcessShop, browser: Browser) -> None:
