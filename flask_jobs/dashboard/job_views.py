@@ -116,7 +116,8 @@ def _finished(current: DashboardRequest, text: str) -> Response:
         "after": found.last and found.last["id"],
         "problem": search.problem or None,
     }
-    return current.show("finished.html", document, text=text, search=search, found=found)
+    is_kept = bool(current.settings.keep_finished)
+    return current.show("finished.html", document, text=text, search=search, found=found, is_kept=is_kept)
 
 
 def queued_rows(
@@ -247,7 +248,7 @@ def _missing_job(current: DashboardRequest, driver: Inspectable, raw_id: str, id
     at = ended_at(driver, id_)
     record = summarize_record(current.bound, id_, hide_values=not current.access.may_act)
     if done is None and at is None and not record.document():
-        if (chain := find_chain_of_link(driver, id_)) is not None:
+        if isinstance(chain := find_chain_of_link(driver, id_) or find_workflow(driver, id_), StoredChain):
             return _redirect_to_job(chain.job_id)
         raise RequestError(unknown, 404)
     outcome = _REMOVING_ACTIONS[done.what] if done else _outcome(current, id_, record)

@@ -74,10 +74,19 @@ def test_a_job_without_a_recorded_outcome_is_not_called_a_success(ops: InProcess
     assert "Job Ended" in browser.open(f"jobs/{job_id}").text
 
 
+def test_a_batch_whose_failures_were_deleted_is_not_called_a_success(ops: InProcessShop, browser: Browser) -> None:
+    batch = ops.jobs.batch([Burst("one"), Note("two")], allow_failures=True)
+    ops.work()
+    flask(ops, "flush", "--force")
+
+    assert "Batch Ended" in browser.open(f"batches/{batch.id}").text
+
+
 def test_a_link_that_is_waiting_for_its_turn_leads_to_its_chain(ops: InProcessShop, browser: Browser) -> None:
     chain = ops.jobs.chain([Note("first"), Note("second")])
 
     assert chain.id in browser.open(f"jobs/{chain.job_ids[1]}").text
+    assert chain.id in browser.open(f"jobs/{chain.chain}").text
     assert chain.chain in flask(ops, "show", chain.job_ids[1])
 
 
