@@ -199,7 +199,7 @@ def test_migrations_create_job_tables_if_given_the_metadata(project: Project) ->
     project.write("Migrate(app, db)\n")
     project.flask("db init")
     env = project.folder / "migrations" / "env.py"
-    original, replacement = "target_metadata=get_metadata()", docs_snippet(r"target_metadata=\[[^\n]+")
+    original, replacement = "target_metadata=get_metadata()", docs_snippet(r"target_metadata=\[[^\n`]+")
     assert env.read_text("utf-8").count(original) == 2
     imported = docs_snippet(r"from flask_jobs\.drivers\.database import metadata as [^\n]+")
     env.write_text(f"{imported}\n{env.read_text('utf-8').replace(original, replacement)}", "utf-8")
