@@ -97,10 +97,11 @@ def queues(current: DashboardRequest) -> Response:
 def queue(current: DashboardRequest, queue: str) -> Response:
     """Show a queue's running jobs, upcoming jobs and workers."""
     driver, name = current.bound.require(Inspectable), validation.queue_name(queue)
-    supervisors = read_heartbeats(driver)
+    notes = NoteStore(driver, {**STATUS_NOTES, DEPLOYS: READ_DEPLOYS})
+    supervisors = read_heartbeats(notes)
     status = read_queue(driver, name, supervisors)
     now, upto = clock.now(), store_time(driver)
-    minutes = read_stats(driver, since=now - HOUR)
+    minutes = read_stats(notes, since=now - HOUR)
     waiting = status.size.ready + status.size.delayed + status.size.waiting
 
     def row(job: StoredJob) -> dict[str, Any]:
@@ -122,7 +123,7 @@ def queue(current: DashboardRequest, queue: str) -> Response:
         if job.queue == name and not supervisor.is_silent
     ]
     rates = read_rates(driver, now=upto, supervisors=supervisors, backlogs={name: (status.size.ready, status.waiting)})
-    check = partial(check_progress, supervisors=supervisors, minutes=minutes, notes=NoteStore(driver), rates=rates)
+    check = partial(check_progress, supervisors=supervisors, minutes=minutes, notes=notes, rates=rates)
     findings = [
         *check(current.bound, [status], now=upto),
         *check_queue_partitions(driver, status, now=upto),
@@ -135,7 +136,7 @@ def queue(current: DashboardRequest, queue: str) -> Response:
         is_late=bool(_late_queues(current, [status])),
         rate=rates.get(name),
         figures=documents.stats(sum_stats(minutes.values()).total(queue=name)) if minutes else None,
-        hour=Hour.of(minutes, now, queue=name, deploys=read_deploys(driver)) if minutes else None,
+        hour=Hour.of(minutes, now, queue=name, deploys=read_deploys(notes)) if minutes else None,
         selection=Selection(upto, f"queue:{name}", name, total=waiting) if waiting else None,
         running=running,
         next=ready,
