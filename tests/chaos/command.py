@@ -48,6 +48,7 @@ class Command:
         )
         self.release = release
         self.expects_kill = False
+        self._stop_signals = 0
         self.process = psutil.Process(self._process.pid)
 
     @property
@@ -68,15 +69,21 @@ class Command:
         """Ask for a graceful shutdown. Before the command has set its signal handlers, SIGTERM would kill it."""
         wait_until(lambda: "worker started" in self.log or not self.is_alive, within=120)
         with contextlib.suppress(psutil.NoSuchProcess):
-            self.process.terminate()
+            self.terminate()
+
+    def terminate(self) -> None:
+        """Send a stop signal."""
+        self.process.terminate()
+        self._stop_signals += 1
 
     def exit_error(self, *, may_be_disconnected: bool) -> str | None:
         """Wait for the command to exit, and describe the problem if it failed without being killed on purpose.
 
         A connection cut may hit a command during startup. It then reports the error and exits, which is acceptable.
+        So is exit code 1 after a second stop signal, which interrupts the running jobs.
         """
         code = self._process.wait(60)
-        if self.expects_kill or code == 0:
+        if self.expects_kill or code == 0 or (code == 1 and self._stop_signals > 1 and "interrupt" in self.log):
             return None
         if (
             may_be_disconnected

@@ -92,7 +92,7 @@ class Faults:
     def _inject_into_command(self, kind: str, command: Command) -> bool:
         if kind == "terminate":
             with self._recording(kind):
-                command.process.terminate()
+                command.terminate()
             return True
         command.expects_kill = True
         workers = command.process.children()

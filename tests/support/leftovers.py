@@ -22,6 +22,9 @@ _IGNORED_KEYS = (
 # Held by the leading supervisor. It remains for a few seconds after that supervisor is killed.
 _LEADER_LOCK = "supervisor/duty"
 
+# A blocked head's request to be woken. If its worker is killed, the marker remains until it expires or is next read.
+_MARKERS = "next/"
+
 
 def tables_left(url: str | sa.URL) -> dict[str, int]:
     """Return the row count of each table that still contains jobs or related data."""
@@ -42,11 +45,13 @@ def keys_left(url: str, prefix: str) -> set[str]:
     """Return the keys under the prefix that still contain jobs or related data."""
     with closing(redis.Redis.from_url(url)) as client:
         names = {key.partition("}:")[2] for key in keys_of(client, prefix)}
-    names.discard(f"lock:{_LEADER_LOCK}")
+    names = {name for name in names if not name.startswith((f"lock:{_LEADER_LOCK}", f"lock:{_MARKERS}"))}
     if not any(name.startswith("lock:") for name in names):
         names.discard("locks")  # the index of all locks
     return {name for name in names if not name.startswith(_IGNORED_KEYS)}
 
 
 def _is_job_data(table: sa.Table) -> sa.ColumnElement[bool]:
-    return table.c.key != _LEADER_LOCK if table.name.endswith("_locks") else sa.true()
+    if not table.name.endswith("_locks"):
+        return sa.true()
+    return sa.and_(table.c.key != _LEADER_LOCK, ~table.c.key.startswith(_MARKERS))
