@@ -86,7 +86,7 @@ def show(*, id_: str, target: CommandTarget, as_json: bool) -> None:
     Shows the links of a chain, or the counts of a batch. For a failed job that was retried, it shows the new job.
     """
     id_ = _expand_id(target, id_)
-    match lookup.find(target, id_):
+    match _find(target, id_, is_quiet=as_json):
         case StoredChain() as chain:
             workflows.show_chain(target, chain, as_json=as_json)
         case StoredBatch() as batch:
@@ -96,7 +96,7 @@ def show(*, id_: str, target: CommandTarget, as_json: bool) -> None:
         case StoredRecord(job_id=job_id):
             _show_record(target, job_id, as_json=as_json)
         case job:
-            _show_job(target, job, raw_id=id_, as_json=as_json)
+            _show_job(target, job, as_json=as_json)
 
 
 @jobs_cli.command("explain")
@@ -111,7 +111,7 @@ def explain_job(*, id_: str, target: CommandTarget, as_json: bool) -> None:
     if explain_schedule(target, id_, as_json=as_json):
         return
     id_ = _expand_id(target, id_)
-    match lookup.find(target, id_):
+    match _find(target, id_, is_quiet=as_json):
         case StoredChain() as chain:
             workflows.explain_chain(target, chain, as_json=as_json)
         case StoredBatch() as batch:
@@ -121,7 +121,7 @@ def explain_job(*, id_: str, target: CommandTarget, as_json: bool) -> None:
         case StoredRecord(job_id=job_id):
             _show_record(target, job_id, as_json=as_json)
         case job:
-            _explain_job(target, job, raw_id=id_, as_json=as_json)
+            _explain_job(target, job, as_json=as_json)
 
 
 def _expand_id(target: CommandTarget, raw_id: str) -> str:
@@ -142,7 +142,7 @@ def _row(job: StoredJob, commands: Commands) -> dict[str, Any]:
     }
 
 
-def _show_job(target: CommandTarget, job: AnyJob, *, raw_id: str, as_json: bool) -> None:
+def _show_job(target: CommandTarget, job: AnyJob, *, as_json: bool) -> None:
     description, record = target.state.serializer.describe(job.envelope), summarize_record(target, job)
     if as_json:
         stopping = documents.stopping(find_stop_request(target.driver, job))
@@ -151,15 +151,19 @@ def _show_job(target: CommandTarget, job: AnyJob, *, raw_id: str, as_json: bool)
         )
         return
     now = clock.now()
-    _print_retried(raw_id, job)
     show_facts([*_job_facts(target, job, now), *record.facts(), *_field_facts(description)])
     show_lines(explain(job, now=now).past())
 
 
-def _print_retried(raw_id: str, job: AnyJob) -> None:
-    """Tell the user if they asked for a failed job that was retried as `job`."""
-    if (old_id := normalized_id(raw_id)) != job.envelope.id:
-        say(f"{old_id} failed and was retried as {job.envelope.id}.")
+def _find(target: CommandTarget, raw_id: str, *, is_quiet: bool) -> lookup.Found:
+    """Look up an id. If it leads to the retry of a failed job, say so."""
+    found = lookup.find(target, raw_id)
+    if not is_quiet and not isinstance(found, StoredChain | StoredBatch):
+        job = found.envelope if isinstance(found, StoredJob | FailedJob) else found
+        new_id = job.job_id if isinstance(job, StoredRecord) else job.id
+        if (old_id := normalized_id(raw_id)) != new_id:
+            say(f"{old_id} failed and was retried as {new_id}.")
+    return found
 
 
 def _action(action: Action) -> str:
@@ -168,13 +172,12 @@ def _action(action: Action) -> str:
     return f"- {relative(action.at, clock.now())}: {action.what} by {action.who}{why}{refused}"
 
 
-def _explain_job(target: CommandTarget, job: AnyJob, *, raw_id: str, as_json: bool) -> None:
+def _explain_job(target: CommandTarget, job: AnyJob, *, as_json: bool) -> None:
     report, record = report_on(target.driver, job), summarize_record(target, job)
     if as_json:
         document = documents.job_explanation(job, report.explanation.sentence)
         show_json({"connection": target.name, **document, **documents.job_report(report), **record.document()})
         return
-    _print_retried(raw_id, job)
     show_lines((report.explanation.sentence, *record.lines()))
     show_lines((*map(_action, reversed(report.actions)), *report.explanation.past()))
 

@@ -12,8 +12,8 @@ from ..driver.stored import FailedJob, StoredBatch, StoredChain
 from ..operations import documents
 from ..operations.formatting import format_job_count, relative
 from ..operations.jobs.actions import cancel_batch
+from ..operations.jobs.batches import BatchReport, report_on_batch, report_on_batches
 from ..operations.jobs.browsing import AnyJob
-from ..operations.jobs.explain import batch_state, explain_batch_state
 from ..operations.jobs.lookup import report_on
 from ..operations.jobs.selection import select_failed, select_failed_of_batch
 from ..operations.notes.audit_log import Action, record_action
@@ -35,14 +35,14 @@ def batches(*, limit: int, before: str | None, target: CommandTarget, as_json: b
 
     Use the subcommands to cancel a batch or retry its failed jobs.
     """
-    found = target.require(RunsBatches).batches(before=before, limit=limit)
+    found = report_on_batches(target.driver, target.require(RunsBatches).batches(before=before, limit=limit))
     if as_json:
-        show_json({"connection": target.name, "batches": [documents.batch(batch) for batch in found]})
+        show_json({"connection": target.name, "batches": [documents.batch(report) for report in found]})
         return
     now = clock.now()
     columns = ("ID", "Name", "Pending", "Done", "Failed", "Skipped", "State")
-    more = f"--before {found[-1].id}" if len(found) == limit else ""
-    output.show_page(columns, [_batch_row(batch, now) for batch in found], empty="No batches.", more=more)
+    more = f"--before {found[-1].batch.id}" if len(found) == limit else ""
+    output.show_page(columns, [_batch_row(report, now) for report in found], empty="No batches.", more=more)
 
 
 @batches.command("cancel")
@@ -124,12 +124,15 @@ def show_chain(target: CommandTarget, chain: StoredChain, *, as_json: bool) -> N
 
 def show_batch(target: CommandTarget, batch: StoredBatch, *, as_json: bool) -> None:
     """Print a batch's state and job counts."""
+    report = report_on_batch(target.driver, batch)
     if as_json:
-        show_json({"connection": target.name, **documents.batch(batch)})
+        show_json({"connection": target.name, **documents.batch(report)})
         return
     now = clock.now()
     counts = {name: getattr(batch, name) for name in ("total", "pending", "done", "failed", "skipped")}
-    facts = {"batch": batch.id, "name": batch.name or "-", "state": batch_state(batch, now), **counts}
+    facts = {"batch": batch.id, "name": batch.name or "-", "state": report.describe(now), **counts}
+    if report.failed_callbacks:
+        facts["failed callbacks"] = ", ".join(report.failed_callbacks)
     output.show_facts([*facts.items(), ("created at", f"{iso(batch.created_at)} ({relative(batch.created_at, now)})")])
 
 
@@ -148,8 +151,9 @@ def explain_chain(target: CommandTarget, chain: StoredChain, *, as_json: bool) -
 
 def explain_batch(target: CommandTarget, batch: StoredBatch, *, as_json: bool) -> None:
     """Print a sentence that says how many of a batch's jobs have finished."""
-    sentence = explain_batch_state(batch, clock.now())
-    target.report({**documents.batch(batch), "explanation": sentence}, plain(sentence), as_json=as_json)
+    report = report_on_batch(target.driver, batch)
+    sentence = report.explain(clock.now())
+    target.report({**documents.batch(report), "explanation": sentence}, plain(sentence), as_json=as_json)
 
 
 def _prune_batches(driver: RunsBatches, cutoff: float, interruption: Interruption, *, by: str) -> int:
@@ -164,9 +168,10 @@ def _prune_batches(driver: RunsBatches, cutoff: float, interruption: Interruptio
     return total
 
 
-def _batch_row(batch: StoredBatch, now: float) -> tuple[object, ...]:
+def _batch_row(report: BatchReport, now: float) -> tuple[object, ...]:
+    batch = report.batch
     counts = (batch.pending, batch.done, batch.failed, batch.skipped)
-    return batch.id, batch.name or "-", *counts, batch_state(batch, now)
+    return batch.id, batch.name or "-", *counts, report.describe(now)
 
 
 def _link_rows(

@@ -157,9 +157,8 @@ def promote(current: DashboardRequest) -> Response:
         return _nothing_selected(current, _origin())
     result = promote_jobs(current.bound, ids, by=current.access.who)
     document = {"due": result.done, "unknown": result.unknown, "running": result.kept}
-    return _redirect_after_action(
-        current, document, _report(current, "queued to run now", result, kept="already running"), ids
-    )
+    message = _report(current, "queued to run now", result, kept="already running or in line")
+    return _redirect_after_action(current, document, message, ids)
 
 
 def run_retries(current: DashboardRequest) -> Response:

@@ -22,10 +22,11 @@ from ..errors import InvalidArgument
 from ..execution.stop_requests import StopRequest
 from ..operations import documents
 from ..operations.formatting import iso
+from ..operations.jobs.batches import report_on_batch, report_on_batches
 from ..operations.jobs.browsing import SEARCHED_JOBS, AnyJob, Page, first_matches, listed_jobs
 from ..operations.jobs.checkpoints import RecordSummary, summarize_record
 from ..operations.jobs.edit import position_lost_by_editing
-from ..operations.jobs.explain import describe_history, explain_batch_state, explain_finished
+from ..operations.jobs.explain import describe_history, explain_finished
 from ..operations.jobs.lookup import chain_of, find_chain_of_link, find_stored_job, find_workflow, report_on, trace_job
 from ..operations.jobs.retries import Retry, latest_error
 from ..operations.jobs.search import Search
@@ -232,7 +233,8 @@ def job(current: DashboardRequest, job_id: str) -> Response:
 
 def _missing_job(current: DashboardRequest, driver: Inspectable, raw_id: str, id_: str | None) -> Response:
     """Show what is known about a job that is no longer stored. If it was retried, redirect to the new job."""
-    unknown = f"Job {raw_id} was not found on connection {current.connection}. Its record may have expired."
+    why = "Its record may have expired, or it is the id of a chain that has ended."
+    unknown = f"Job {raw_id} was not found on connection {current.connection}. {why}"
     if id_ is None and split_short_id(raw_id) and not wants_json():
         return Response(status=303, headers={"Location": link("search", q=raw_id)})
     if id_ is None:
@@ -287,8 +289,8 @@ def batches(current: DashboardRequest) -> Response:
     """List the batches, newest first."""
     driver = current.bound.require(RunsBatches)
     found = driver.batches(before=normalized_id(request.args.get("before", "")), limit=PAGE_ROWS)
-    document = {"batches": [documents.batch(batch) for batch in found]}
-    return current.show("batches.html", document, batches=found, last=found[-1].id if len(found) == PAGE_ROWS else None)
+    reports, last = report_on_batches(driver, found), found[-1].id if len(found) == PAGE_ROWS else None
+    return current.show("batches.html", {"batches": [*map(documents.batch, reports)]}, reports=reports, last=last)
 
 
 def batch(current: DashboardRequest, batch_id: str) -> Response:
@@ -297,14 +299,14 @@ def batch(current: DashboardRequest, batch_id: str) -> Response:
     found = driver.batch(id_) if isinstance(driver, RunsBatches) and id_ is not None else None
     if found is None:
         raise RequestError(f"Batch {batch_id} was not found on connection {current.connection}.", 404)
-    now = clock.now()
-    sentence = explain_batch_state(found, now)
+    now, report = clock.now(), report_on_batch(driver, found)
     is_open, ended = found.finished_at is None and found.cancelled_at is None, found.total - found.pending
-    has_failed = bool(found.failed) and isinstance(driver, StoresFailedJobs)
+    has_failed = bool(found.failed or report.failed_callbacks) and isinstance(driver, StoresFailedJobs)
     return current.show(
         "batch.html",
-        {**documents.batch(found), "explanation": sentence},
+        {**documents.batch(report), "explanation": report.explain(now)},
         batch=found,
+        report=report,
         is_open=is_open,
         left=found.pending * (now - found.created_at) / ended if is_open and ended and found.pending else None,
         selection=select_failed_of_batch(current.bound.require(StoresFailedJobs), found.id) if has_failed else None,

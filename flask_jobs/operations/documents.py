@@ -9,7 +9,7 @@ from typing import Any
 from ..driver import history
 from ..driver.causes import place_of
 from ..driver.envelope import Entry, Envelope, Event, Ties
-from ..driver.stored import FailedJob, FailureCause, State, StoredBatch, StoredChain, StoredJob, StoredLine
+from ..driver.stored import FailedJob, FailureCause, State, StoredChain, StoredJob, StoredLine
 from ..execution.attempt_log import OUTCOMES
 from ..execution.stop_requests import StopRequest
 from ..scheduling.state import Tick
@@ -17,6 +17,7 @@ from ..serializer.metadata import display_name, tick_of, trace_id
 from ..serializer.serializer import Description
 from .findings import Finding
 from .formatting import duration, iso, relative
+from .jobs.batches import BatchReport
 from .jobs.lookup import JobReport
 from .locks import SlotStatus
 from .notes.audit_log import Action
@@ -148,8 +149,9 @@ def chain(stored: StoredChain, job: StoredJob | FailedJob | None) -> dict[str, A
     }
 
 
-def batch(stored: StoredBatch) -> dict[str, Any]:
+def batch(report: BatchReport) -> dict[str, Any]:
     """Serialize a batch and its job counts."""
+    stored = report.batch
     return {
         "id": stored.id,
         "name": stored.name,
@@ -162,6 +164,8 @@ def batch(stored: StoredBatch) -> dict[str, Any]:
         "created_at": iso(stored.created_at),
         "cancelled_at": iso(stored.cancelled_at),
         "finished_at": iso(stored.finished_at),
+        "unfinished_callbacks": stored.callbacks,
+        "failed_callbacks": list(report.failed_callbacks),
     }
 
 

@@ -9,7 +9,7 @@ from typing import assert_never
 
 from ...driver import history
 from ...driver.envelope import Counters, Entry, Event, Hook
-from ...driver.stored import FailedJob, State, StoredBatch, StoredJob
+from ...driver.stored import FailedJob, State, StoredJob
 from ...errors import MalformedEnvelope
 from ...execution.attempt_log import DONE
 from ...serializer.metadata import tick_of
@@ -100,35 +100,6 @@ def _happened(entry: Entry) -> str:
     ran = "" if entry.seconds is None else f" after {short(entry.seconds)}"
     text = f"{_event_with_reason(entry)}{ran}"
     return text if entry.until is None else f"{text}; delayed by {duration(entry.until - entry.at)}"
-
-
-def batch_state(batch: StoredBatch, now: float) -> str:
-    """Describe a batch's state with the most relevant time, such as ``running for 5 min``."""
-    if batch.finished_at is not None:
-        cancelled = "" if batch.cancelled_at is None else "cancelled, "
-        return f"{cancelled}finished {relative(batch.finished_at, now)}"
-    if not batch.is_whole:
-        return "partially pushed"
-    if batch.cancelled_at is not None:
-        return f"cancelled {relative(batch.cancelled_at, now)}"
-    return f"running for {duration(now - batch.created_at)}"
-
-
-def explain_batch_state(batch: StoredBatch, now: float) -> str:
-    """Describe how many jobs of a batch have finished, and their outcomes."""
-    ended = batch.total - batch.pending
-    return (
-        f"{ended:,} of {batch.total:,} batch members have ended: {batch.done:,} done, {batch.failed:,} failed, "
-        f"{batch.skipped:,} skipped. {_latest_event(batch, now)}"
-    )
-
-
-def _latest_event(batch: StoredBatch, now: float) -> str:
-    if batch.finished_at is not None:
-        return f"It finished {relative(batch.finished_at, now)}."
-    if batch.cancelled_at is not None:
-        return f"It was cancelled {relative(batch.cancelled_at, now)}."
-    return f"It was dispatched {relative(batch.created_at, now)}."
 
 
 def _stored(job: StoredJob, now: float, pause: Pause | None, unserved: str, *, running: str) -> str:

@@ -82,6 +82,64 @@ def test_a_batch_whose_failures_were_deleted_is_not_called_a_success(ops: InProc
     assert "Batch Ended" in browser.open(f"batches/{batch.id}").text
 
 
+@pytest.mark.parametrize("role", ["then", "finally_"])
+def test_a_batch_has_not_succeeded_until_its_callbacks_have(ops: InProcessShop, browser: Browser, role: str) -> None:
+    batch = ops.jobs.batch([], **{role: Note("callback")})
+
+    page = browser.open(f"batches/{batch.id}").text
+    assert "Batch Finishing" in page
+    assert "A callback has not finished. View pending jobs" in page
+    assert "callback unfinished" in flask(ops, "batches")
+    ops.work()
+    assert "Batch Succeeded" in browser.open(f"batches/{batch.id}").text
+
+
+@pytest.mark.parametrize("retries", [0, 2])
+@pytest.mark.parametrize("role", ["then", "finally_"])
+def test_a_failed_callback_fails_its_batch(ops: InProcessShop, browser: Browser, role: str, retries: int) -> None:
+    other, batch = ops.jobs.batch([Note("one")]), ops.jobs.batch([Note("two")], **{role: Burst("callback")})
+    ops.work()
+    for _ in range(retries):
+        flask(ops, "batches", "retry", batch.id)
+        ops.work()
+    callback = ops.driver().failed(limit=1)[0].envelope.id
+
+    page = browser.open(f"batches/{batch.id}").text
+    assert "Batch Failed" in page
+    assert "failed permanently. View failed jobs Retry failed jobs" in page
+    assert "Failed callback failed" in browser.open("batches").text
+    assert f"Its callback {callback} failed permanently." in flask(ops, "explain", batch.id)
+    assert callback in flask(ops, "show", batch.id)
+    listed = json.loads(flask(ops, "batches", "--json"))["batches"]
+    failed = {one["id"]: one["failed_callbacks"] for one in listed}
+    assert (failed[other.id], failed[batch.id]) == ([], [callback])
+
+
+def test_a_batch_finds_its_failed_callback_behind_newer_failures(
+    ops: InProcessShop, browser: Browser, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("flask_jobs.operations.jobs.batches._SEARCHED_FAILED_JOBS", 1)
+    batch = ops.jobs.batch([Note("one")], then=Burst("callback"))
+    ops.work()
+    ops.jobs.dispatch(Burst("newer"))
+    ops.work()
+
+    assert "Batch Failed" in browser.open(f"batches/{batch.id}").text
+    assert "Finishing" in browser.open("batches").text
+
+
+@pytest.mark.parametrize("command", ["show", "explain"])
+def test_the_old_id_of_a_retry_that_has_ended_mentions_the_retry(ops: InProcessShop, command: str) -> None:
+    outcomes = iter([0, 1])
+    divide = ops.jobs.task("divide", max_attempts=1, keep_result=60)(lambda: 1 / next(outcomes))
+    old_id = ops.jobs.dispatch(divide()).id
+    ops.work()
+    flask(ops, "retry", old_id)
+    ops.work()
+
+    assert flask(ops, command, old_id).startswith(f"{old_id} failed and was retried as ")
+
+
 def test_a_link_that_is_waiting_for_its_turn_leads_to_its_chain(ops: InProcessShop, browser: Browser) -> None:
     chain = ops.jobs.chain([Note("first"), Note("second")])
 
