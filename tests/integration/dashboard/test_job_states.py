@@ -87,8 +87,8 @@ def test_a_batch_has_not_succeeded_until_its_callbacks_have(ops: InProcessShop, 
     batch = ops.jobs.batch([], **{role: Note("callback")})
 
     page = browser.open(f"batches/{batch.id}").text
-    assert "Batch Finishing" in page
-    assert "A callback has not finished. View pending jobs" in page
+    assert "Batch Finishing A callback has not finished." in page
+    assert "View pending jobs" in page
     assert "callback unfinished" in flask(ops, "batches")
     ops.work()
     assert "Batch Succeeded" in browser.open(f"batches/{batch.id}").text
@@ -105,8 +105,7 @@ def test_a_failed_callback_fails_its_batch(ops: InProcessShop, browser: Browser,
     callback = ops.driver().failed(limit=1)[0].envelope.id
 
     page = browser.open(f"batches/{batch.id}").text
-    assert "Batch Failed" in page
-    assert "failed permanently. View failed jobs Retry failed jobs" in page
+    assert re.search(r"Batch Failed The callback \S+ failed permanently.* View failed jobs Retry failed jobs", page)
     assert "Failed callback failed" in browser.open("batches").text
     assert f"Its callback {callback} failed permanently." in flask(ops, "explain", batch.id)
     assert callback in flask(ops, "show", batch.id)
