@@ -62,6 +62,8 @@ def configure_session(shop):
 @contextmanager
 def lite_isolation(shop):
     db = shop.app.extensions["sqlalchemy"]
+    if not hasattr(db, "test_isolation"):
+        pytest.skip("needs Flask-SQLAlchemy-Lite 0.2")
     with db.test_isolation():
         # Since SQLAlchemy 2.1, a session that connects through the patched engine commits the outer transaction.
         if not sa.__version__.startswith("2.0."):

@@ -56,7 +56,8 @@ def create_app():
         order = Order(email=request.form["email"])
         db.session.add(order)
         db.session.flush()
-        time.sleep(float(request.form.get("work", 0)))
+        if "work" in request.form:  # even sleep(0) would switch green threads while SQLite is locked
+            time.sleep(float(request.form["work"]))
         jobs.dispatch(SendInvoice(order))
         db.session.commit()
         return {"id": order.id}, 201
