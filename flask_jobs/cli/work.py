@@ -300,7 +300,7 @@ def _check(target: CommandTarget) -> None:
     if target.driver.runs_inline:
         raise ConfigurationError(
             f"The connection {target.name!r} runs each job where it is dispatched, so it needs no worker. Choose "
-            "another one with --connection."
+            "another one with --connection or JOBS_DEFAULT."
         )
     if target.settings.driver == "fake" and not target.driver.durable:
         raise ConfigurationError(
