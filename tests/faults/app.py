@@ -658,3 +658,14 @@ class Stalling(Job):
         while self.way and not is_repaired():
             time.sleep(0.05)
         return write_ledger("end")
+
+
+@jobs.task("faults.unique_run", unique=True, backoff=3600)
+def unique_run() -> None:
+    """Fails until the file "repaired" exists."""
+    if not is_repaired():
+        raise ConnectionError
+
+
+if "FAULTS_UNIQUE_SCHEDULE" in os.environ:
+    jobs.schedule(every=timedelta(seconds=1), job=unique_run())

@@ -154,6 +154,22 @@ def test_a_stalled_job_is_found_among_delayed_jobs_that_are_due_first(site_on_ea
     wait_until(lambda: "stalled-partition" in check(site)[1])
 
 
+def test_a_schedule_is_reported_while_a_retrying_run_holds_its_unique_key(site: Site) -> None:
+    site.config["JOBS_LATE_AFTER"] = 1
+    site.environment["FAULTS_UNIQUE_SCHEDULE"] = "1"
+    site.supervise()
+
+    def status():  # in another process, because this one does not declare the schedule
+        (command := site.flask("jobs", "status")).wait()
+        return command.output
+
+    wait_until(lambda: "Schedule faults.unique_run did not run" in status())
+
+    (site.folder / "repaired").touch()
+    site.command("retries", "--run-now")
+    wait_until(lambda: "did not run" not in status())
+
+
 def test_the_alert_for_failing_attempts_follows_its_retries_among_other_delayed_jobs(site: Site) -> None:
     site.dispatch(*(Stalling() for _ in range(100)), delay=1000)
     failing = site.dispatch(*(Stalling("failing") for _ in range(12)))

@@ -3,21 +3,23 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cached_property
 from typing import NamedTuple
 
 from ...driver import Inspectable, history
-from ...driver.envelope import Event
 from ...driver.holds import HoldCause, held_entries, hold_of, lock_holder
 from ...driver.operator_capabilities import FindsStoppedPartitions
 from ...driver.stored import State, StoredJob
+from ...scheduling.state import TickResult
+from ...serializer.metadata import tick_of
 from ..findings import Finding
 from ..formatting import duration, format_job_count
 from ..jobs.browsing import PAGE, listed_jobs
 from ..notes.kinds import NoteStore
 from ..notes.postponed import PostponedJob, read_postponed
 from ..queues import QueueStatus
+from ..schedules import ScheduleStatus
 
 # The maximum number of sampled jobs, and of partitions, that one check looks up.
 _MAX_LOOKUPS, _MAX_PARTITIONS = 20, 5
@@ -83,24 +85,57 @@ class _Stall(NamedTuple):
 
 
 def check_stalls(
-    sample: JobSample, queues: Sequence[QueueStatus], *, late_after: Callable[[str], float], now: float
+    sample: JobSample,
+    queues: Sequence[QueueStatus],
+    *,
+    running: Mapping[str, float],
+    late_after: Callable[[str], float],
+    now: float,
 ) -> Iterator[Finding]:
-    """Yield an alert for each queue and cause of stalled jobs. The alert describes the job that has waited longest."""
+    """Yield an alert for each queue and cause of stalled jobs. The alert describes the job that has waited longest.
+
+    `running` has the start times of running jobs, by id.
+    """
     active = {queue.name: queue for queue in queues if not queue.is_paused}
     threshold = min(map(late_after, active), default=0.0)
     jobs = sample.jobs(lambda job: now - job.since > threshold)
     with_partitions = [name for name, queue in active.items() if queue.size.waiting]
     followers = [job for job in sample.first_in(State.WAITING, with_partitions) if now - job.pushed_at > threshold]
-    stalls = [*filter(None, (_find_hold(job, now) for job in jobs)), *_blocked_partitions(sample, jobs, followers, now)]
+    stalls = [*filter(None, (_find_hold(job, now) for job in jobs))]
+    stalls += _blocked_partitions(sample.driver, jobs, followers, running=running, now=now)
     groups: defaultdict[tuple[str, HoldCause | None], list[_Stall]] = defaultdict(list)
     for stall in sorted(stalls, key=lambda stall: stall.since):
         queue = active.get(stall.job.envelope.queue)
         if queue is None or now - stall.since <= late_after(queue.name):
             continue
+        if stall.hold is HoldCause.LOCK and _may_be_free(sample.driver, stall.job, since=now - late_after(queue.name)):
+            continue
         has_late_line = queue.line is not None and queue.waiting > late_after(queue.name)
         if not (has_late_line and stall.job.envelope.line):  # the queue's own alert names that lock
             groups[queue.name, stall.hold].append(stall)
     return (_describe(group[0], len(group), now) for group in groups.values())
+
+
+def check_dropped_runs(
+    sample: JobSample, schedules: Sequence[ScheduleStatus], *, late_after: Callable[[str], float], now: float
+) -> Iterator[Finding]:
+    """Yield an alert for each schedule whose runs are dropped as duplicates of an earlier run that keeps failing."""
+    dropped = {one.name: one.last[0].at for one in schedules if one.last and one.last[0].result is TickResult.DROPPED}
+    for job in sample.jobs(lambda job: job.is_retry) if dropped else ():
+        tick, since = tick_of(job.envelope), history.failing_since(job.history) or now
+        if tick is not None and dropped.get(tick.schedule, 0) - since > late_after(job.envelope.queue):
+            title = f"Schedule {tick.schedule} did not run"
+            problem = f"{title}: job {job.envelope.id} has been failing for {duration(now - since)}, and is unique."
+            advice = f"New runs are dropped until that job ends. Fix the error, {_RUN_NOW}"
+            yield Finding("schedule", problem, advice, tick.schedule, title=title)
+
+
+def _may_be_free(driver: Inspectable, job: StoredJob, *, since: float) -> bool:
+    """Whether the job has not tried its lock since this time, and the holder that it saw is no longer running."""
+    if job.history[-1].at > since:
+        return False
+    holder = driver.find(lock_holder(job.history[-1]) or job.envelope.id)
+    return holder is None or holder.state is not State.RESERVED
 
 
 def _find_hold(job: StoredJob, now: float) -> _Stall | None:
@@ -111,10 +146,14 @@ def _find_hold(job: StoredJob, now: float) -> _Stall | None:
 
 
 def _blocked_partitions(
-    sample: JobSample, jobs: Sequence[StoredJob], followers: Sequence[StoredJob], now: float
+    driver: Inspectable,
+    jobs: Sequence[StoredJob],
+    followers: Sequence[StoredJob],
+    *,
+    running: Mapping[str, float],
+    now: float,
 ) -> Iterator[_Stall]:
-    """Yield the first jobs of partitions whose other jobs wait, unless the first job is delayed deliberately."""
-    driver = sample.driver
+    """Yield the failing or running first jobs of partitions whose other jobs wait."""
     if not isinstance(driver, FindsStoppedPartitions):
         return
     heads = {job.envelope.id: (job, since) for job in jobs if (since := history.failing_since(job.history))}
@@ -122,9 +161,10 @@ def _blocked_partitions(
     for follower in sorted(oldest.values(), key=lambda job: job.pushed_at)[:_MAX_PARTITIONS]:
         place = (driver.find(follower.envelope.id) or follower).line
         if place is not None and (head := driver.find(place.first)) is not None and not _find_hold(head, now):
-            # The time that the first job has spent in deliberate delays does not count.
-            delays = (entry.until or 0.0 for entry in head.history if entry.event is Event.RELEASED)
-            heads[place.first] = head, max(follower.pushed_at, *delays, 0.0)
+            # A heartbeat may still describe an attempt that has ended.
+            started = running.get(place.first, now) if head.state is State.RESERVED else now
+            started = max([started, *(entry.at for entry in head.history)])
+            heads[place.first] = head, max(follower.pushed_at, history.failing_since(head.history) or started)
     for head, since in heads.values():
         is_queued = head.state is State.READY  # the latency of its queue covers that
         if head.envelope.partition and not is_queued and (behind := driver.waiting_behind(head.envelope)):

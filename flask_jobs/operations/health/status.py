@@ -25,12 +25,12 @@ from ..notes.postponed import READ_SAMPLES
 from ..notes.queue_sizes import QueueRates, count_failed, read_rates, recent_queue_sizes
 from ..notes.stats import HOUR, MINUTE, JobStats, Stats, prefetch_limits, read_stats, sum_stats
 from ..queues import QueueStatus, active_queues, check_queues, read_queues, served_queues
-from ..schedules import check_schedules, read_schedules
+from ..schedules import ScheduleStatus, check_schedules, read_schedules
 from .anomalies import RECENT, read_anomalies
 from .attempts import check_attempts
 from .checks import compare_clocks
 from .partitions import check_partitions
-from .stalls import JobSample, check_stalls
+from .stalls import JobSample, check_dropped_runs, check_stalls
 
 # The notes that `read_findings` and `read_status` prefetch.
 FINDING_NOTES = {HEARTBEATS: READ_REPORTS, POSTPONED_JOBS: READ_SAMPLES, **prefetch_limits(MINUTE, 11)}
@@ -121,9 +121,10 @@ def read_findings(
     read = partial(read_rates, driver, now=now, supervisors=supervisors, minutes=recent, snapshots=levels)
     rates = read(backlogs={queue.name: (queue.size.ready, queue.waiting) for queue in queues}) if needs_rates else {}
     schedules = read_schedules(bound, now=now) if bound.state.schedules(bound.name) else []
+    check = partial(check_progress, bound, queues)
     findings = worst_first(
         [
-            *check_progress(bound, queues, supervisors=supervisors, minutes=minutes, notes=notes, rates=rates, now=now),
+            *check(supervisors=supervisors, minutes=minutes, notes=notes, rates=rates, now=now, schedules=schedules),
             *check_heartbeats(supervisors, retry_after=bound.settings.retry_after),
             *check_schedules(schedules, has_workers=any(not report.is_silent for report in supervisors)),
             *read_anomalies(driver, supervisors, recent, notes, now=now),
@@ -146,14 +147,17 @@ def check_progress(
     notes: NoteStore,
     rates: Mapping[str, QueueRates],
     now: float,
+    schedules: Sequence[ScheduleStatus] = (),
 ) -> list[Finding]:
     """Return the alerts for the jobs of these queues that are late, stalled or failing."""
     late_after = bound.state.config.queue_is_late_after
     queues = [_diagnose(bound, one, supervisors) if one.waiting > late_after(one.name) else one for one in queues]
     sample = JobSample(bound.require(Inspectable), queues, notes, now=now)
+    running = {job.id: now - job.seconds - report.seconds_ago for report in supervisors for job in report.jobs}
     return [
         *check_queues(queues, late_after=late_after, rates=rates),
-        *check_stalls(sample, queues, late_after=late_after, now=now),
+        *check_stalls(sample, queues, running=running, late_after=late_after, now=now),
+        *check_dropped_runs(sample, schedules, late_after=late_after, now=now),
         *check_attempts(sample, queues, minutes, now=now),
     ]
 

@@ -27,7 +27,7 @@ class BatchReport:
         """The state that the dashboard shows. A batch has not succeeded until its callbacks have."""
         batch = self.batch
         if batch.cancelled_at is not None:
-            return "cancelled"
+            return "failed" if batch.failed and not batch.allow_failures else "cancelled"
         if batch.finished_at is None:
             return "running" if batch.is_whole else "partially pushed"
         if batch.failed or self.failed_callbacks:

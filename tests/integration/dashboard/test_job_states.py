@@ -74,6 +74,14 @@ def test_a_job_without_a_recorded_outcome_is_not_called_a_success(ops: InProcess
     assert "Job Ended" in browser.open(f"jobs/{job_id}").text
 
 
+@pytest.mark.parametrize("allow_failures", [False, True])
+def test_a_batch_with_a_failed_member_has_failed(ops: InProcessShop, browser: Browser, allow_failures: bool) -> None:
+    batch = ops.jobs.batch([Burst("one")], allow_failures=allow_failures)
+    ops.work()
+
+    assert "Batch Failed" in browser.open(f"batches/{batch.id}").text
+
+
 def test_a_batch_whose_failures_were_deleted_is_not_called_a_success(ops: InProcessShop, browser: Browser) -> None:
     batch = ops.jobs.batch([Burst("one"), Note("two")], allow_failures=True)
     ops.work()

@@ -17,6 +17,7 @@ from flask_jobs import (
     WithoutOverlapping,
     current_job,
 )
+from flask_jobs.driver.envelope import Ack, Room
 from flask_jobs.driver.locks import Holder
 from tests.integration.records.conftest import STORES, command, drain, on
 
@@ -33,6 +34,11 @@ class Releases:
 
 def findings(shop):
     return json.loads(command(shop, "status", "--json"))["findings"]
+
+
+def reserve(jobs, queue):
+    (reservation,) = jobs.driver().pop([queue], uuid.uuid4().hex, Room(1)).reservations
+    return reservation
 
 
 def work_for(jobs, travel, seconds, *, step=5):
@@ -121,6 +127,36 @@ def test_jobs_behind_the_first_of_a_partition_are_late_only_if_its_delay_is_not_
 
     expected = [("stalled-partition", first.id)] if delay == "error" else []
     assert [(finding["kind"], finding["subject"]) for finding in findings(shop)] == expected
+
+
+@on(*STORES)
+@pytest.mark.parametrize("head", ["running", "failed once"])
+def test_a_backlog_in_a_partition_that_advances_raises_no_finding(shop, jobs, travel, head):
+    ordered = jobs.task("ordered", backoff=600, partition_key=lambda: "one")(lambda: 1 / 0)
+    jobs.dispatch_many([ordered() for _ in range(3)])
+    travel(3600)
+
+    if head == "running":
+        reserve(jobs, "default")
+    else:
+        drain(jobs)
+    assert findings(shop) == []
+
+
+@on(*STORES)
+def test_a_job_with_a_long_release_after_is_late_only_while_the_holder_runs(shop, jobs, travel):
+    lock, driver = WithoutOverlapping("key", release_after=3600), jobs.driver()
+    blocked = jobs.task("blocked", middleware=[lock])(lambda: None)
+    holder = jobs.dispatch(blocked(), queue="other")
+    driver.store.acquire(lock.lock_key("blocked"), Holder(holder.id, "receipt"), seconds=10)
+    jobs.dispatch(blocked())
+    drain(jobs)
+    travel(400)
+
+    reservation = reserve(jobs, "other")
+    assert f"job {holder.id} holds its lock" in findings(shop)[0]["problem"]
+    driver.settle([Ack(reservation)])
+    assert findings(shop) == []
 
 
 @on("sqlite", "redis")
