@@ -122,8 +122,10 @@ def run_workflows(driver):
 @pytest.fixture
 def filled(engine, driver, request):
     amounts, analyzed = request.param
-    # Make the statistics describe empty tables.
+    # Make the statistics describe empty tables. VACUUM does not always give up the pages that earlier tests have used.
     empty(engine)
+    with engine.begin() as connection:
+        connection.exec_driver_sql("TRUNCATE flask_jobs")
     analyze(engine)
     fill(driver, *amounts)
     driver.push([job() for _ in range(150)])
