@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from datetime import datetime
 from enum import Enum
 from itertools import takewhile
 
@@ -14,7 +15,7 @@ from .envelope import Entry, Event
 # The reasons that the built-in middleware stores. Every release has to keep to these patterns.
 _RATE_LIMIT = re.compile(r"the limit .* is exhausted", re.DOTALL)
 _LOCK = re.compile(r"(?:all \d+ slots of )?the key .* is held by job (?P<holder>\S+) until", re.DOTALL)
-_CIRCUIT = re.compile(r"the circuit .* is open until", re.DOTALL)
+_CIRCUIT = re.compile(r"the circuit .* is open until (?P<until>\d\S*Z)?", re.DOTALL)
 
 
 class HoldCause(Enum):
@@ -64,6 +65,12 @@ def held_entries(history: Sequence[Entry]) -> Sequence[Entry]:
 def lock_holder(entry: Entry) -> str | None:
     """Return the id of the job whose lock blocked this attempt, or None."""
     return (found := _LOCK.match(entry.reason)) and found["holder"]
+
+
+def circuit_closes_at(entry: Entry) -> float | None:
+    """Return when the circuit that blocked this attempt was due to close, or None."""
+    found = _CIRCUIT.match(entry.reason)
+    return datetime.fromisoformat(found["until"]).timestamp() if found and found["until"] else None
 
 
 def without_key(reason: str) -> str:

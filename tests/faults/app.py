@@ -667,5 +667,12 @@ def unique_run() -> None:
         raise ConnectionError
 
 
-if "FAULTS_UNIQUE_SCHEDULE" in os.environ:
-    jobs.schedule(every=timedelta(seconds=1), job=unique_run())
+@jobs.task("faults.endless_run", unique=True, timeout=0)
+def endless_run() -> None:
+    """Runs until the file "repaired" exists."""
+    while not is_repaired():
+        time.sleep(0.05)
+
+
+if task := {"failing": unique_run, "hanging": endless_run}.get(os.environ.get("FAULTS_UNIQUE_SCHEDULE", "")):
+    jobs.schedule(every=timedelta(seconds=1), job=task())

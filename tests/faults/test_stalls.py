@@ -154,20 +154,22 @@ def test_a_stalled_job_is_found_among_delayed_jobs_that_are_due_first(site_on_ea
     wait_until(lambda: "stalled-partition" in check(site)[1])
 
 
-def test_a_schedule_is_reported_while_a_retrying_run_holds_its_unique_key(site: Site) -> None:
+@pytest.mark.parametrize(("run", "text"), [("failing", "unique_run did not run"), ("hanging", "has fallen due again")])
+def test_a_schedule_is_reported_while_an_earlier_run_holds_its_unique_key(site: Site, run: str, text: str) -> None:
     site.config["JOBS_LATE_AFTER"] = 1
-    site.environment["FAULTS_UNIQUE_SCHEDULE"] = "1"
+    site.environment["FAULTS_UNIQUE_SCHEDULE"] = run
+    site.environment["FAULTS_CONSTANTS"] = json.dumps({"flask_jobs.operations.health.anomalies.LONG_RUN": 1})
     site.supervise()
 
     def status():  # in another process, because this one does not declare the schedule
         (command := site.flask("jobs", "status")).wait()
         return command.output
 
-    wait_until(lambda: "Schedule faults.unique_run did not run" in status())
+    wait_until(lambda: text in status())
 
     (site.folder / "repaired").touch()
     site.command("retries", "--run-now")
-    wait_until(lambda: "did not run" not in status())
+    wait_until(lambda: text not in status())
 
 
 def test_the_alert_for_failing_attempts_follows_its_retries_among_other_delayed_jobs(site: Site) -> None:

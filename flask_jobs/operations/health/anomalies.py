@@ -50,6 +50,7 @@ def read_anomalies(
     minutes: Mapping[float, Stats],
     notes: NoteStore,
     *,
+    overruns: Mapping[str, float],
     now: float,
 ) -> list[Finding]:
     """Compare the `RECENT` window, whose statistics are in `minutes`, with the last day. `now` is the store's time."""
@@ -62,7 +63,7 @@ def read_anomalies(
     baseline = compute_baseline(hours, recent, deployed_at=None if deployed is None else now - deployed)
     # The leader groups failed jobs just before it checks for findings.
     causes = read_causes(driver, with_latest=False) if recent.causes else []
-    return [*check_failures(causes, baseline, deployed=deployed, now=now), *check_runs(supervisors, baseline)]
+    return [*check_failures(causes, baseline, deployed=deployed, now=now), *check_runs(supervisors, baseline, overruns)]
 
 
 def compute_baseline(hours: Mapping[float, Stats], recent: Stats, *, deployed_at: float | None) -> Baseline:
@@ -104,19 +105,26 @@ def check_failures(
             yield _failure("rising-failure", cause, f"{recent:,} times in the last ten minutes")
 
 
-def check_runs(supervisors: Sequence[SupervisorReport], baseline: Baseline) -> Iterator[Finding]:
-    """Yield alerts for unusually long jobs, longest first."""
+def check_runs(
+    supervisors: Sequence[SupervisorReport], baseline: Baseline, overruns: Mapping[str, float]
+) -> Iterator[Finding]:
+    """Yield alerts for unusually long jobs, longest first.
+
+    `overruns` has, by job name, the run time in seconds beyond which a scheduled job is overrunning its later runs.
+    """
     live = [report for report in supervisors if not report.is_silent]
     running = [(job.seconds + report.seconds_ago, job, report.host) for report in live for job in report.jobs]
     for seconds, job, host in sorted(running, key=lambda each: -each[0]):
         usual = baseline.runs_p95.get(job.name)
         if usual is not None and seconds > max(LONG_RUN, TIMES_P95 * usual):
-            title = f"{job.name} is unusually slow"
-            problem = (
-                f"{title}: it has been running for {duration(seconds)} on {host} (job {job.id}); its p95 run time "
-                f"is at most {duration(max(usual, 1.0))}."
-            )
-            yield Finding("long-job", problem, f"Stop it with `flask jobs stop {job.id}`.", job.id, title=title)
+            why = f"its p95 run time is at most {duration(max(usual, 1.0))}"
+        elif not job.limit and seconds > max(LONG_RUN, overruns.get(job.name, seconds)):
+            why = "it has no timeout, and its schedule has fallen due again"
+        else:
+            continue
+        title = f"{job.name} is unusually slow"
+        problem = f"{title}: it has been running for {duration(seconds)} on {host} (job {job.id}); {why}."
+        yield Finding("long-job", problem, f"Stop it with `flask jobs stop {job.id}`.", job.id, title=title)
 
 
 def _failure(kind: str, cause: FailureCause, frequency: str) -> Finding:

@@ -8,7 +8,8 @@ from functools import cached_property
 from typing import NamedTuple
 
 from ...driver import Inspectable, history
-from ...driver.holds import HoldCause, held_entries, hold_of, lock_holder
+from ...driver.envelope import Entry
+from ...driver.holds import HoldCause, circuit_closes_at, held_entries, hold_of, lock_holder
 from ...driver.operator_capabilities import FindsStoppedPartitions
 from ...driver.stored import State, StoredJob
 from ...scheduling.state import TickResult
@@ -108,7 +109,8 @@ def check_stalls(
         queue = active.get(stall.job.envelope.queue)
         if queue is None or now - stall.since <= late_after(queue.name):
             continue
-        if stall.hold is HoldCause.LOCK and _may_be_free(sample.driver, stall.job, since=now - late_after(queue.name)):
+        has_tried = not stall.hold or now - stall.job.history[-1].at <= late_after(queue.name)
+        if not has_tried and _has_cause_ended(sample.driver, stall.job.history[-1], now):
             continue
         has_late_line = queue.line is not None and queue.waiting > late_after(queue.name)
         if not (has_late_line and stall.job.envelope.line):  # the queue's own alert names that lock
@@ -130,12 +132,11 @@ def check_dropped_runs(
             yield Finding("schedule", problem, advice, tick.schedule, title=title)
 
 
-def _may_be_free(driver: Inspectable, job: StoredJob, *, since: float) -> bool:
-    """Whether the job has not tried its lock since this time, and the holder that it saw is no longer running."""
-    if job.history[-1].at > since:
-        return False
-    holder = driver.find(lock_holder(job.history[-1]) or job.envelope.id)
-    return holder is None or holder.state is not State.RESERVED
+def _has_cause_ended(driver: Inspectable, release: Entry, now: float) -> bool:
+    """Whether the lock holder or the open circuit that caused this release is gone, which leaves only its delay."""
+    if (holder_id := lock_holder(release)) is None:
+        return (circuit_closes_at(release) or now) < now
+    return (holder := driver.find(holder_id)) is None or holder.state is not State.RESERVED
 
 
 def _find_hold(job: StoredJob, now: float) -> _Stall | None:

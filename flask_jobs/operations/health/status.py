@@ -121,13 +121,18 @@ def read_findings(
     read = partial(read_rates, driver, now=now, supervisors=supervisors, minutes=recent, snapshots=levels)
     rates = read(backlogs={queue.name: (queue.size.ready, queue.waiting) for queue in queues}) if needs_rates else {}
     schedules = read_schedules(bound, now=now) if bound.state.schedules(bound.name) else []
+    overruns = {
+        bound.state.registry.name_of(one.schedule.kind): now - one.last[0].at + late_after(bound.settings.queue)
+        for one in schedules
+        if one.schedule is not None and one.last and not one.is_paused
+    }
     check = partial(check_progress, bound, queues)
     findings = worst_first(
         [
             *check(supervisors=supervisors, minutes=minutes, notes=notes, rates=rates, now=now, schedules=schedules),
             *check_heartbeats(supervisors, retry_after=bound.settings.retry_after),
             *check_schedules(schedules, has_workers=any(not report.is_silent for report in supervisors)),
-            *read_anomalies(driver, supervisors, recent, notes, now=now),
+            *read_anomalies(driver, supervisors, recent, notes, overruns=overruns, now=now),
             *check_partitions(driver, queues, notes, now=now, is_leader=is_leader),
             *store_findings,
             *compare_clocks(bound.name, store=now, host=host_time),

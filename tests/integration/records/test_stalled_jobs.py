@@ -160,6 +160,18 @@ def test_a_job_with_a_long_release_after_is_late_only_while_the_holder_runs(shop
 
 
 @on("sqlite", "redis")
+def test_a_job_with_a_long_retry_after_is_late_only_while_its_circuit_is_open(shop, jobs, travel):
+    circuit = ThrottlesExceptions(max_exceptions=1, decay=600, retry_after=3600)
+    jobs.dispatch(jobs.task("sms", backoff=0, middleware=[circuit])(lambda: 1 / 0)())
+    drain(jobs)
+
+    travel(400)
+    assert "circuit breaker is open" in findings(shop)[0]["problem"]
+    travel(400)
+    assert findings(shop) == []
+
+
+@on("sqlite", "redis")
 def test_an_hour_of_ordinary_load_raises_no_finding(shop, jobs, travel):
     chance = random.Random(1)
     jobs.limiter("slow", lambda job: Limit.per_hour(5))

@@ -73,7 +73,7 @@ def test_a_running_job_is_reported_once_it_exceeds_both_a_minute_and_ten_times_i
     running = supervisor(jobs=(RunningJob("id", "report", "default", 1, seconds),))
     baseline = Baseline(runs_p95={} if usual is None else {"report": usual})
 
-    assert [finding.kind for finding in check_runs([running], baseline)] == (["long-job"] if is_found else [])
+    assert [finding.kind for finding in check_runs([running], baseline, {})] == ["long-job"] * is_found
 
 
 def test_the_deploy_time_is_when_the_first_supervisor_with_the_newest_version_started() -> None:
