@@ -57,9 +57,9 @@ def held_entries(history: Sequence[Entry]) -> Sequence[Entry]:
     A single interruption is routine, and a single release by the app's middleware is a deliberate delay.
     """
     held = history[len(history) - sum(1 for _ in takewhile(hold_of, reversed(history))) :]
-    first = [hold_of(entry) for entry in held[:2]]
-    is_single = first[:1] in ([HoldCause.MIDDLEWARE], [HoldCause.INTERRUPTED]) and first[1:] != first[:1]
-    return held[1:] if is_single else held
+    causes = [hold_of(entry) for entry in held]
+    singles = (cause for cause in (HoldCause.MIDDLEWARE, HoldCause.INTERRUPTED) if causes.count(cause) == 1)
+    return held[max(map(causes.index, singles), default=-1) + 1 :]
 
 
 def lock_holder(entry: Entry) -> str | None:

@@ -100,6 +100,17 @@ def test_one_release_by_the_apps_middleware_is_a_delay_but_a_second_is_a_stall(s
     assert "middleware keeps releasing it" in findings(shop)[0]["problem"]
 
 
+def test_one_release_by_the_apps_middleware_is_a_delay_even_after_a_wait_for_a_lock(shop, jobs, travel):
+    lock = WithoutOverlapping("key", release_after=5)
+    jobs.driver().store.acquire(lock.lock_key("quiet"), Holder(str(uuid.uuid4()), "receipt"), seconds=12)
+    jobs.dispatch(jobs.task("quiet", middleware=[lock, Releases(36_000)])(lambda: None)())
+    work_for(jobs, travel, 20)
+
+    travel(3600)
+    assert findings(shop) == []
+    assert "No matching jobs" in command(shop, "retries")
+
+
 def test_a_stalled_job_is_not_reported_while_its_queue_is_paused_or_after_it_is_cancelled(shop, jobs, travel):
     sent = jobs.dispatch(jobs.task("held", middleware=[Releases(200)])(lambda: None)())
     work_for(jobs, travel, 410, step=205)
