@@ -17,6 +17,7 @@ from ...serializer.metadata import tick_of
 from ..findings import Finding
 from ..formatting import duration, format_job_count
 from ..jobs.browsing import PAGE, listed_jobs
+from ..notes.heartbeats import SupervisorReport
 from ..notes.kinds import NoteStore
 from ..notes.postponed import PostponedJob, read_postponed
 from ..queues import QueueStatus
@@ -130,6 +131,13 @@ def check_dropped_runs(
             problem = f"{title}: job {job.envelope.id} has been failing for {duration(now - since)}, and is unique."
             advice = f"New runs are dropped until that job ends. Fix the error, {_RUN_NOW}"
             yield Finding("schedule", problem, advice, tick.schedule, title=title)
+
+
+def has_stranded_jobs(driver: Inspectable, late_after: Callable[[str], float], report: SupervisorReport) -> bool:
+    """Whether a job is late because it is still reserved for the attempt that this silent supervisor last reported."""
+    late = [job for job in report.jobs if report.seconds_ago > late_after(job.queue)][:_MAX_LOOKUPS]
+    found = ((job.attempt, driver.find(job.id)) for job in late)
+    return any(job and job.state is State.RESERVED and job.counters.attempts == attempt for attempt, job in found)
 
 
 def _has_cause_ended(driver: Inspectable, release: Entry, now: float) -> bool:

@@ -30,7 +30,7 @@ from .anomalies import RECENT, read_anomalies
 from .attempts import check_attempts
 from .checks import compare_clocks
 from .partitions import check_partitions
-from .stalls import JobSample, check_dropped_runs, check_stalls
+from .stalls import JobSample, check_dropped_runs, check_stalls, has_stranded_jobs
 
 # The notes that `read_findings` and `read_status` prefetch.
 FINDING_NOTES = {HEARTBEATS: READ_REPORTS, POSTPONED_JOBS: READ_SAMPLES, **prefetch_limits(MINUTE, 11)}
@@ -126,11 +126,11 @@ def read_findings(
         for one in schedules
         if one.schedule is not None and one.last and not one.is_paused
     }
-    check = partial(check_progress, bound, queues)
+    check, has_late_jobs = partial(check_progress, bound, queues), partial(has_stranded_jobs, driver, late_after)
     findings = worst_first(
         [
             *check(supervisors=supervisors, minutes=minutes, notes=notes, rates=rates, now=now, schedules=schedules),
-            *check_heartbeats(supervisors, retry_after=bound.settings.retry_after),
+            *check_heartbeats(supervisors, retry_after=bound.settings.retry_after, has_late_jobs=has_late_jobs),
             *check_schedules(schedules, has_workers=any(not report.is_silent for report in supervisors)),
             *read_anomalies(driver, supervisors, recent, notes, overruns=overruns, now=now),
             *check_partitions(driver, queues, notes, now=now, is_leader=is_leader),

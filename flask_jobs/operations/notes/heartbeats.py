@@ -185,12 +185,18 @@ def read_heartbeats(source: Driver | NoteStore) -> list[SupervisorReport]:
     return sorted(reports, key=lambda report: (report.host, report.pid, report.position))
 
 
-def check_heartbeats(reports: Sequence[SupervisorReport], *, retry_after: float) -> Iterator[Finding]:
+def check_heartbeats(
+    reports: Sequence[SupervisorReport], *, retry_after: float, has_late_jobs: Callable[[SupervisorReport], bool]
+) -> Iterator[Finding]:
     """Yield alerts for silent hosts, crashing workers and outdated code. `retry_after` is the lease in seconds."""
     live = [report for report in reports if not report.is_silent]
-    for report in sorted(reports, key=lambda report: -report.seconds_ago):
-        if report.is_silent and report.position == 0 and not any(_replaces(other, report) for other in live):
+    for report in sorted((one for one in reports if one.is_silent), key=lambda report: -report.seconds_ago):
+        is_replaced = any(_replaces(other, report) for other in live)
+        if not is_replaced and report.position == 0:
             yield _silence(report, retry_after)
+        elif is_replaced and report.seconds_ago < retry_after and has_late_jobs(report):
+            advice = "It has been replaced. To recover jobs sooner, lower the connection's retry_after."
+            yield replace(_silence(report, retry_after), advice=advice)
     for host in dict.fromkeys(report.host for report in reports):
         deaths = [
             (death.seconds_ago + report.seconds_ago, death.cause)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import random
 import uuid
+from dataclasses import asdict
 
 import pytest
 
@@ -19,6 +20,8 @@ from flask_jobs import (
 )
 from flask_jobs.driver.envelope import Ack, Room
 from flask_jobs.driver.locks import Holder
+from flask_jobs.driver.notes import Note
+from flask_jobs.operations.notes.heartbeats import RunningJob, SupervisorReport, WorkerReport
 from tests.integration.records.conftest import STORES, command, drain, on
 
 pytestmark = pytest.mark.usefixtures("travel")
@@ -179,6 +182,29 @@ def test_a_job_with_a_long_retry_after_is_late_only_while_its_circuit_is_open(sh
     travel(400)
     assert "circuit breaker is open" in findings(shop)[0]["problem"]
     travel(400)
+    assert findings(shop) == []
+
+
+@on("sqlite", "redis")
+def test_a_replaced_supervisor_is_reported_while_a_late_job_is_still_leased_to_it(open_store, travel):
+    shop = open_store(JOBS_LATE_AFTER=60)
+    jobs = shop.jobs
+
+    def report(pid, up_seconds, *running):
+        workers = (WorkerReport(1, 2, jobs=running),)
+        heartbeat = SupervisorReport("web-1", pid, ("default",), up_seconds, workers=workers)
+        jobs.driver().write_notes([Note("roster", f"web-1:{pid}", json.dumps(asdict(heartbeat)), 3600)])
+
+    sent = jobs.dispatch(jobs.task("long")(lambda: None)())
+    reservation = reserve(jobs, "default")
+    report(7, 100, RunningJob(sent.id, "long", "default", 1, 0.0))
+    travel(50)
+    report(8, 10)
+    assert findings(shop) == []
+
+    travel(20)
+    assert [finding["kind"] for finding in findings(shop)] == ["silent-host"]
+    jobs.driver().settle([Ack(reservation)])
     assert findings(shop) == []
 
 

@@ -25,7 +25,7 @@ def report(host: str = "web-1", pid: int = 7, up: float = 3_000.0, ago: float = 
 
 
 def found(*reports: SupervisorReport) -> list[str]:
-    return [str(finding) for finding in check_heartbeats(reports, retry_after=90)]
+    return [str(finding) for finding in check_heartbeats(reports, retry_after=90, has_late_jobs=lambda _: False)]
 
 
 def test_report_round_trips_and_is_removed_when_its_supervisor_exits() -> None:
