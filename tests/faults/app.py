@@ -660,19 +660,14 @@ class Stalling(Job):
         return write_ledger("end")
 
 
-@jobs.task("faults.unique_run", unique=True, backoff=3600)
-def unique_run() -> None:
-    """Fails until the file "repaired" exists."""
-    if not is_repaired():
-        raise ConnectionError
+# Declared on request only, because workers without lease renewal refuse an app with a job that has no timeout.
+if unique_run_way := os.environ.get("FAULTS_UNIQUE_SCHEDULE"):
 
-
-@jobs.task("faults.endless_run", unique=True, timeout=0)
-def endless_run() -> None:
-    """Runs until the file "repaired" exists."""
-    while not is_repaired():
-        time.sleep(0.05)
-
-
-if task := {"failing": unique_run, "hanging": endless_run}.get(os.environ.get("FAULTS_UNIQUE_SCHEDULE", "")):
-    jobs.schedule(every=timedelta(seconds=1), job=task())
+    @jobs.schedule(every=timedelta(seconds=1))
+    @jobs.task("faults.unique_run", unique=True, backoff=3600, timeout=0)
+    def unique_run() -> None:
+        """Fails or hangs until the file "repaired" exists."""
+        while not is_repaired():
+            if unique_run_way == "failing":
+                raise ConnectionError
+            time.sleep(0.05)
