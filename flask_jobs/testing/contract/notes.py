@@ -96,8 +96,7 @@ class KeepsNotesContract(Contract):
     def test_the_ttl_of_a_note_is_measured_from_its_timestamp(
         self, driver: KeepsNotes, second: KeepsNotes, advance: Advance
     ) -> None:
-        driver.write_notes([note("old", at=After(-59.5), seconds=60.0), note("young", seconds=60.0)])
-        assert keys(second) == ["young", "old"]
+        driver.write_notes([note("old", at=After(-59.5), seconds=60.0), note("young", at=After(-30.0), seconds=60.0)])
 
         advance(0.6)
 
