@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 import sys
+import threading
 import time
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -87,6 +88,8 @@ class Faults:
             is_long = kind == "freeze past lease"
             seconds = self.lease + 1 if is_long else self.rng.uniform(0.02, min(1.0, self.lease / 3))
             self._after(seconds, lambda: _resume(worker))
+            # The run's own thread may block on a row that the frozen worker has locked, and then could not resume it.
+            threading.Timer(seconds + 0.1, _resume, [worker]).start()
         return True
 
     def _inject_into_command(self, kind: str, command: Command) -> bool:
