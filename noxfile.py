@@ -36,7 +36,7 @@ SUITE_PACKAGES = [
 ]
 EXTRAS = ["metrics", "mysql", "postgresql", "rabbitmq", "redis", "sqs", "tracing"]
 
-RELEASES = {"0.1.0": "5f4c6cf", "0.2.0": "89a60f5"}
+RELEASES = {"0.1.0": "5f4c6cf", "0.2.0": "89a60f5", "0.3.0": "ee5c21ee"}
 
 APP_TESTS = "tests/matrix/test_app.py"
 LIBRARY_TESTS = [
