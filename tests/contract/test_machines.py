@@ -18,7 +18,10 @@ from tests.contract.machines import LEASE, BatchesMachine, KeysMachine, Stage
 from tests.support.databases import MARIADB, POSTGRESQL, empty
 from tests.support.servers import own_prefix, plain_client, required_redis
 
-EXAMPLES = [20, pytest.param(400, marks=[pytest.mark.volume, pytest.mark.timeout(1800)])]
+EXAMPLES = [
+    pytest.param(20, marks=pytest.mark.timeout(600)),
+    pytest.param(400, marks=[pytest.mark.volume, pytest.mark.timeout(1800)]),
+]
 
 
 @pytest.fixture
