@@ -122,7 +122,9 @@ class LinesMachine(BatchesMachine):
         """Release a job into a line, as its lock does, or without one, as an error does."""
         id_ = self.draw_one(data, self.ids(running=True))
         expected = self.expected_jobs[id_]
-        self.settle_twice([blocked(expected.reservation, joined, delay)])
+        settlement = blocked(expected.reservation, joined, delay)
+        # A worker stamps the entry with the time of the release, from which a line may count the delay.
+        self.settle_twice([replace(settlement, entry=replace(settlement.entry, at=clock.now()))])
         self.leave(expected)
         expected.reservation, self.due[id_] = None, clock.now() + delay
         if joined is not None:

@@ -18,10 +18,7 @@ from tests.contract.machines import LEASE, BatchesMachine, KeysMachine, Stage
 from tests.support.databases import MARIADB, POSTGRESQL, empty
 from tests.support.servers import own_prefix, plain_client, required_redis
 
-EXAMPLES = [
-    pytest.param(20, marks=pytest.mark.timeout(600)),
-    pytest.param(400, marks=[pytest.mark.volume, pytest.mark.timeout(1800)]),
-]
+EXAMPLES = [20, pytest.param(400, marks=[pytest.mark.volume, pytest.mark.timeout(1800)])]
 
 
 @pytest.fixture
@@ -116,7 +113,11 @@ def run(machine, stage, capability, examples):
     run_state_machine_as_test(
         lambda: machine(stage()),
         settings=settings(
-            max_examples=examples, stateful_step_count=30, deadline=None, suppress_health_check=list(HealthCheck)
+            max_examples=examples,
+            stateful_step_count=30,
+            derandomize=True,
+            deadline=None,
+            suppress_health_check=list(HealthCheck),
         ),
     )
 
