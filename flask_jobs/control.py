@@ -131,7 +131,7 @@ class Run(Protocol):
     Functions in `cleanups` are called in reverse order after each attempt, when the job's sessions are removed. The
     job's time limit does not apply to them. Functions in `undo` are called when the attempt ends, unless the job is
     released. Errors in these functions are logged and ignored. `line_limit` is set by the lock that the job waited in
-    line for.
+    line for. `held_locks` has the store and the key of each lock that the attempt has acquired.
     """
 
     reservation: Reservation
@@ -139,6 +139,7 @@ class Run(Protocol):
     cleanups: list[Callable[[], object]]
     undo: list[Callable[[], object]]
     line_limit: int | None
+    held_locks: list[tuple[Store, str]]
 
     @property
     def has_started(self) -> bool:

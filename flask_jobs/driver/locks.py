@@ -13,7 +13,7 @@ import hashlib
 import re
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from ..errors import InvalidArgument
 from .envelope import Reservation
@@ -59,10 +59,14 @@ class Held:
 
 @dataclass(frozen=True, slots=True)
 class Taken:
-    """Result of `acquire`: the job `job_id` holds the lock, which expires at `until` (store's clock)."""
+    """Result of `acquire`: the job `job_id` holds the lock, which expires at `until` (store's clock).
+
+    `holder` is the `Holder.id` of that slot, or empty if the store does not report it.
+    """
 
     job_id: str
     until: float
+    holder: str = field(default="", compare=False)
 
 
 @dataclass(frozen=True, slots=True)

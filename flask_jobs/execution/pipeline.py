@@ -21,6 +21,7 @@ from .._internal.redaction import Redactor, redact
 from ..control import DiscardJob, FailJob, JobInterrupted, JobStopped, JobTimeout, MiddlewareServices, ReleaseJob, Steps
 from ..driver import Driver, HoldsKeys, RunsLines
 from ..driver.envelope import Envelope, Event, Progress, Reservation
+from ..driver.locks import Store
 from ..driver.operator_capabilities import Promotable
 from ..errors import ConfigurationError, ModelNotFound
 from ..events import log_fields
@@ -155,6 +156,7 @@ class JobRun:
         self.skip_rules = SkipRules(reservation, worker.driver, app.resumption)
         self.cleanups: list[Callable[[], object]] = []
         self.undo: list[Callable[[], object]] = []
+        self.held_locks: list[tuple[Store, str]] = []
         self._worker = worker
         self._app = app
         self._report = report

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import copy
 import hashlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Self
 
@@ -21,6 +21,7 @@ from ..registry.limits import MAX_AMOUNT
 from ..registry.options import shown_key
 from ..serializer.metadata import options_of
 from .base import ReleasingMiddleware, key_text, utc_text
+from .lock_holders import CONCURRENCY, OVERLAP, holders_by_key, is_mirror, is_semaphore
 
 
 class _Default(int):
@@ -47,7 +48,7 @@ class ConcurrencyLimit(ReleasingMiddleware):
     `expire_after` seconds if the worker is killed.
     """
 
-    kind = "concurrency"
+    kind = CONCURRENCY
 
     def __init__(
         self,
@@ -100,24 +101,43 @@ class ConcurrencyLimit(ReleasingMiddleware):
         key = self.lock_key(name)
         holder = Holder(envelope.id, run.reservation.receipt, run.reservation if backend.shares_connection else None)
         lock_seconds = backend.lock_seconds if self._expire_after is None else self._expire_after
-        result = backend.store.acquire(key, holder, places=self._limit, seconds=lock_seconds)
-        may_wait = backend.shares_connection and (isinstance(result, Taken) or envelope.line is not None)
+        holders = holders_by_key(key, holder, self._limit)
+        acquired, blocked = self._acquire(run, backend.store, holders, seconds=lock_seconds)
+        may_wait = backend.shares_connection and (blocked is not None or envelope.line is not None)
         line = _line_of(self, name, envelope) if may_wait else None
         is_head = line is not None and envelope.line is not None and line.number == envelope.line.number
-        if isinstance(result, Taken):
+        if blocked is not None:
+            taken_key, taken = blocked
             if is_head:
-                _ask_for_next_slot(envelope.id, backend.store, f"{NEXT}/{key}")
-            self._release_or_drop(_RELEASE_AFTER, self._reason(result), line)
+                _ask_for_next_slot(envelope.id, backend.store, f"{NEXT}/{taken_key}")
+            self._release_or_drop(_RELEASE_AFTER, self._reason(taken), line)
         if is_head:
             run.line_limit = self._limit
-            run.cleanups.append(lambda: _wake_next(run, backend.store, f"{NEXT}/{key}"))
-        run.cleanups.append(lambda: backend.store.release(key, holder))
-        if not backend.shares_connection:
+            # Cleanups run in reverse order, so this one runs when the attempt's locks are free.
+            run.cleanups.insert(0, partial(_wake_next, run, backend.store, [f"{NEXT}/{each}" for each in holders]))
+        if acquired and not backend.shares_connection:
             what = f"The lock {redact(key)!r} of job {holder.job_id}"
-            extend = partial(backend.store.extend, key, holder, seconds=lock_seconds)
+            extend = partial(_extend, backend.store, acquired, seconds=lock_seconds)
             run.cleanups.append(run.services.keep_extending(what, extend, seconds=lock_seconds))
         run.reload_rows()  # the previous lock holder may have changed the job's model instances
         call_next()
+
+    def _acquire(
+        self, run: Run, store: Store, holders: Mapping[str, Holder], *, seconds: float
+    ) -> tuple[dict[str, Holder], tuple[str, Taken] | None]:
+        """Acquire the keys until the attempt ends. Return the new holds, and the key that blocks the job, if any."""
+        acquired: dict[str, Holder] = {}
+        for key, holder in holders.items():
+            if (store, key) in run.held_locks:  # by an outer middleware with the same key
+                continue
+            result = store.acquire(key, holder, places=self._limit, seconds=seconds)
+            if not isinstance(result, Taken):
+                acquired[key] = holder
+                run.held_locks.append((store, key))
+                run.cleanups.append(partial(store.release, key, holder))
+            elif not (is_mirror(holder.id) and is_semaphore(result.holder)):  # a semaphore is a separate lock
+                return acquired, (key, result)
+        return acquired, None
 
     def _reason(self, taken: Taken) -> str:
         held = f"held by job {taken.job_id} until it ends, or until {utc_text(taken.until)} if its worker dies"
@@ -130,9 +150,10 @@ class WithoutOverlapping(ConcurrencyLimit):
     """Allows only one job with this key to run at a time. Additional jobs wait in line.
 
     The other options are the same as for `ConcurrencyLimit`. Without a key, one job of each name runs at a time.
+    It also excludes jobs that have a `ConcurrencyLimit` of 1 with the same key.
     """
 
-    kind = "overlap"
+    kind = OVERLAP
 
     def __init__(
         self,
@@ -165,11 +186,18 @@ def line_at_dispatch(
     A `WithoutOverlapping` key is usually free, so such a job avoids the cost of a line until it is blocked.
     """
     for layer in layers:
-        if isinstance(layer, ConcurrencyLimit) and not isinstance(layer, WithoutOverlapping):
+        if isinstance(layer, ConcurrencyLimit) and not isinstance(layer, WithoutOverlapping) and _has_static_key(layer):
             spends = config.releases_spend if layer._spend_attempt is None else layer._spend_attempt
             if not spends and (layer._store or config.store or connection) == connection:
                 return _line_of(layer, envelope.name, envelope, redact)
     return None
+
+
+def _has_static_key(limit: ConcurrencyLimit) -> bool:
+    """Whether the lock is known without a worker. A subclass's own code may need one, or choose another key there."""
+    subclass = type(limit)
+    inherits_methods = subclass.lock_key is ConcurrencyLimit.lock_key and subclass.handle is ConcurrencyLimit.handle
+    return inherits_methods and isinstance(subclass.kind, str)
 
 
 def _line_of(
@@ -184,20 +212,25 @@ def _line_of(
     return WaitingLine(queue, LINE_NUMBERS[int.from_bytes(digest) % (1 << 41)], shown_key(redact(key)), limit._limit)
 
 
+def _extend(store: Store, holders: Mapping[str, Holder], *, seconds: float) -> bool:
+    return all(store.extend(key, holder, seconds=seconds) for key, holder in holders.items())
+
+
 def _ask_for_next_slot(job_id: str, store: Store, marker: str) -> None:
     """Leave the job's id in a marker lock. A counter announces the marker, because reading a counter is cheaper."""
     store.acquire(marker, Holder(job_id, NEXT), seconds=_MARKER_SECONDS)
     store.tally(marker, seconds=_MARKER_SECONDS)
 
 
-def _wake_next(run: Run, store: Store, marker: str) -> None:
-    """Wake the head that has asked for the next free slot. Otherwise, a busy line would starve other lines."""
-    if not store.counts([marker])[marker] or not store.clear(marker):
-        return
-    # A failed attempt to acquire a lock reports its holder.
-    asked = store.acquire(marker, Holder(run.reservation.envelope.id, f"read-{NEXT}"), seconds=0.001)
-    if isinstance(asked, Taken) and store.release(marker, Holder(asked.job_id, NEXT)):
-        run.promote(asked.job_id)
+def _wake_next(run: Run, store: Store, markers: Sequence[str]) -> None:
+    """Wake the heads that have asked for the next free slot. Otherwise, a busy line would starve other lines."""
+    for marker, requests in store.counts(markers).items():
+        if not requests or not store.clear(marker):
+            continue
+        # A failed attempt to acquire a lock reports its holder.
+        asked = store.acquire(marker, Holder(run.reservation.envelope.id, f"read-{NEXT}"), seconds=0.001)
+        if isinstance(asked, Taken) and store.release(marker, Holder(asked.job_id, NEXT)):
+            run.promote(asked.job_id)
 
 
 def _positive_seconds(seconds: Duration) -> float:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from itertools import islice
 from typing import Generic, TypeVar
 
 from .._internal.redaction import HIDDEN
@@ -14,6 +15,7 @@ from ..driver.locks import BookedTurn, Hold, InspectableStore, stored_key
 from ..driver.stored import StoredJob, StoredLine
 from ..errors import CapabilityMissing
 from ..job import Job
+from ..middleware.lock_holders import is_mirror, mirror_id
 from ..middleware.locks import NEXT, ConcurrencyLimit
 from ..middleware.rate_limited import RateLimited
 from .notes.audit_log import Action, record_action
@@ -56,10 +58,8 @@ def inspectable_store(bound: BoundConnection) -> InspectableStore:
 
 def read_locks(bound: BoundConnection, *, limit: int = 50) -> list[LockStatus]:
     """Return the locks that jobs hold."""
-    # Read extra rows, because the leader election lock and the markers of blocked jobs are filtered out.
-    holds = inspectable_store(bound).holds(after=("", -1), limit=2 * limit + 1)
-    held_by_jobs = [hold for hold in holds if hold.job_id != SUPERVISOR and not hold.holder.endswith(NEXT)][:limit]
-    return _with_jobs(bound, held_by_jobs)
+    holds = filter(_is_listed, _all_holds(inspectable_store(bound)))
+    return _with_jobs(bound, list(islice(holds, limit)))
 
 
 def read_turns(bound: BoundConnection, *, limit: int = 50) -> list[SlotStatus[BookedTurn]]:
@@ -97,11 +97,38 @@ def free_locks(
     If the job holding a slot is still running, another job may then run concurrently with it.
     """
     store = inspectable_store(bound)
+    counterparts = _counterparts(store, [lock.slot for lock in locks])
     freed = [lock for lock in locks if store.free(lock.slot)]
+    for hold in counterparts:
+        store.free(hold)
     if by is not None and locks:
         ids, refused = tuple(lock.slot.job_id for lock in freed), "" if freed else "The lock was already released."
         record_action(bound.driver, Action(by, "free", f"lock {locks[0].key}", len(freed), ids, why, refused))
     return freed
+
+
+def _all_holds(store: InspectableStore) -> Iterator[Hold]:
+    after = ("", -1)
+    while page := store.holds(after=after, limit=_PAGE):
+        yield from page
+        after = page[-1].key, page[-1].place
+
+
+def _is_listed(hold: Hold) -> bool:
+    """Whether this is a job's lock, and not the leader election lock, the marker of a blocked job, or a mirror."""
+    return hold.job_id != SUPERVISOR and not hold.holder.endswith(NEXT) and not is_mirror(hold.holder)
+
+
+def _counterparts(store: InspectableStore, holds: Sequence[Hold]) -> list[Hold]:
+    """Return the mirrors of these holds, and the holds that they mirror. A hashed key does not lead to either."""
+    if not holds:
+        return []
+    holder_ids, mirror_ids = {hold.holder for hold in holds}, set(map(_mirror_of, holds))
+    return [hold for hold in _all_holds(store) if hold.holder in mirror_ids or _mirror_of(hold) in holder_ids]
+
+
+def _mirror_of(hold: Hold) -> str:
+    return mirror_id(hold.key, hold.holder, job_id=hold.job_id)
 
 
 def _with_jobs(bound: BoundConnection, slots: Sequence[S]) -> list[SlotStatus[S]]:
@@ -120,13 +147,10 @@ def _find(bound: BoundConnection, job_id: str) -> StoredJob | None:
 
 def _find_redacted(bound: BoundConnection, key: str) -> Iterator[LockStatus]:
     """Yield the locks that match a redacted key. A redacted key ends with the id of the job holding the lock."""
-    store, after = inspectable_store(bound), ("", -1)
-    while page := store.holds(after=after, limit=_PAGE):
-        for hold in page:
-            job = _find(bound, hold.job_id) if key.endswith(hold.job_id) else None
-            if _display_key(bound.state, hold.key, job) == key:
-                yield SlotStatus(key, hold, job)
-        after = page[-1].key, page[-1].place
+    for hold in _all_holds(inspectable_store(bound)):
+        job = _find(bound, hold.job_id) if key.endswith(hold.job_id) else None
+        if _display_key(bound.state, hold.key, job) == key:
+            yield SlotStatus(key, hold, job)
 
 
 def _display_key(state: AppState, key: str, job: StoredJob | None) -> str:

@@ -133,8 +133,8 @@ class Locks(InspectableStore):
         held = {place for place, _, _, _ in live}
         free_slot = next((place for place in range(int(str(row["places"]))) if place not in held), None)
         if free_slot is None:
-            _, _, job_id, until = min(live, key=lambda slot: float(slot[3]))
-            return Taken(job_id, float(until))
+            _, holder_id, job_id, until = min(live, key=lambda slot: float(slot[3]))
+            return Taken(job_id, float(until), holder_id)
         if free_slot in known:
             transaction.run(self._take_over, {**row, "lock_place": free_slot, "now": clock.now()})
             return Held()

@@ -50,7 +50,7 @@ class MemoryStore(locks.InspectableStore):
                 return locks.Held()
             if len(live) >= places:
                 first = min(live, key=self._expiry)
-                return locks.Taken(first.holder.job_id, self._expiry(first))
+                return locks.Taken(first.holder.job_id, self._expiry(first), first.holder.id)
             self._locks[key] = [*live, _Hold(holder, until)]
             return locks.Held()
 

@@ -25,7 +25,7 @@ class RedisStore(locks.InspectableStore):
         """Acquire one of the lock's slots. If all are taken, return the holder whose slot expires first."""
         limits: list[Argument] = [places, repr(length(seconds, what="seconds"))]
         reply = self._scripts.run("acquire", stored_key(key), *_holder_arguments(holder), *limits)
-        return locks.Taken(decoded(reply[0]), float(reply[1])) if reply else locks.Held()
+        return locks.Taken(decoded(reply[0]), float(reply[1]), decoded(reply[2])) if reply else locks.Held()
 
     def extend(self, key: str, holder: locks.Holder, *, seconds: float) -> bool:
         """Extend the holder's slot to `seconds` from now. Returns false if the holder has lost it."""

@@ -28,6 +28,17 @@ class LockContract(StoreFixtures):
         assert results[1].job_id == first.job_id
         assert abs(results[1].until - clock.now() - self.hold) < self.hold / 2
 
+    def test_a_store_that_reports_the_holder_of_a_lock_reports_its_id(self, store: Store, other: Store) -> None:
+        first = holder()
+        store.acquire("k", first, seconds=self.hold)
+
+        taken = other.acquire("k", holder(), seconds=self.hold)
+
+        assert isinstance(taken, Taken)
+        if not taken.holder:
+            pytest.skip("The store does not report holders.")
+        assert taken.holder == first.id
+
     def test_the_holder_can_acquire_its_lock_again(self, store: Store, other: Store) -> None:
         first = holder()
 

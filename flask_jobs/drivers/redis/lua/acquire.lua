@@ -2,7 +2,7 @@
 --
 -- Arguments: key, holder id, job id, queue and reserved member of the holder's job (both empty without one), number of
 -- slots, seconds.
--- Returns an empty list on success, else the job whose slot expires first, and when.
+-- Returns an empty list on success, else the job whose slot expires first, when, and the holder id of that slot.
 -- uses: common full_server locks
 local key, holder, job, queue, member = next_arguments(5)
 local places, seconds = next_number(), next_number()
@@ -13,7 +13,7 @@ if found[holder] then
   return {}
 end
 if count >= places then
-  return {first.job, to_text(first.ends)}
+  return {first.job, to_text(first.ends), first.id}
 end
 call('HSET', key_prefix .. 'lock:' .. key, holder, table.concat({job, queue, member, to_text(now + seconds)}, SEP))
 sweep_after(key, member == '' and seconds or retry_after)

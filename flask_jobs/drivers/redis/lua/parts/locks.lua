@@ -19,6 +19,7 @@ local function holders(key)
   local all = call('HGETALL', key_prefix .. 'lock:' .. key)
   for i = 1, #all, 2 do
     local hold = hold_of(all[i + 1])
+    hold.id = all[i]
     if hold.ends > now then
       found[all[i]], count = hold, count + 1
       if not first or hold.ends < first.ends then
