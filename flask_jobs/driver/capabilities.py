@@ -142,6 +142,9 @@ class RunsLines(Driver):
     oldest waiting job is atomically enqueued. A head leaves when it is settled in any way, or cancelled. A retried job
     goes directly into its queue. The limit comes from the settlement, or else from the next waiting job.
 
+    A job for which the line has room when it is pushed is an ordinary ready job. A job that has waited, or that joined
+    by a release, is enqueued as a due delayed job, so that a backlog does not hold up the ready jobs.
+
     A line only decides which jobs are fetched. Locks enforce the limit, so a line that is wrong can only cost time.
     """
 

@@ -2238,11 +2238,43 @@ SET state=1,
     ELSE CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION) END
 WHERE flask_jobs.seq = :row_seq::BIGINT;
 
+-- The same, for a head that has just been pushed: makes it an ordinary ready job.
+-- [Lines._make_ready]
+--   :row_seq  number of the row
+UPDATE flask_jobs
+SET state=0, at=0
+WHERE flask_jobs.seq = :row_seq::BIGINT;
+
 -- The same: removes a head that has left and has no successor.
 -- [Lines._remove_head]
 --   :partition  number of the partition
 DELETE FROM flask_jobs_partitions
 WHERE flask_jobs_partitions.number = :partition;
+
+-- After an app transaction has pushed to a line: finds its provisional heads.
+-- [Lines._find_jobs]
+--   :id0  id of the job
+--   :id1  id of the job
+SELECT flask_jobs.seq, flask_jobs.id, flask_jobs.state, flask_jobs.ties
+FROM flask_jobs
+WHERE flask_jobs.id IN (:id0::VARCHAR, :id1::VARCHAR);
+
+-- The same: locks those for which the line has no room.
+-- [Lines._lock_jobs]
+--   :id0  id of the job
+--   :id1  id of the job
+SELECT flask_jobs.seq, flask_jobs.id, flask_jobs.state, flask_jobs.ties
+FROM flask_jobs
+WHERE flask_jobs.id IN (:id0::VARCHAR, :id1::VARCHAR)
+FOR UPDATE SKIP LOCKED;
+
+-- The same: lets such a job wait in the line.
+-- [Lines._dequeue]
+--   :partition  number of the partition
+--   :row_seq    number of the row
+UPDATE flask_jobs
+SET state=3, at=:partition
+WHERE flask_jobs.seq = :row_seq::BIGINT;
 
 -- pop, every 5 seconds, for each line with waiting jobs: reads whether it has room for another head.
 -- [Lines._room]

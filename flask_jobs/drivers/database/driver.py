@@ -14,7 +14,7 @@ import sqlalchemy as sa
 from ... import clock as clocks
 from ..._internal.threads import start_with_signals_blocked
 from ...driver import PORTION, CancelsWithin, KeepsLocks, KeepsTables
-from ...driver.envelope import Exchange, Popped, Release, Room, Settled, Settlement, WaitingLine, is_line_number
+from ...driver.envelope import Envelope, Exchange, Popped, Release, Room, Settled, Settlement, is_line_number
 from ...driver.pushes import Package, Push, Pushed, pushes_in
 from ...driver.stored import StoredJob
 from ...driver.validation import checked_queues, seconds
@@ -23,6 +23,7 @@ from ..transitions import check_names
 from .admin import AdminQueries
 from .compiler import parameter
 from .failed import FailedJobs
+from .lines import provisional_heads
 from .notes import Notes
 from .partitions import Partitions
 from .pop import JobReserver, QueueSummary
@@ -43,7 +44,7 @@ from .servers.sqlite import Sqlite
 from .settle import Leases, SettlementWriter
 from .statements import PARAMETER_STYLES
 from .store import DatabaseStore
-from .workflows import WorkflowOperations, Workflows, partitions_of
+from .workflows import WorkflowOperations, Workflows, jobs_by_line, partitions_of
 
 PARTITION_SCAN_INTERVAL = 5.0
 """Seconds between scans for stalled partitions."""
@@ -240,15 +241,16 @@ class TableDriver(Leases, WorkflowOperations, AdminQueries, FailedJobs, Notes, K
             PARTITION_CHUNK_INTERVAL if has_more else PARTITION_SCAN_INTERVAL, PAUSE_FACTOR * (now - began)
         )
         if stopped:
-            self._advance(stopped)
+            self._advance(stopped, {})
 
     @retry_on_conflict
-    def _advance(self, changed: Mapping[int, str]) -> None:
+    def _advance(self, changed: Mapping[int, str], committed: Mapping[int, Sequence[Envelope]]) -> None:
         if self._single_round_trip is not None and len(changed) <= PORTION and not any(map(is_line_number, changed)):
             self._single_round_trip.advance(changed)
             return
         with self.writing(durable=False) as transaction:
             transaction.partitions.update(changed)
+            self.partitions.lines.advance_committed(transaction, committed)
 
     def _summarize(self, queues: Sequence[str]) -> QueueSummary:
         self._check_still_primary()
@@ -299,11 +301,13 @@ class DatabaseDriver(TableDriver, CancelsWithin):
             check_names(pushes_in(package))
         if not packages:
             return []
-        if groups := partitions_of(packages):
+        if partitions_of(packages):
             self.require_table_within(connection, partitions)
         with self.within(connection) as transaction:
-            if any(isinstance(group, WaitingLine) for group in groups):
+            if lines := jobs_by_line(packages):
                 self.check_lines(connection, transaction.schema)
+            if lines and not self.has_one_writer:
+                transaction.provisional_heads = {id_ for jobs in lines.values() for id_ in provisional_heads(jobs)}
             return self.workflows.push(transaction, packages)
 
     def holder_within(self, connection: sa.Connection, digest: str) -> str | None:
@@ -332,24 +336,26 @@ class DatabaseDriver(TableDriver, CancelsWithin):
             envelopes = [push.envelope for package in packages for push in pushes_in(package)]
             # For the other jobs, workers are woken when the partition or line advances.
             self.wake({envelope.queue for envelope in envelopes if envelope.partition_or_line is None})
-        self._advance_committed({group.number: group.queue for group in partitions_of(packages)})
+        if groups := partitions_of(packages):
+            self._advance_committed({group.number: group.queue for group in groups}, jobs_by_line(packages))
 
     def cancellation_committed(self, job: StoredJob) -> None:
         """Advance a job's partition or line after the app's transaction has committed the job's deletion."""
         if (group := job.envelope.partition_or_line) is not None:
-            self._advance_committed({group.number: group.queue})
+            self._advance_committed({group.number: group.queue}, {})
 
-    def _advance_committed(self, joined: Mapping[int, str]) -> None:
-        if not joined or self.has_one_writer:
+    def _advance_committed(self, joined: Mapping[int, str], committed: Mapping[int, Sequence[Envelope]]) -> None:
+        if self.has_one_writer:
             return
         if self._owns_engine:
-            self._advance_after_commit(joined)
+            self._advance_after_commit(joined, committed)
         else:
-            start_with_signals_blocked(threading.Thread(target=self._advance_after_commit, args=(joined,), daemon=True))
+            thread = threading.Thread(target=self._advance_after_commit, args=(joined, committed), daemon=True)
+            start_with_signals_blocked(thread)
 
-    def _advance_after_commit(self, joined: Mapping[int, str]) -> None:
+    def _advance_after_commit(self, joined: Mapping[int, str], committed: Mapping[int, Sequence[Envelope]]) -> None:
         with suppress(JobsError):  # a worker's periodic scan finds these partitions later
-            self._advance(joined)
+            self._advance(joined, committed)
 
 
 class _Parts(NamedTuple):

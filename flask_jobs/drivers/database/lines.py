@@ -3,6 +3,14 @@
 A line is stored like a partition with several heads. Its jobs wait under the line's number, and each head has a row in
 the partitions table, numbered upwards from the line's number. A transaction locks the line through the first of these
 rows. Workers of earlier releases see a partition with one head.
+
+A job that becomes a head when it is pushed is an ordinary ready job. A job that has waited is enqueued as a due delayed
+job, because as a ready job its `seq` would put a whole backlog ahead of all later jobs.
+
+An app transaction on a server cannot lock a line, so it cannot know whether the line has room. It stores its first jobs
+of each line as ready jobs, so that the jobs after them cannot overtake them. After the commit, these
+*provisional heads* become heads or start waiting. If the process dies first, they stay in the queue, and their lock
+enforces the limit.
 """
 
 from __future__ import annotations
@@ -13,16 +21,17 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from ...driver.envelope import LINE_NUMBERS, Ack, Fail, Release, Ties, WaitingLine, instant
+from ...driver.envelope import LINE_NUMBERS, Ack, Envelope, Fail, Release, Ties, WaitingLine, instant
 from ...driver.stored import StoredLine
-from .compiler import Compiler, constant, limited, parameter
+from .compiler import Compiler, constant, limited, parameter, placeholders
 from .notifier import QueueNotifier
 from .rows import JOB_COLUMNS, dump_waiting_ties, job_row, load_not_before, load_ties
-from .schema import DELAYED, WAITING, jobs, partitions
-from .statements import Transaction, run_for_each
+from .schema import DELAYED, READY, RESERVED, WAITING, jobs, partitions
+from .statements import Transaction, rows_in_chunks, run_for_each
 
 _NUMBER = parameter("partition", sa.Double)
 _QUEUE = parameter("queue", sa.String)
+_OF_JOB = jobs.c.seq == parameter("row_seq", sa.BigInteger)
 _IS_WAITING = (jobs.c.state == constant(WAITING), jobs.c.queue == _QUEUE)
 _OF_LINE = (partitions.c.number >= _NUMBER, partitions.c.number < _NUMBER + constant(LINE_NUMBERS.step))
 
@@ -46,9 +55,13 @@ class Lines:
         self._waiting = compile_(dialect.skip_locked(limited(_select_waiting(jobs.c.seq, jobs.c.id, jobs.c.ties))))
         self._enqueue = compile_(
             sa.update(jobs)
-            .where(jobs.c.seq == parameter("row_seq", sa.BigInteger))
+            .where(_OF_JOB)
             .values(state=constant(DELAYED), at=sa.case((not_before > compile_.now, not_before), else_=compile_.now))
         )
+        self._make_ready = compile_(sa.update(jobs).where(_OF_JOB).values(state=constant(READY), at=constant(0)))
+        self._find_jobs = compile_.for_each_size(_select_by_id)
+        self._lock_jobs = compile_.for_each_size(lambda size: dialect.skip_locked(_select_by_id(size)))
+        self._dequeue = compile_(sa.update(jobs).where(_OF_JOB).values(state=constant(WAITING), at=_NUMBER))
         self._join = compile_(start_waiting())
         self._oldest = compile_(_select_oldest(compile_))
 
@@ -74,6 +87,13 @@ class Lines:
         lines = {number - number % LINE_NUMBERS.step: queue for number, queue in changed.items()}
         for number, queue in sorted(lines.items()):
             self._advance(transaction, number, queue)
+
+    def advance_committed(self, transaction: Transaction, committed: Mapping[int, Sequence[Envelope]]) -> None:
+        """Advance the lines that an app transaction has pushed these jobs to. The keys are line numbers."""
+        for number, envelopes in sorted(committed.items()):
+            transaction.partitions.pop(number, None)
+            transaction.new_in_line.update(envelope.id for envelope in envelopes)
+            self._advance(transaction, number, envelopes[0].queue, committed=envelopes)
 
     def with_room(self, transaction: Transaction, numbers: Iterable[int], queue: str) -> list[int]:
         """Return the lines that have waiting jobs and fewer heads than their limit."""
@@ -101,24 +121,70 @@ class Lines:
         *,
         limit: int | None = None,
         released: Collection[str] = (),
+        committed: Sequence[Envelope] = (),
     ) -> None:
         """Enqueue waiting jobs until the line has `limit` heads. The default is the limit stored with the next job."""
         self.is_used, line = True, _parameters(number, queue)
         run_for_each(transaction, self._lock, [line])
         heads = {int(place): job_id for place, job_id in transaction.rows(self._heads, line)}
-        taken = {place for place, job_id in heads.items() if job_id is not None and job_id not in released}
+        taken = {place: job_id for place, job_id in heads.items() if job_id is not None and job_id not in released}
+        if committed:
+            taken |= self._confirm_heads(transaction, committed, taken)
         waiting = self._next_jobs(transaction, line, limit, len(taken))
-        free = (place for place in range(number, number + LINE_NUMBERS.step) if place not in taken)
         promoted = {
             place: {**_parameters(place, queue), "row_seq": seq, "job_id": job_id, "not_before": _not_before(ties)}
-            for place, (seq, job_id, ties) in zip(free, waiting, strict=False)
+            for place, (seq, job_id, ties) in zip(_free_places(number, taken), waiting, strict=False)
         }
         if promoted:
             run_for_each(transaction, self._set_head, list(promoted.values()))
-            run_for_each(transaction, self._enqueue, list(promoted.values()))
+            self._enqueue_heads(transaction, list(promoted.values()))
             self._notifier.wake_after_commit(transaction, {queue})
-        if vacant := sorted(heads.keys() - taken - promoted.keys()):
+        if vacant := sorted(heads.keys() - taken.keys() - promoted.keys()):
             run_for_each(transaction, self._remove_head, [_parameters(place, queue) for place in vacant])
+
+    def _enqueue_heads(self, transaction: Transaction, heads: Sequence[Mapping[str, object]]) -> None:
+        if new := [head for head in heads if head["job_id"] in transaction.new_in_line]:
+            run_for_each(transaction, self._make_ready, new)
+        if waited := [head for head in heads if head["job_id"] not in transaction.new_in_line]:
+            run_for_each(transaction, self._enqueue, waited)
+
+    def _confirm_heads(
+        self, transaction: Transaction, committed: Sequence[Envelope], heads: Mapping[int, str]
+    ) -> dict[int, str]:
+        """Record the provisional heads for which the line has room, and return them by place. The others wait."""
+        line = committed[0].line
+        assert line is not None
+        head_ids = set(heads.values())
+        # Read all the jobs, because each push in the transaction had its own provisional heads.
+        job_ids = {envelope.id for envelope in committed}
+        rows = rows_in_chunks(transaction, self._find_jobs, "id", sorted(job_ids))
+        # A worker may have taken a job since the commit, and the id of a duplicate may belong to an unrelated job.
+        queued = [
+            job_id
+            for _, job_id, state, ties in sorted(rows)
+            if state in (READY, RESERVED) and job_id not in head_ids and _is_in_line(ties, line)
+        ]
+        room = self._room_for(transaction, line, job_ids, head_ids)
+        confirmed = dict(zip(_free_places(line.number, heads), queued[:room], strict=False))
+        if confirmed:
+            places = [{**_parameters(place, line.queue), "job_id": job_id} for place, job_id in confirmed.items()]
+            run_for_each(transaction, self._set_head, places)
+            self._notifier.wake_after_commit(transaction, {line.queue})
+        excess = rows_in_chunks(transaction, self._lock_jobs, "id", queued[room:])
+        if ready := [
+            {"row_seq": seq, "partition": float(line.number)} for seq, _, state, _ in excess if state == READY
+        ]:
+            run_for_each(transaction, self._dequeue, ready)
+        return confirmed
+
+    def _room_for(self, transaction: Transaction, line: WaitingLine, job_ids: set[str], head_ids: set[str]) -> int:
+        """Return how many of a commit's jobs the line has room for. It has none if an earlier job is waiting."""
+        # A head from the same commit is a later job, which the end of a provisional head has enqueued.
+        room = line.limit - len(head_ids - job_ids)
+        if room <= 0:
+            return 0
+        first = transaction.rows(self._waiting, {**_parameters(line.number, line.queue), "limit": 1})
+        return 0 if first and first[0][1] not in job_ids else room
 
     def _next_jobs(
         self, transaction: Transaction, line: Mapping[str, object], limit: int | None, heads: int
@@ -131,6 +197,13 @@ class Lines:
         return transaction.rows(self._waiting, {**line, "limit": limit - heads}) if limit > heads else ()
 
 
+def provisional_heads(envelopes: Sequence[Envelope]) -> list[str]:
+    """Return the ids of the jobs that would be heads if their line were empty. They all have the same line."""
+    line = envelopes[0].line
+    assert line is not None
+    return [envelope.id for envelope in envelopes[: line.limit]]
+
+
 def start_waiting() -> sa.Update:
     """Build an UPDATE that makes a job wait in a line or a partition."""
     of_job = sa.update(jobs).where(jobs.c.id == parameter("job_id", sa.String))
@@ -141,6 +214,15 @@ def _parameters(number: int, queue: str) -> dict[str, object]:
     return {"partition": float(number), "queue": queue}
 
 
+def _free_places(number: int, taken: Collection[int]) -> Iterable[int]:
+    return (place for place in range(number, number + LINE_NUMBERS.step) if place not in taken)
+
+
+def _is_in_line(text: object, line: WaitingLine) -> bool:
+    ties = load_ties(text, job_id="")
+    return ties is not None and ties.line is not None and ties.line.number == line.number
+
+
 def _stored_limit(text: object) -> int:
     ties = load_ties(text, job_id="")
     return 1 if ties is None or ties.line is None else ties.line.limit
@@ -148,6 +230,11 @@ def _stored_limit(text: object) -> int:
 
 def _not_before(text: object) -> float:
     return 0.0 if load_ties(text, job_id="") is None else load_not_before(text)
+
+
+def _select_by_id(size: int) -> sa.Select[Any]:
+    ids = placeholders("id", size, sa.String)
+    return sa.select(jobs.c.seq, jobs.c.id, jobs.c.state, jobs.c.ties).where(jobs.c.id.in_(ids))
 
 
 def _head_id() -> sa.ScalarSelect[Any]:

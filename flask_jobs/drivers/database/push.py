@@ -119,7 +119,7 @@ class JobInserter:
         push_token = secrets.token_hex(8)
         heads = self.heads(transaction, pushes)
         tied = have_ties(pushes)
-        rows = push_rows(pushes, push_token, heads, tied=tied)
+        rows = push_rows(pushes, push_token, heads, tied=tied, queued=transaction.provisional_heads)
         if tied and any(map(key_of, pushes)):
             return [self.store_single(transaction, row) for row in rows]
         insert = self._insert_with_ties if tied else self._insert
@@ -190,8 +190,13 @@ def select_head() -> sa.Select[Any]:
     return sa.select(sa.func.coalesce(first, sa.literal_column("0.0", sa.Double)) - constant(1))
 
 
-def push_row(push: Push, push_token: str, heads: Mapping[str, float]) -> dict[str, object]:
-    """Convert the push to bind parameters. `push_token` identifies the rows inserted by this push."""
+def push_row(
+    push: Push, push_token: str, heads: Mapping[str, float], *, queued: Collection[str] = ()
+) -> dict[str, object]:
+    """Convert the push to bind parameters. `push_token` identifies the rows inserted by this push.
+
+    A job whose id is in `queued` does not wait in its line.
+    """
     envelope = push.envelope
     row: dict[str, object] = {
         "id": envelope.id,
@@ -202,7 +207,7 @@ def push_row(push: Push, push_token: str, heads: Mapping[str, float]) -> dict[st
         "push": push_token,
         **timestamp_parameters("retry", push.retry_until),
     }
-    if envelope.ties is not None and (group := envelope.partition_or_line) is not None:
+    if envelope.ties is not None and (group := envelope.partition_or_line) is not None and envelope.id not in queued:
         return {**row, "state": WAITING, "due_amount": float(group.number), "due_relative": 0}
     if not (isinstance(push.due, After) and push.due.seconds <= 0):
         return {**row, "state": DELAYED, **timestamp_parameters("due", push.due)}
@@ -211,12 +216,14 @@ def push_row(push: Push, push_token: str, heads: Mapping[str, float]) -> dict[st
 
 
 def push_rows(
-    pushes: Sequence[Push], push_token: str, heads: Mapping[str, float], *, tied: bool
+    pushes: Sequence[Push], push_token: str, heads: Mapping[str, float], *, tied: bool, queued: Collection[str] = ()
 ) -> list[dict[str, object]]:
     """Return the pushes as parameter sets with identical keys. `tied` adds the parameters for ties."""
     if not tied:
         return [push_row(push, push_token, heads) for push in pushes]
-    return [{**push_row(push, push_token, heads), **_tie_parameters(push.envelope.ties)} for push in pushes]
+    return [
+        {**push_row(push, push_token, heads, queued=queued), **_tie_parameters(push.envelope.ties)} for push in pushes
+    ]
 
 
 def join_partitions(transaction: Transaction, pushes: Sequence[Push]) -> None:
@@ -224,6 +231,8 @@ def join_partitions(transaction: Transaction, pushes: Sequence[Push]) -> None:
     for push in pushes:
         if push.envelope.ties is not None and (group := push.envelope.partition_or_line) is not None:
             transaction.partitions[group.number] = group.queue
+            if push.envelope.line is not None:
+                transaction.new_in_line.add(push.envelope.id)
 
 
 def _without_line(push: Push) -> Push:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import lru_cache
@@ -46,6 +46,12 @@ class Transaction(Protocol):
     partitions: dict[int, str]
     """Maps the partitions and lines that this transaction changed to their queues. See `Partitions.advance`."""
 
+    new_in_line: set[str]
+    """The ids of the jobs that have just been pushed to a line. They become ready if it has room."""
+
+    provisional_heads: Collection[str]
+    """The ids of the jobs that this transaction stores as ready although they have a line. See `lines.py`."""
+
     def run(self, statement: Statement, parameters: Parameters) -> int:
         """Run the statement, and return how many rows it changed."""
 
@@ -71,6 +77,8 @@ class OwnTransaction:
         self.queues_to_wake: set[str] = set()
         """The queues whose waiting workers are woken after the commit."""
         self.partitions: dict[int, str] = {}
+        self.new_in_line: set[str] = set()
+        self.provisional_heads: Collection[str] = ()
         self._now = clock.now()
 
     def run(self, statement: Statement, parameters: Parameters) -> int:
@@ -159,6 +167,8 @@ class AppTransaction(ExitStack):
         self.schema = schema
         self._by_position = connection.dialect.paramstyle == "format"
         self.partitions: dict[int, str] = {}
+        self.new_in_line: set[str] = set()
+        self.provisional_heads: Collection[str] = ()
         self._now = clock.now()
 
     def run(self, statement: Statement, parameters: Parameters) -> int:

@@ -8,7 +8,7 @@ from contextlib import suppress
 from itertools import groupby
 
 from ...driver import PORTION, HoldsKeys, RunsBatches, RunsChains, RunsLines, RunsPartitions
-from ...driver.envelope import Followed, Partition, WaitingLine
+from ...driver.envelope import Envelope, Followed, Partition, WaitingLine
 from ...driver.pushes import BatchPush, ChainPush, Package, Push, Pushed, pushes_in
 from ...driver.stored import StoredBatch, StoredChain, StoredLine
 from ...driver.validation import seconds
@@ -170,6 +170,15 @@ def partitions_of(packages: Sequence[Package]) -> list[Partition | WaitingLine]:
     """Return the partitions and lines of these jobs."""
     pushes = [push for package in packages for push in pushes_in(package) if push.envelope.ties is not None]
     return [group for push in pushes if (group := push.envelope.partition_or_line) is not None]
+
+
+def jobs_by_line(packages: Sequence[Package]) -> dict[int, list[Envelope]]:
+    """Return the jobs that join a line when these packages are stored, in order, by line number."""
+    found: dict[int, list[Envelope]] = defaultdict(list)
+    for push in _pushed_now(packages):
+        if push.envelope.ties is not None and (line := push.envelope.line) is not None:
+            found[line.number].append(push.envelope)
+    return found
 
 
 def _pushed_now(packages: Sequence[Package]) -> list[Push]:

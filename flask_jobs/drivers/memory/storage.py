@@ -82,7 +82,7 @@ class MemoryBase(KeepsLocks, RunsLines, RunsPartitions):
         if envelope.ties is not None and envelope.ties.partition is not None:
             self.join_partition(job, envelope.ties.partition)
         elif envelope.line is not None:
-            self.join_line(job, envelope.line)
+            self._push_to_line(job, envelope.line)
         elif not isinstance(push.due, After) or push.due.seconds > 0:
             self.requeue(job, State.DELAYED, instant(push.due, now))
         else:
@@ -204,6 +204,12 @@ class MemoryBase(KeepsLocks, RunsLines, RunsPartitions):
         """Filter out the paused queues."""
         pauses = self.pauses(self.now())
         return [queue for queue in queues if queue not in pauses]
+
+    def _push_to_line(self, job: JobRecord, line: WaitingLine) -> None:
+        """Add a new job to the line. If the line has room, it is an ordinary ready job."""
+        self.join_line(job, line)
+        if job.state is not State.WAITING:
+            self.requeue(job, State.READY, 0.0)
 
     def _lease_of(self, reservation: Reservation) -> float | None:
         job = self.reserved_job(reservation)

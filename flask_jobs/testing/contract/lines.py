@@ -11,7 +11,7 @@ from ...driver.envelope import LINE_NUMBERS, NOW, Ack, After, Release, Reservati
 from ...driver.pushes import Push
 from ...driver.stored import Sizes, State
 from .arranging import each_kind, skip_unless
-from .support import Advance, Contract, envelope, fail, id_list, pop, pop_one, push, release, room_for, settle
+from .support import Advance, Contract, envelope, fail, id_list, pop, pop_ids, pop_one, push, release, room_for, settle
 
 
 def line(limit: int, customer: int = 7) -> WaitingLine:
@@ -54,6 +54,19 @@ class LinesContract(Contract):
         assert id_list(popped) == [*many[:3], *few]
         assert popped[0].envelope.line == line(3)
         assert lines.size("default") == Sizes(reserved=4, waiting=7)
+
+    @pytest.mark.parametrize("together", [False, True], ids=["one by one", "in one push"])
+    def test_a_job_for_which_the_line_has_room_is_an_ordinary_ready_job(self, lines: RunsLines, together: bool) -> None:
+        joined = [None, line(3), line(3), None, line(1, customer=8), line(3), None]
+        ids = sorted((envelope().id for _ in joined), reverse=True)  # so that the ids do not suggest the order
+        ties = [None if one is None else Ties(line=one) for one in joined]
+        # A named job bypasses any broker, as a job with a line does.
+        sent = [Push(envelope(id_=id_, ties=tied), is_named=True) for id_, tied in zip(ids, ties, strict=True)]
+
+        for pushes in [sent] if together else [[one] for one in sent]:
+            lines.push(pushes)
+
+        assert pop_ids(lines, amount=len(ids)) == ids
 
     @each_kind
     def test_settling_a_head_enqueues_the_next_job_once(self, lines: RunsLines, kind: str) -> None:

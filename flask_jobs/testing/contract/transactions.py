@@ -9,12 +9,21 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import sqlalchemy as sa
 
-from ...driver import CancelsWithin, HoldsKeys, KeepsTables, RunsBatches, RunsChains, RunsPartitions, Transactional
-from ...driver.envelope import NOW, Ack, After
+from ...driver import (
+    CancelsWithin,
+    HoldsKeys,
+    KeepsTables,
+    RunsBatches,
+    RunsChains,
+    RunsLines,
+    RunsPartitions,
+    Transactional,
+)
+from ...driver.envelope import NOW, Ack, After, Ties
 from ...driver.pushes import BatchPush, ChainPush, Push, Pushed
 from ...driver.stored import Sizes
 from ...errors import InvalidArgument
-from . import batches, chains, partitions, unique_keys
+from . import batches, chains, lines, partitions, unique_keys
 from .arranging import outcomes, reserve, skip_unless
 from .support import Contract, envelope, pop, pop_ids, pop_one, push, settle, until
 
@@ -91,6 +100,16 @@ class TransactionalContract(Contract):
         assert while_it_runs == ()
         assert in_order == [one.envelope.id for one in sent[1:3]]
         assert partitions.run_all(driver) == [sent[3].envelope.id]
+
+    def test_a_job_for_which_the_line_has_room_is_ready_from_the_moment_of_the_commit(
+        self, driver: Transactional, app_engine: sa.Engine
+    ) -> None:
+        skip_unless(driver, RunsLines)
+        sent = [Push(envelope()), *(Push(envelope(ties=Ties(line=lines.line(2)))) for _ in range(2)), Push(envelope())]
+
+        _commit(driver, app_engine, sent)
+
+        assert pop_ids(driver, amount=len(sent)) == [one.envelope.id for one in sent]
 
     def test_the_apps_data_is_not_touched_by_a_push(self, driver: Transactional, app_engine: sa.Engine) -> None:
         with app_engine.begin() as connection:

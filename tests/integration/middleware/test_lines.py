@@ -4,6 +4,7 @@ import json
 import threading
 import time
 from collections import Counter
+from datetime import UTC, datetime
 
 import pytest
 import sqlalchemy as sa
@@ -16,6 +17,7 @@ from flask_jobs import (
     Limit,
     RateLimited,
     WithoutOverlapping,
+    current_job,
     job_processing,
     job_released,
 )
@@ -94,12 +96,117 @@ def run_command(shop, *arguments):
     return shop.app.test_cli_runner().invoke(jobs_cli, arguments)
 
 
+def register_announcement(shop):
+    return shop.jobs.task("announce")(lambda: note("announce"))
+
+
+def one_by_one(shop, jobs):
+    for job in jobs:
+        shop.jobs.dispatch(job)
+
+
+def together(shop, jobs):
+    shop.jobs.dispatch_many(jobs)
+
+
+def as_a_batch(shop, jobs):
+    shop.jobs.batch(jobs)
+
+
+def in_a_transaction(shop, jobs):
+    shop.add_order().state = "paid"
+    shop.session.flush()
+    one_by_one(shop, jobs)
+    shop.session.commit()
+
+
+def test_jobs_for_which_the_line_has_room_run_in_dispatch_order(shop):
+    export, announce, expected = register(shop, limit_of(3)), register_announcement(shop), []
+    for dispatch in (one_by_one, together, as_a_batch, in_a_transaction):
+        customer = dispatch.__name__
+        dispatch(shop, [announce(), *(export(customer, number) for number in range(3)), announce()])
+        expected += ["announce", f"{customer}0", f"{customer}1", f"{customer}2", "announce"]
+
+    shop.work()
+
+    assert shop.noted == expected
+
+
+def test_front_delays_and_chains_order_limited_jobs_like_any_others(open_on):
+    def run(layers):
+        shop = open_on()
+        export, announce = register(shop, layers), register_announcement(shop)
+        with shop.context(), shop.jobs.fake() as fake:
+            shop.jobs.chain([export("link", 0), export("link", 1)])
+            shop.jobs.dispatch_many([export("big", 0), export("big", 1), announce(), export("big", 2)])
+            shop.jobs.dispatch(export("due"), delay=datetime(2000, 1, 1, tzinfo=UTC))
+            shop.jobs.dispatch(export("urgent"), front=True)
+            fake.drain()
+        return shop.noted
+
+    limited = run(lambda customer: [ConcurrencyLimit("exports", 3)])
+
+    assert len(limited) == 8
+    assert limited == run(lambda customer: [])
+
+
+class KeyPerQueue(ConcurrencyLimit):
+    def lock_key(self, name):
+        return f"{super().lock_key(name)}/{current_job.queue}"
+
+
+class KindPerQueue(ConcurrencyLimit):
+    @property
+    def kind(self):
+        return current_job.queue
+
+
+class OnlyForRetries(ConcurrencyLimit):
+    def handle(self, job, call_next):
+        return super().handle(job, call_next) if current_job.attempt > 1 else call_next()
+
+
+class OneAtATime(ConcurrencyLimit):
+    def __init__(self, key, limit):
+        super().__init__(f"customer:{key}", 1)
+
+
+@pytest.mark.parametrize(
+    ("subclass", "waiting"), [(KeyPerQueue, 0), (KindPerQueue, 0), (OnlyForRetries, 0), (OneAtATime, 2)]
+)
+def test_a_subclass_joins_its_line_at_dispatch_only_if_it_cannot_need_a_worker(open_on, subclass, waiting):
+    shop = open_on()
+    export = register(shop, lambda customer: [subclass(customer, 1)])
+    with shop.context():
+        shop.jobs.dispatch(export("big", 0))
+        shop.jobs.dispatch_many([export("big", 1)])
+        shop.jobs.batch([export("big", 2)])
+        dispatched = size(shop)
+
+        shop.work()
+
+    assert dispatched == Sizes(ready=3 - waiting, waiting=waiting)
+    assert shop.noted == ["big0", "big1", "big2"]
+
+
+def test_a_job_whose_key_needs_a_worker_joins_its_line_when_it_is_blocked(open_on, now):
+    shop = open_on(clock="local")
+    export = register(shop, lambda customer: [KeyPerQueue(customer, 1)])
+    with shop.context():
+        shop.driver().store.acquire("concurrency/export/big/default", Holder("other", "receipt"), seconds=600)
+        shop.jobs.dispatch_many(export("big", number) for number in range(3))
+
+        shop.work()
+
+        assert [(one.line.key, one.waiting) for one in shop.driver().lines()] == [("concurrency/export/big/default", 2)]
+
+
 def test_a_backlog_under_one_key_does_not_delay_another_key(shop, releases):
     export = register(shop, limit_of(2))
     shop.jobs.dispatch_many(export("big", number) for number in range(1_200))
     shop.jobs.dispatch(export("small"))
 
-    for _ in range(3):
+    for _ in range(5):  # the two ready heads alternate with their successors
         shop.jobs.work_one()
 
     assert "small0" in shop.noted
@@ -112,7 +219,7 @@ def test_a_backlog_of_100_000_jobs_does_not_delay_another_key(shop):
     shop.jobs.dispatch_many(export("big", number) for number in range(100_000))
     shop.jobs.dispatch(export("small"))
 
-    for _ in range(4):
+    for _ in range(7):  # the three ready heads alternate with their successors
         shop.jobs.work_one()
 
     assert "small0" in shop.noted
@@ -391,4 +498,4 @@ def test_the_fake_runs_jobs_that_wait_in_line(open_on):
         fake.assert_pushed_times(export, 4)
         fake.drain()
 
-    assert shop.noted == ["big0", "small0", "big1", "big2"]
+    assert shop.noted == ["big0", "big1", "small0", "big2"]

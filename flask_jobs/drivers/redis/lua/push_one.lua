@@ -10,9 +10,11 @@ if result ~= 1 then
 end
 local partition, stops = partition_in(rest)
 if partition and is_line(partition) then
-  lines().join(id, queue, partition, now)
+  local is_head = lines().push(id, queue, partition, rest)
   lines().advance()
-  return result
+  if not is_head then
+    return result
+  end
 elseif partition then
   partitions().join(id, queue, partition, stops)
   return result

@@ -70,7 +70,8 @@ class MysqlJobInserter(JobInserter):
         push_token = secrets.token_hex(8)
         heads = self.heads(transaction, pushes)
         results: list[Pushed] = []
-        for part in _parts(push_rows(pushes, push_token, heads, tied=have_ties(pushes))):
+        rows = push_rows(pushes, push_token, heads, tied=have_ties(pushes), queued=transaction.provisional_heads)
+        for part in _parts(rows):
             results += self._insert_part(transaction, part)
         if have_unused_ids(transaction, pushes):
             return results

@@ -63,7 +63,8 @@ class PostgresqlJobInserter(JobInserter):
         """Store up to `PORTION` jobs, skipping duplicates."""
         are_new = have_unused_ids(transaction, pushes)
         is_new = are_new and len(pushes) == 1
-        rows = push_rows(pushes, "", self.heads(transaction, pushes), tied=is_new or have_ties(pushes))
+        heads = self.heads(transaction, pushes)
+        rows = push_rows(pushes, "", heads, tied=is_new or have_ties(pushes), queued=transaction.provisional_heads)
         keys = _keys(pushes)
         if keys and len(pushes) > 1:  # for a single job, `_resolve_conflicts` frees an expired key
             if self._database.can_use_own_connection(transaction):

@@ -7,8 +7,9 @@ local new_jobs, joining = {}, {}
 local function add_to_queue(id, queue, front, due, rest)
   local partition, stops = partition_in(rest)
   if partition and is_line(partition) then
-    lines().join(id, queue, partition, now)
-    return
+    if not lines().push(id, queue, partition, rest) then
+      return
+    end
   elseif partition then
     joining[#joining + 1] = {id, queue, partition, stops}
     return

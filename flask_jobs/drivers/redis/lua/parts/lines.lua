@@ -10,12 +10,13 @@ end
 
 -- Schedules the line to advance. `limit` overrides the stored limit. `left` is a job that is no longer a head.
 function lines.touch(number, queue, limit, left)
-  local line = changed[number] or {queue = queue, left = {}}
+  local line = changed[number] or {queue = queue, left = {}, admitted = {}}
   line.limit, line.left[left or ''] = limit or line.limit, true
   changed[number] = line
+  return line
 end
 
--- Adds a stored job to the line. It is not enqueued before `due`.
+-- Adds a stored job to the line's waiting jobs. It is not enqueued before `due`.
 function lines.join(id, queue, number, pushed, due)
   if due and due > now then
     call('SET', key_prefix .. 'not_before:' .. id, to_text(due), 'PX', string.format('%.0f', math.ceil((due - now) * 1000)))
@@ -47,8 +48,32 @@ local function find_heads(number, left)
   end
 end
 
+-- Returns how many new jobs can become heads, after the jobs that are already waiting. `ties` are those of the first.
+local function room_for_new_jobs(number, line, ties)
+  local waiting = key_prefix .. 'waiting:' .. line.queue
+  local first = call('ZRANGEBYSCORE', waiting, number, number, 'LIMIT', 0, 1)[1]
+  local room = first and stored_limit(first) - call('ZCOUNT', waiting, number, number) or lines.limit_in(ties)
+  return room > 0 and room - #select(2, find_heads(number, line.left)) or 0
+end
+
+-- Adds a new job to the line. Returns true if it becomes a head, which the caller must append to the ready jobs. `rest`
+-- starts with the job's origin and ties.
+function lines.push(id, queue, number, rest)
+  local line = lines.touch(number, queue, nil, id)
+  line.room = line.room or room_for_new_jobs(number, line, string.match(rest, '^[^\31]*\31([^\31]*)'))
+  if #line.admitted >= line.room then
+    lines.join(id, queue, number, now)
+    return false
+  end
+  line.admitted[#line.admitted + 1] = id
+  return true
+end
+
 local function advance(number, line)
   local stored, heads = find_heads(number, line.left)
+  for _, id in ipairs(line.admitted) do
+    heads[#heads + 1] = id
+  end
   local waiting = key_prefix .. 'waiting:' .. line.queue
   local first = call('ZRANGEBYSCORE', waiting, number, number, 'LIMIT', 0, 1)[1]
   local room = first and (line.limit or stored_limit(first)) - #heads or 0
