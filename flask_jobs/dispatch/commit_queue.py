@@ -117,8 +117,15 @@ class CommitQueue:
 
     @property
     def needs_commit(self) -> bool:
-        """Whether the transaction may have written, or has a job that explicitly waits for its commit."""
-        return self.began_unwatched or self.writes > 0 or any(job.needs_commit for job in self.queued())
+        """Whether the transaction may have written, or has a job that must not be stored without its commit.
+
+        That includes any job that accompanies a write statement, even one that matched no row: the app may decide from
+        the row count whether to commit.
+        """
+        if self.began_unwatched or self.writes > 0:
+            return True
+        has_write_statement = any(frame.write_statements for frame in self.frames)
+        return any(has_write_statement or job.needs_commit for job in self.queued())
 
     def check_last_write(self) -> None:
         """Remove the latest write from the count if it matched no rows. This is much cheaper than a listener."""
@@ -159,6 +166,7 @@ class CommitQueue:
         frame.is_rolled_back = True
         frame.written.clear()
         frame.changed.clear()
+        frame.write_statements.clear()
         frame.expunged, self.last_write = 0, None
         self.discarded += frame.queued
         frame.queued = []
@@ -171,6 +179,7 @@ class CommitQueue:
         # If the savepoint was neither released nor rolled back, it ends with its transaction and loses its writes.
         outer.written |= frame.written
         outer.changed.update(frame.changed)
+        outer.write_statements = outer.write_statements | frame.write_statements
         outer.expunged += frame.expunged
 
     def store_within(self, connection: sa.Connection) -> None:
@@ -307,13 +316,15 @@ class TransactionFrame:
 
     After a rollback, the frame is marked `is_rolled_back` and kept until the session leaves the transaction. `written`
     also includes engines that only ran statements such as ``SET search_path``. `changed` counts uncommitted writes per
-    engine. `expunged` counts modified objects that were removed from the session without being flushed.
+    engine. `write_statements` has the start of the latest uncommitted write on each engine, whether or not it matched a
+    row. `expunged` counts modified objects that were removed from the session without being flushed.
     """
 
     transaction: SessionTransaction
     queued: list[QueuedItem] = field(default_factory=list)
     written: set[sa.Engine] = field(default_factory=set)
     changed: Counter[sa.Engine] = field(default_factory=Counter)
+    write_statements: dict[sa.Engine, str] = field(default_factory=dict)
     expunged: int = 0
     is_committed: bool = False
     is_rolled_back: bool = False

@@ -76,6 +76,7 @@ LATER_WORK = {
     "change": lambda shop: setattr(shop.session.get(Order, 1), "state", "lost"),
     "delete": lambda shop: shop.session.delete(shop.session.get(Order, 1)),
     "update": lambda shop: shop.session.execute(sa.update(Order).values(state="lost")),
+    "update of no row": lambda shop: shop.session.execute(sa.update(Order).where(Order.id < 0).values(state="lost")),
     "open savepoint": lambda shop: (shop.session.begin_nested(), shop.session.execute(sa.delete(Order))),
     "caught error": insert_duplicate,
     "after_commit": lambda shop: dispatch_after_setting(shop, after_commit=True),
@@ -93,6 +94,51 @@ def test_a_missing_commit_is_an_error_that_names_the_job(open_store, caplog, kin
     assert (shop.noted, committed(shop), levels(caplog)) == ([], ["new"], [logging.ERROR])
     assert "note" in caplog.text
     assert "Call commit()" in caplog.text
+
+
+def insert_or_ignore(shop):
+    existing = "INTO orders (id, state) SELECT id, state FROM orders WHERE id > 0"
+    is_mysql = shop.engine.dialect.name in ("mysql", "mariadb")
+    statement = f"INSERT IGNORE {existing}" if is_mysql else f"INSERT {existing} ON CONFLICT DO NOTHING"
+    return shop.session.execute(sa.text(statement))
+
+
+def delete_nothing_in_a_savepoint(shop):
+    with shop.session.begin_nested():
+        return shop.session.execute(sa.delete(Order).where(Order.id < 0))
+
+
+WRITES_TO_NO_ROW = {
+    "insert": insert_or_ignore,
+    "update": lambda shop: shop.session.execute(sa.update(Order).where(Order.id < 0).values(state="lost")),
+    "delete": lambda shop: shop.session.execute(sa.text("DELETE FROM orders WHERE id < 0")),
+    "savepoint": delete_nothing_in_a_savepoint,
+}
+
+
+@on(*EVERYWHERE)
+@pytest.mark.parametrize("write", WRITES_TO_NO_ROW)
+def test_a_dispatch_needs_the_commit_even_if_the_write_matched_no_row(shop, jobs, write):
+    shop.add_order()
+    shop.session.rollback()
+
+    for label in ("uncommitted", "committed"):
+        with shop.context():
+            assert WRITES_TO_NO_ROW[write](shop).rowcount == 0
+            jobs.dispatch(Note(label))
+            if label == "committed":
+                shop.session.commit()
+    drain(jobs)
+
+    assert shop.noted == ["committed"]
+
+
+def test_a_write_that_commits_itself_needs_no_second_commit(open_store):
+    shop = open_store(SQLALCHEMY_ENGINE_OPTIONS={"isolation_level": "AUTOCOMMIT"})
+
+    request(shop, lambda: (shop.session.execute(sa.insert(Order)), shop.jobs.dispatch(Note("mail"))))
+
+    assert (shop.noted, committed(shop)) == (["mail"], ["new"])
 
 
 @on("postgresql")
