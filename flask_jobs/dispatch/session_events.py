@@ -10,7 +10,7 @@ from __future__ import annotations
 import sys
 import threading
 import weakref
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -100,8 +100,9 @@ def track(session: Session) -> None:
     """Report the session's open transaction to the running job, if there is one."""
     if (tracker := current_tracker.get()) is not None and tracker.adopt(session):
         watch_expunge(session)
-        _intercept(session, "merge", _before_merge)
-        _intercept(session, "bulk_save_objects", _before_bulk_save)
+        _intercept(session, "merge", _before_merge, parameter="instance")
+        _intercept(session, "merge_all", _before_merge_all, parameter="instances")  # from SQLAlchemy 2.1 on
+        _intercept(session, "bulk_save_objects", _before_bulk_save, parameter="objects")
 
 
 def track_idle(session: Session) -> None:
@@ -110,15 +111,24 @@ def track_idle(session: Session) -> None:
     track(session)
 
 
-def _intercept(session: Session, method: str, before: Callable[..., tuple[Any, ...]]) -> None:
-    """Wrap a session method that has no event. `before` receives its positional arguments and may replace them."""
-    if method in vars(session):
+def _intercept(session: Session, method: str, before: Callable[..., object], *, parameter: str | None = None) -> None:
+    """Call `before` with the session ahead of a method that has no event. All arguments are forwarded.
+
+    If the method's first `parameter` is named, `before` also receives that argument, and returns its replacement.
+    """
+    if method in vars(session) or not hasattr(session, method):
         return
     reference = weakref.ref(session)
 
     def call(*args: Any, **kwargs: Any) -> Any:
         session = reference()
-        return getattr(type(session), method)(session, *before(session, *args), **kwargs)
+        if parameter is None:
+            before(session)
+        elif args:
+            args = before(session, args[0]), *args[1:]
+        elif parameter in kwargs:
+            kwargs[parameter] = before(session, kwargs[parameter])
+        return getattr(type(session), method)(session, *args, **kwargs)
 
     vars(session)[method] = call
 
@@ -194,7 +204,7 @@ def _on_connection_begin(session: Session, transaction: SessionTransaction, conn
     connection.execution_options(**{QUEUE: (*others, queue)})
 
 
-def _before_expunge_all(session: Session) -> tuple[()]:
+def _before_expunge_all(session: Session) -> None:
     queue: CommitQueue = session.info[QUEUE]
     if queue.is_open:
         queue.frames[0].expunged += count_changes(session)
@@ -204,21 +214,23 @@ def _before_expunge_all(session: Session) -> tuple[()]:
     must_check = queue.has_jobs or (queue.tracker is not None and queue.tracker.is_strict)
     if must_check and queue.is_open and not any(effect.locks for effect in queue.statements):
         queue.hidden_writes = list(filter(statements.has_hidden_write, queue.connections.values()))
-    return ()
 
 
-def _before_merge(session: Session, *args: object) -> tuple[object, ...]:
-    if args and (tracker := session.info[QUEUE].tracker) is not None:
-        tracker.on_merge(args[0])
-    return args
+def _before_merge(session: Session, row: object) -> object:
+    if (tracker := session.info[QUEUE].tracker) is not None:
+        tracker.on_merge(row)
+    return row
 
 
-def _before_bulk_save(session: Session, *args: Any) -> tuple[object, ...]:
-    if not args or (tracker := session.info[QUEUE].tracker) is None:
-        return args
-    rows = list(args[0])
-    tracker.on_save(rows)
-    return rows, *args[1:]
+def _before_merge_all(session: Session, rows: Iterable[object]) -> list[object]:
+    return [_before_merge(session, row) for row in rows]
+
+
+def _before_bulk_save(session: Session, rows: Iterable[object]) -> list[object]:
+    rows = list(rows)  # an iterator can be read only once
+    if (tracker := session.info[QUEUE].tracker) is not None:
+        tracker.on_save(rows)
+    return rows
 
 
 def _before_flush(session: Session, *_: object) -> None:

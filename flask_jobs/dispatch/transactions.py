@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar, cast
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from flask import Flask, after_this_request, got_request_exception, has_request_context
 
@@ -94,9 +94,9 @@ def watch_request_errors(app: Flask, find_session: Callable[[], Session | None])
         if queue is not None:
             queue.has_failed |= queue.has_jobs
 
-    def handle(error: Exception) -> object:
+    def handle(*args: Any, **kwargs: Any) -> object:
         mark_failed()
-        return handle_user_exception(error)
+        return handle_user_exception(*args, **kwargs)
 
     # Flask sends no signal for an exception that has a handler, and the handler may respond with a redirect.
     vars(app)["handle_user_exception"] = handle

@@ -1,6 +1,7 @@
 """A job that has passed a checkpoint is never skipped."""
 
 import pytest
+import sqlalchemy as sa
 
 from flask_jobs import (
     CheckpointError,
@@ -233,9 +234,20 @@ def test_failed_hook_runs_even_if_the_first_attempt_deleted_its_row(shop, jobs, 
     assert shop.noted == [f"failed {key}"]
 
 
-@pytest.mark.parametrize("merges", [False, True])
-def test_a_change_to_a_deleted_row_fails_the_job(shop, jobs, erase, merges):
-    job = erase(lambda order: setattr(shop.session.merge(order) if merges else order, "state", "lost"))
+WAYS_TO_SAVE = {
+    "assign": lambda session, order: order,
+    "merge": lambda session, order: session.merge(order),
+    "merge by keyword": lambda session, order: session.merge(load=True, instance=order),
+    "merge_all": lambda session, order: session.merge_all(iter([order]))[0],
+    "merge_all by keyword": lambda session, order: session.merge_all(instances=[order])[0],
+}
+
+
+@pytest.mark.parametrize("way", WAYS_TO_SAVE)
+def test_a_change_to_a_deleted_row_fails_the_job(shop, jobs, erase, way):
+    if way.startswith("merge_all") and not hasattr(sa.orm.Session, "merge_all"):
+        pytest.skip("merge_all needs SQLAlchemy 2.1")
+    job = erase(lambda order: setattr(WAYS_TO_SAVE[way](shop.session(), order), "state", "lost"))
 
     jobs.run(job, resume=True).assert_failed_with(CheckpointError, "has been deleted")
     assert committed(shop) == []

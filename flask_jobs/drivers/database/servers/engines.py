@@ -192,9 +192,9 @@ def _limit_initialization(dialect: sa.Dialect, limit: Limit) -> None:
     """Apply the response timeout to SQLAlchemy's queries on the first connection, which no event hook covers."""
     initialize = dialect.initialize
 
-    def initialize_with_timeout(connection: sa.Connection) -> None:
+    def initialize_with_timeout(connection: sa.Connection, *args: Any, **kwargs: Any) -> None:
         with limit(connection.connection.dbapi_connection):
-            initialize(connection)
+            initialize(connection, *args, **kwargs)
 
     vars(dialect)["initialize"] = initialize_with_timeout
 
