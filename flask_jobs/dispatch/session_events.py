@@ -339,6 +339,6 @@ def _on_connection_prepare(connection: sa.Connection, xid: object) -> None:
         queue.store_within(connection)
 
 
-def _begin_before_savepoint(cursor: object, statement: str, *_: object) -> None:
-    if statement.startswith("SAVEPOINT"):
+def _begin_before_savepoint(cursor: object, statement: object, *_: object) -> None:
+    if isinstance(statement, str) and statement.startswith("SAVEPOINT"):
         begin_on_sqlite(cursor)

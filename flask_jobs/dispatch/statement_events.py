@@ -29,7 +29,7 @@ def context_id() -> int | None:
     return id(vars(g)) if has_app_context() else None
 
 
-def on_execute(cursor: object, statement: str, *arguments: Any) -> None:
+def on_execute(cursor: object, sql: object, *arguments: Any) -> None:
     """Classify a statement that is about to run."""
     context: ExecutionContext | None = arguments[-1]  # a statement may have no parameters before it
     if context is None:
@@ -41,6 +41,7 @@ def on_execute(cursor: object, statement: str, *arguments: Any) -> None:
     if len(queues) > 1:
         # The originating session is unknown, so count the statement for every session joined in this context.
         queues = [queue for queue in queues if queue.context == context_id()] or queues
+    statement = statements.text_of(sql, context)
     effect, options = statements.effect_of(statement, context), context.execution_options
     for queue in queues:
         if effect.defers:
@@ -89,7 +90,7 @@ def on_error(failure: ExceptionContext) -> None:
         if queue.last_write is not None and queue.last_write[1] is context:
             queue.last_write = None
         # Keep counting a failed bulk write: the job sees the error, but may not realise that the other rows were lost.
-        statement = failure.statement or ""
+        statement = statements.text_of(failure.statement, context)
         is_single = statements.effect_of(statement, context).writes and not statements.is_bulk(statement, context)
         if is_single and frame.changed[connection.engine]:
             frame.changed[connection.engine] -= 1

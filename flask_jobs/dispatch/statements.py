@@ -65,6 +65,21 @@ _MYSQL_ROLLBACKS, _MYSQL_LOCK_TIMEOUT = (1020, 1206, 1213), 1205
 _POSTGRESQL_IN_ERROR = 3
 
 
+def text_of(statement: object, context: ExecutionContext) -> str:
+    """Return the SQL of any statement that a database client accepts, such as bytes or psycopg's `Composed`.
+
+    The text of an unknown kind of statement is empty, which counts as a write.
+    """
+    if isinstance(statement, str):
+        return statement
+    if isinstance(statement, bytes):
+        return statement.decode(errors="replace")
+    if hasattr(statement, "as_string"):
+        with suppress(Exception):  # the client reports an invalid statement itself, when it runs it
+            return str(statement.as_string(context.root_connection.connection.driver_connection))
+    return ""
+
+
 def effect_of(statement: str, context: ExecutionContext | None) -> Effect:
     """Classify a statement by its structure if SQLAlchemy built it, and by its text otherwise."""
     compiled = context.compiled if context is not None else None

@@ -23,7 +23,7 @@ from sqlalchemy.pool import ConnectionPoolEntry, Pool
 from .. import clock
 from ..app_state import AppState
 from ..dispatch.session_events import track_idle
-from ..dispatch.statements import effect_of
+from ..dispatch.statements import effect_of, text_of
 from ..driver.envelope import Envelope, Reservation
 from ..errors import JobsError
 from ..job import Job
@@ -214,9 +214,11 @@ class RecentWrites:
     def _after_update(self, mapper: Mapper[Any], connection: sa.Connection, row: object) -> None:
         connection.info[_IS_UPDATING] = False
 
-    def _on_execute(self, cursor: object, statement: str, *arguments: Any) -> None:
+    def _on_execute(self, cursor: object, statement: object, *arguments: Any) -> None:
         context = arguments[-1]
-        if context is not None and not _is_plain_flush(context) and effect_of(statement, context).writes:
+        if context is None or _is_plain_flush(context):
+            return
+        if effect_of(text_of(statement, context), context).writes:
             self._add(context.root_connection, _ANY_ROW)
 
     def _on_checkin(self, connection: object, entry: ConnectionPoolEntry) -> None:
