@@ -28,6 +28,8 @@ _Key = tuple[Any, ...]
 
 _SNAPSHOT_LEVELS = ("REPEATABLE READ", "SERIALIZABLE")
 
+_SNAPSHOT_ISOLATION = "innodb_snapshot_isolation"
+
 
 class ModelReferences:
     """Converts between SQLAlchemy model instances and references.
@@ -160,7 +162,10 @@ class ModelReferences:
             for name in sorted({reference.model for reference in references}):
                 model = self._registry.model_named(name)
                 keys = {reference: self._key_of(reference) for reference in references if reference.model == name}
-                rows |= _load_model(session, model, keys, is_open=is_open, autocommit=self._autocommit and is_ours)
+                if is_open:
+                    rows |= _load_latest(session, model, keys)
+                else:
+                    rows |= _load_model(session, model, keys, locks=False, autocommit=self._autocommit and is_ours)
                 missing |= {reference: model for reference in keys if reference not in rows}
         if is_ours:
             end_transaction(session)
@@ -285,11 +290,36 @@ def _expire_unchanged(session: Session, rows: Iterable[Any]) -> None:
             session.expire(row, unchanged)
 
 
+def _load_latest(session: Session, model: Model, keys: Mapping[Reference, _Key]) -> dict[Reference, object]:
+    """Load rows in the app's open transaction, bypassing its snapshot if it has one."""
+    connection = session.connection(bind_arguments={"mapper": _mapper_of(model)})
+    if not _has_snapshot(connection):
+        return _load_model(session, model, keys, locks=False, autocommit=False)
+    with _without_snapshot_isolation(connection):
+        return _load_model(session, model, keys, locks=True, autocommit=False)
+
+
+@contextmanager
+def _without_snapshot_isolation(connection: sa.Connection) -> Iterator[None]:
+    """Within the block, keep MariaDB from rolling back a transaction that locks a row changed since its snapshot."""
+    is_mariadb = getattr(connection.dialect, "is_mariadb", False)
+    # Releases before 10.6.18 do not have the variable.
+    found = connection.exec_driver_sql(f"SHOW VARIABLES LIKE '{_SNAPSHOT_ISOLATION}'").all() if is_mariadb else ()
+    if not any(value == "ON" for _, value in found):
+        yield
+        return
+    try:
+        connection.exec_driver_sql(f"SET SESSION {_SNAPSHOT_ISOLATION} = OFF")
+        yield
+    finally:
+        if not connection.invalidated:
+            connection.exec_driver_sql(f"SET SESSION {_SNAPSHOT_ISOLATION} = ON")
+
+
 def _load_model(
-    session: Session, model: Model, keys: Mapping[Reference, _Key], *, is_open: bool, autocommit: bool
+    session: Session, model: Model, keys: Mapping[Reference, _Key], *, locks: bool, autocommit: bool
 ) -> dict[Reference, object]:
     mapper = _mapper_of(model)
-    locks = is_open and _has_snapshot(session.connection(bind_arguments={"mapper": mapper}))
     found: dict[_Key, object] = {}
     if len(keys) > 1:
         values = [key if len(key) > 1 else key[0] for key in keys.values()]

@@ -101,6 +101,55 @@ def test_uncommitted_work_of_outer_middleware_stays_in_the_jobs_transaction(open
     assert (seen, committed(shop)) == (["paid"], ["paid", "audit"] if commits else ["paid"])
 
 
+@pytest.fixture
+def strict_shop(open_store):
+    """A shop on MariaDB with the default of 11.6, under which locking a changed row rolls the transaction back."""
+    shop = open_store()
+    if not shop.session.execute(sa.text("SHOW VARIABLES LIKE 'innodb_snapshot_isolation'")).all():
+        pytest.skip("this server has no innodb_snapshot_isolation")
+    shop.session.rollback()
+    setting = "SET SESSION innodb_snapshot_isolation = ON"
+    sa.event.listen(shop.engine, "connect", lambda raw, _: raw.cursor().execute(setting))
+    shop.engine.dispose()
+    return shop
+
+
+@on("mariadb")
+def test_reloading_under_a_lock_keeps_the_transaction_under_snapshot_isolation(strict_shop):
+    shop, seen = strict_shop, []
+
+    def audit(job):
+        add(shop, "audit")
+        shop.session.scalars(sa.select(Order)).all()
+        change_elsewhere(shop, PAY.where(Order.id == job.order.id))
+
+    def handle(job):
+        seen.extend((job.order.state, shop.session.scalar(sa.text("SELECT @@innodb_snapshot_isolation"))))
+        shop.session.commit()
+
+    run(shop, Before(audit), WithoutOverlapping(), handle=handle).assert_done()
+
+    assert (seen, committed(shop)) == (["paid", 1], ["paid", "audit"])
+
+
+@on("mariadb")
+@pytest.mark.parametrize("part", ["value", "meta"])
+def test_reading_a_result_keeps_the_transaction_under_snapshot_isolation(strict_shop, part):
+    shop, order = strict_shop, strict_shop.add_order()
+    sent = shop.jobs.dispatch(
+        shop.jobs.task("echo", keep_result=60)(lambda row: {"order": row})(order), meta={"order": order}
+    )
+    drain(shop.jobs)
+    add(shop, "visit")
+    shop.session.scalars(sa.select(Order)).all()
+    change_elsewhere(shop, PAY.where(Order.id == order.id))
+
+    state = getattr(shop.jobs.find_job(sent), part)["order"].state
+    shop.session.commit()
+
+    assert (state, committed(shop)) == ("paid", ["paid", "visit"])
+
+
 SET_TENANT = "SET LOCAL app.tenant = '7'"
 WAYS_TO_SET_THE_TENANT = {
     "statement": lambda session: session.execute(sa.text(SET_TENANT)),
