@@ -257,6 +257,8 @@ def _before_commit(session: Session) -> None:
         )
     if tracker is not None and is_aborted(queue) and queue.writes:
         tracker.add(rolled_back(queue.error, by_app=False))
+    if queue.refresher is not None and not is_aborted(queue):
+        queue.refresher.before_commit(session)
 
 
 def is_aborted(queue: CommitQueue) -> bool:

@@ -11,6 +11,7 @@ import sqlalchemy as sa
 from flask import g, has_app_context
 from sqlalchemy.engine.interfaces import ExceptionContext, ExecutionContext
 
+from ..serializer.loaded_rows import RowRefresher
 from . import statements
 from .commit_queue import QUEUE, CommitQueue
 from .write_tracker import rolled_back
@@ -44,6 +45,10 @@ def on_execute(cursor: object, sql: object, *arguments: Any) -> None:
     statement = statements.text_of(sql, context)
     effect, options = statements.effect_of(statement, context), context.execution_options
     for queue in queues:
+        if queue.refresher is not None:
+            queue.refresher.before_statement()
+        if statements.takes_lock(statement, effect):
+            _refresh_loaded_rows(queue)
         if effect.defers:
             queue.frames[-1].written.add(connection.engine)
         # Ignore statements run while the session connects. They come from listeners that run for every transaction.
@@ -55,6 +60,15 @@ def on_execute(cursor: object, sql: object, *arguments: Any) -> None:
             _count_write(queue, context, statement)
         elif options.get("stream_results") or options.get("yield_per"):
             queue.streams = [*(stream for stream in queue.streams if stream()), weakref.ref(context)]
+
+
+def _refresh_loaded_rows(queue: CommitQueue) -> None:
+    session = queue.frames[0].transaction.session
+    if session._flushing:  # a flush reads the instances' values, and the library's own reads also set this flag
+        return
+    if queue.refresher is None:
+        queue.refresher = RowRefresher()
+    queue.refresher.before_lock(session)
 
 
 def _count_write(queue: CommitQueue, context: ExecutionContext, statement: str) -> None:

@@ -53,6 +53,12 @@ _WRITING = re.compile(
     r"\bINTO\b(?!\s*@)|(?:[()]|\b(?:EXPLAIN|ANALYZE|VERBOSE)\b)\s*(?:INSERT|UPDATE|DELETE)\s+(?!\()", re.IGNORECASE
 )
 
+# Locks that are not row locks: PostgreSQL's advisory locks, MySQL's named locks, and SQLite's write lock.
+_OTHER_LOCK = re.compile(
+    r"\b(?:pg_(?:try_)?advisory_(?:xact_)?lock(?:_shared)?|GET_LOCK)\s*\(|^\s*BEGIN\s+(?:IMMEDIATE|EXCLUSIVE)\b",
+    re.IGNORECASE,
+)
+
 _RETURNING = re.compile("RETURNING", re.IGNORECASE)
 
 _SEVERAL_ROWS = re.compile(r"\)\s*,\s*\(|\bSELECT\b", re.IGNORECASE)
@@ -113,6 +119,14 @@ def _effect_of(text: str) -> Effect:
         return WRITE
     effects = (_EFFECTS.get(first_word(part), WRITE) for part in code.split(";") if part.strip())
     return max(LOCK if locks else READ, *effects)
+
+
+def takes_lock(statement: str, effect: Effect) -> bool:
+    """Whether the statement takes a lock without writing, which the app does in order to read under that lock."""
+    if effect.locks:
+        return not effect.writes
+    is_candidate = effect.pins or statement[:5].upper() == "BEGIN"  # spares plain queries the search
+    return is_candidate and _OTHER_LOCK.search(statement) is not None
 
 
 def first_word(statement: str) -> str:

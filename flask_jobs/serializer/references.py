@@ -18,6 +18,7 @@ from ..errors import ModelNotFound, NotRegistered, UnrebuildableJob, Unserializa
 from ..registry.registry import Model, Registry, kebab
 from .autocommit import AUTOCOMMIT
 from .codec import SCALAR_CLASSES, ColumnValue, Reference, unfrozen
+from .loaded_rows import mark_loaded
 
 VALUES = 500
 """The maximum number of key values in one query. Every database accepts this many."""
@@ -158,6 +159,7 @@ class ModelReferences:
             return rows, missing
         session = self._session()
         is_ours = not session.in_transaction()
+        held = set(session.identity_map.all_states())
         with _reading_from_the_primary(session):
             for name in sorted({reference.model for reference in references}):
                 model = self._registry.model_named(name)
@@ -167,6 +169,8 @@ class ModelReferences:
                 else:
                     rows |= _load_model(session, model, keys, locks=False, autocommit=self._autocommit and is_ours)
                 missing |= {reference: model for reference in keys if reference not in rows}
+        # New instances include the related rows that were loaded eagerly.
+        mark_loaded(session, set(session.identity_map.all_states()) - held)
         if is_ours:
             end_transaction(session)
         return rows, missing

@@ -31,6 +31,7 @@ from ..registry.options import record_options
 from ..serializer.autocommit import has_listeners
 from ..serializer.codec import InvalidValue, Reference
 from ..serializer.decoding import references_in
+from ..serializer.loaded_rows import mark_loaded
 from ..serializer.references import ModelReferences, end_transaction
 from ..serializer.serializer import Payload
 
@@ -156,13 +157,15 @@ class RowLoader:
         """Add the job's prefetched rows to the session and return them, unless they may be outdated."""
         if job.rows is None or not self.writes.are_current(job.rows.values(), since=job.loaded_at):
             return None
+        states = {sa.inspect(row, raiseerr=True) for row in job.rows.values()}
+        mark_loaded(session, states)
         # `add` begins a transaction, and ending that costs a twentieth of a short job. `_after_attach` is private.
         if has_listeners(session, "before_attach") or not hasattr(session, "_after_attach"):
             session.add_all(job.rows.values())
             end_transaction(session)
             return job.rows
         track_idle(session)
-        for state in {sa.inspect(row, raiseerr=True) for row in job.rows.values()}:
+        for state in states:
             session.identity_map.add(state)
             session._after_attach(state, state.object)
         return job.rows

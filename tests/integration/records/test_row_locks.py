@@ -1,0 +1,265 @@
+"""A job that takes a database lock sees its row arguments as they are under that lock."""
+
+from contextlib import nullcontext
+
+import pytest
+import sqlalchemy as sa
+from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, relationship
+from sqlalchemy.orm.exc import StaleDataError
+
+from flask_jobs import Job, current_job
+from tests.integration.records.conftest import SERVERS, SQL, change_elsewhere, committed, drain, on
+from tests.support.apps import KINDS, Order
+from tests.support.prefetching import prefetching_worker
+
+PAY = sa.update(Order).values(state="paid")
+
+LOCKS = {
+    "get": lambda session, key: session.get(Order, key, with_for_update=True),
+    "select": lambda session, key: session.scalars(sa.select(Order).filter_by(id=key).with_for_update()).one(),
+    "query": lambda session, key: session.query(Order).filter_by(id=key).with_for_update().first(),
+    "column": lambda session, key: session.scalar(sa.select(Order.id).filter_by(id=key).with_for_update()),
+}
+OTHER_LOCKS = [
+    ("postgresql", "SELECT 1 FROM orders FOR NO KEY UPDATE"),
+    ("postgresql", "LOCK TABLE orders"),
+    ("postgresql", "SELECT pg_advisory_xact_lock(7)"),
+    ("postgresql", "select pg_try_advisory_lock(7)"),
+    ("mariadb", "SELECT 1 FROM orders LOCK IN SHARE MODE"),
+    ("mariadb", "SELECT GET_LOCK(DATABASE(), 5)"),
+    ("sqlite", "BEGIN IMMEDIATE"),
+]
+
+
+def run(shop, body, *rows):
+    """Run `body` as a job with these rows, or with a new order. Return the result of its attempt."""
+    shop.jobs.dispatch(shop.jobs.task("lock", max_attempts=1)(body)(*(rows or [shop.add_order()])))
+    shop.session.rollback()
+    return drain(shop.jobs)[-1]
+
+
+def state_after(shop, lock):
+    seen = []
+
+    def body(order):
+        change_elsewhere(shop, PAY)
+        lock(shop.session, order.id)
+        seen.append(order.state)
+
+    run(shop, body).assert_done()
+    return seen[0]
+
+
+@on(*SQL)
+@pytest.mark.parametrize("lock", LOCKS)
+def test_a_locking_query_refreshes_the_argument(shop, lock):
+    assert state_after(shop, LOCKS[lock]) == "paid"
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_every_kind_of_session_refreshes_the_argument(open_store, kind):
+    assert state_after(open_store(kind), LOCKS["get"]) == "paid"
+
+
+@pytest.mark.parametrize(("store", "statement"), OTHER_LOCKS)
+def test_any_other_lock_refreshes_the_argument(shop, statement):
+    assert state_after(shop, lambda session, key: session.execute(sa.text(statement))) == "paid"
+
+
+def test_a_plain_query_does_not_refresh_the_argument(shop):
+    assert state_after(shop, lambda session, key: session.scalars(sa.select(Order)).all()) == "new"
+
+
+@on(*SERVERS)
+def test_each_of_two_rows_is_read_under_its_own_lock(open_store, store):
+    options = {"isolation_level": "READ COMMITTED" if store == "postgresql" else "REPEATABLE READ"}
+    shop, seen = open_store(SQLALCHEMY_ENGINE_OPTIONS=options), []
+
+    def transfer(source, target):
+        shop.session.scalar(sa.select(sa.func.count(Order.id)))  # on MariaDB, begins the snapshot
+        change_elsewhere(shop, PAY.where(Order.id == source.id))
+        LOCKS["get"](shop.session, source.id)
+        seen.append(target.state)
+        change_elsewhere(shop, PAY.where(Order.id == target.id))
+        LOCKS["get"](shop.session, target.id)
+        seen.extend((source.state, target.state))
+
+    if store == "mariadb":  # with snapshot isolation, the server refuses the first lock
+        off = "/*M!100618 SET SESSION innodb_snapshot_isolation = OFF */"
+        sa.event.listen(shop.engine, "checkout", lambda raw, *_: raw.cursor().execute(off))
+    run(shop, transfer, shop.add_order(), shop.add_order()).assert_done()
+
+    assert seen == ["new", "paid", "paid"]
+
+
+@pytest.mark.parametrize("ending", ["commit", "savepoint"])
+def test_a_row_is_refreshed_again_once_its_lock_was_released(shop, ending):
+    seen = []
+
+    def body(order):
+        shop.session().expire_on_commit = False
+        savepoint = shop.session.begin_nested() if ending == "savepoint" else None
+        LOCKS["get"](shop.session, order.id)
+        savepoint.rollback() if savepoint else shop.session.commit()
+        assert order.state == "new"
+        shop.session.execute(sa.text("UPDATE orders SET state = 'paid'"))
+        seen.append(LOCKS["get"](shop.session, order.id).state)
+
+    run(shop, body).assert_done()
+
+    assert seen == ["paid"]
+
+
+@pytest.mark.parametrize("autoflush", [False, True])
+def test_a_change_made_before_the_lock_is_kept(shop, autoflush):
+    def body(order):
+        order.state = "mine"
+        with nullcontext() if autoflush else shop.session.no_autoflush:
+            LOCKS["get"](shop.session, order.id)
+        shop.session.commit()
+
+    run(shop, body).assert_done()
+
+    assert committed(shop) == ["mine"]
+
+
+def test_a_row_that_the_job_loaded_itself_is_left_to_sqlalchemy(shop):
+    key, seen = shop.add_order().id, []
+
+    def body(order):
+        own = shop.session.get(Order, key)
+        change_elsewhere(shop, PAY)
+        LOCKS["get"](shop.session, key)
+        seen.extend((own.state, order.state))
+
+    run(shop, body).assert_done()
+
+    assert seen == ["new", "paid"]
+
+
+def test_an_argument_stays_readable_after_a_commit_that_expires_nothing(shop):
+    key, seen = shop.add_order().id, []
+
+    def body(order):
+        shop.session().expire_on_commit = False
+        LOCKS["get"](shop.session, key)
+        shop.session.commit()
+        shop.session.close()
+        seen.append(order.state)
+
+    run(shop, body).assert_done()
+
+    assert seen == ["new"]
+
+
+def test_a_prefetched_argument_is_refreshed(shop, jobs):
+    seen = []
+
+    @jobs.task("lock")
+    def lock(order):
+        shop.session.execute(sa.text(f"UPDATE orders SET state = 'paid' WHERE id = {order.id}"))
+        seen.append(LOCKS["get"](shop.session, order.id).state)
+
+    jobs.dispatch_many([jobs.task("read")(lambda order: None)(shop.add_order()), lock(shop.add_order())])
+    with prefetching_worker(shop.app) as worker:
+        worker.run_all()
+
+    assert seen == ["paid"]
+
+
+def test_the_row_of_a_completed_step_is_refreshed(shop, jobs):
+    key, seen = shop.add_order().id, []
+
+    @jobs.task("resume")
+    def resume():
+        order = current_job.step("find", lambda: shop.session.get(Order, key))
+        if current_job.is_resumed:
+            change_elsewhere(shop, PAY)
+            LOCKS["get"](shop.session, key)
+            seen.append(order.state)
+        current_job.step("end", int)
+
+    jobs.run(resume(), crash_at="end").assert_done()
+
+    assert seen == ["paid"]
+
+
+def test_the_argument_of_a_failed_hook_is_refreshed(shop, jobs):
+    seen = []
+
+    @jobs.register("refund")
+    class Refund(Job):
+        max_attempts = 1
+
+        def __init__(self, order):
+            self.order = order
+
+        def handle(self):
+            raise RuntimeError("declined")
+
+        def failed(self, error):
+            change_elsewhere(shop, PAY)
+            seen.append(LOCKS["get"](shop.session, self.order.id).state)
+
+    jobs.dispatch(Refund(shop.add_order()))
+    drain(jobs)
+
+    assert seen == ["paid"]
+
+
+class Ledger(DeclarativeBase):
+    pass
+
+
+class Account(Ledger):
+    __tablename__ = "accounts"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    balance: Mapped[int] = mapped_column(default=0)
+
+
+class Invoice(Ledger):
+    __tablename__ = "invoices"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    is_paid: Mapped[bool] = mapped_column(default=False)
+    version: Mapped[int] = mapped_column()
+    account_id: Mapped[int] = mapped_column(sa.ForeignKey(Account.id))
+    account: Mapped[Account] = relationship(lazy="joined")
+    __mapper_args__ = {"version_id_col": version}  # noqa: RUF012
+
+
+@pytest.fixture
+def invoice(shop):
+    Ledger.metadata.create_all(shop.engine)
+    shop.jobs.model("invoice")(Invoice)
+    shop.session.add(invoice := Invoice(account=Account()))
+    shop.session.commit()
+    return invoice
+
+
+def test_a_row_that_was_loaded_eagerly_with_the_argument_is_refreshed(shop, invoice):
+    seen = []
+
+    def body(invoice):
+        account = invoice.account
+        change_elsewhere(shop, sa.update(Account).values(balance=10))
+        shop.session.get(Account, account.id, with_for_update=True)
+        seen.append(account.balance)
+
+    run(shop, body, invoice).assert_done()
+
+    assert seen == [10]
+
+
+def test_a_version_counter_still_detects_a_concurrent_update(shop, invoice):
+    seen = []
+
+    def body(invoice):
+        change_elsewhere(shop, sa.update(Invoice).values(is_paid=True, version=2))
+        shop.session.scalars(sa.select(Invoice).with_for_update()).all()
+        seen.append(invoice.is_paid)
+        invoice.is_paid = False
+        shop.session.commit()
+
+    run(shop, body, invoice).assert_failed_with(StaleDataError)
+
+    assert seen == [True]
