@@ -24,6 +24,7 @@ def create_app(config: Mapping[str, Any] | None = None) -> Flask:
         SHOP_MAIL="mbox",  # or smtp://host:port
         SHOP_PRINT_SECONDS=0,  # how long the printer takes for an invoice
         SHOP_EXPORT_SECONDS=0,  # slows down each page of an export, so that you can watch it
+        JOBS_ON_MISSING_COMMIT="raise",  # a view that forgets its commit responds with 500 instead of losing a job
         JOBS_POOLS={  # a slow report or export never delays an order
             "orders": {"queue": "default"},
             "reports": {"queue": "low", "processes": "0-2"},

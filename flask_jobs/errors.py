@@ -116,6 +116,13 @@ class CheckpointError(JobsError):
     """A job misused steps, cursors or `atomic`, and fails permanently. The message says what to change."""
 
 
+class MissingCommit(JobsError):
+    """A request, job or command deferred jobs, and then neither committed nor rolled back. The jobs were not stored.
+
+    Only raised if `JOBS_ON_MISSING_COMMIT` is ``"raise"``.
+    """
+
+
 class NoResult(JobsError):
     """The job has no stored return value, because it has not succeeded or does not set `keep_result`."""
 

@@ -116,13 +116,14 @@ class JobEvents:
         message, args = ("dispatched", ()) if delay is None else ("dispatched, due in %.12g s", (round(delay, 2),))
         self._report(job_dispatched, logging.DEBUG, envelope, 0, {"delay": delay}, message, *args)
 
-    def discarded(self, envelopes: Sequence[Envelope], *, reason: str, lacks_commit: bool = False) -> None:
-        """Report jobs that were discarded before being stored. Logs a single line and sends one signal per job."""
+    def discarded(self, envelopes: Sequence[Envelope], *, reason: str, mistake: str | None = None) -> None:
+        """Report jobs that were discarded before being stored. Logs a single line and sends one signal per job.
+
+        `mistake` explains what the app did wrong, and makes the line an error.
+        """
         listed = ", ".join(f"[job:{envelope.id}] {named(envelope)}" for envelope in envelopes[:_MAX_LISTED])
         more = f" and {len(envelopes) - _MAX_LISTED} more" if len(envelopes) > _MAX_LISTED else ""
-        level, advice = (
-            (logging.ERROR, ". Call commit() after the dispatch.") if lacks_commit else (logging.WARNING, "")
-        )
+        level, advice = (logging.WARNING, "") if mistake is None else (logging.ERROR, f". {mistake}")
         log.write(lifecycle, level, "discarded, because %s: %s%s", reason, listed, more + advice, fields={})
         for envelope in envelopes:
             _send(job_discarded, self.app, {**self._fields(envelope, 0), "reason": reason})

@@ -6,9 +6,10 @@ import logging
 from collections.abc import Mapping
 from typing import Any
 
-from flask import Flask, appcontext_pushed, current_app, request_started
+from flask import Flask, appcontext_pushed, current_app, request_finished, request_started
 
 from .._internal import log
+from ..dispatch.missing_commit import check_response
 from ..dispatch.session_discovery import watch_from_first_context
 from ..dispatch.transactions import watch_request_errors
 from ..drivers import DriverFactory
@@ -33,6 +34,8 @@ def attach(app: Flask, *, registry: Registry, session: Any, factories: Mapping[s
     state = AppState(app, registry, session, factories=factories, surroundings=build_surroundings)
     app.extensions[EXTENSION] = state
     watch_request_errors(app, lambda: state.sessions.existing())
+    if state.config.on_missing_commit == "raise":
+        request_finished.connect(check_response, app)
     if state.config.base_url is not None:
         appcontext_pushed.connect(apply_base_url, app)
 

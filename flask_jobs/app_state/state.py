@@ -109,6 +109,7 @@ class AppState:
             check=self.check_job,
             encode_meta=lambda meta: meta_option(self.records.values, meta),
             find_rollback_fixture=self.find_rollback_fixture,
+            on_missing_commit=self.config.on_missing_commit,
         )
         self.records: AppRecords = AppRecords(self)
         self.workflows = WorkflowDispatcher(self.dispatcher, self.events)

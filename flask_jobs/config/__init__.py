@@ -20,6 +20,8 @@ from .urls import masked_repr, resolve_relative_sqlite
 
 Clock = Literal["store", "local"]
 
+OnMissingCommit = Literal["discard", "store", "raise"]
+
 KEYS = tuple(SETTINGS)
 
 # Likely guesses by users of other libraries, without the "JOBS_" or "JOBS_DEFAULT_" prefix. Generic words are omitted,
@@ -116,6 +118,7 @@ class Config:
     - `version`: the app's label for the deployed code.
     - `trace`: whether an attempt's trace is linked to the dispatch's trace, or part of it; None disables tracing.
     - `trace_url`: the URL of a trace, with ``{trace}`` in place of its id.
+    - `on_missing_commit`: what happens to deferred jobs if their session is closed without a commit or rollback.
     - `pools`: `JOBS_POOLS`, unvalidated. Only `work` and `check` parse it, so a bad edit breaks no running worker.
     - `guessed`: a warning for each key that looks like a setting but is not one.
     """
@@ -135,6 +138,7 @@ class Config:
     trace: Literal["link", "parent"] | None = "link"
     trace_url: str | None = None
     middleware: tuple[Middleware, ...] = ()
+    on_missing_commit: OnMissingCommit = "discard"
     pools: object = field(default_factory=dict)
     guessed: tuple[str, ...] = ()
 
@@ -193,6 +197,7 @@ def read(source: Mapping[str, Any], driver_keys: DriverKeys) -> Config:
         version=_version(source.get("JOBS_VERSION")),
         trace=_trace(source.get("JOBS_TRACE", "link")),
         trace_url=_trace_url(source.get("JOBS_TRACE_URL")),
+        on_missing_commit=_on_missing_commit(source.get("JOBS_ON_MISSING_COMMIT", "discard")),
         pools=source.get("JOBS_POOLS", {}),
         guessed=tuple(_find_guessed(source, default)),
     )
@@ -215,6 +220,8 @@ def _find_guessed(source: Mapping[str, Any], default: str) -> Iterator[str]:
         used = (configured.get(name.lower(), configured.get("url")) for configured in connections)
         if name in advice and value not in (None, default, *used):
             yield f"{key} is not a setting of flask_jobs. {advice[name]}"
+        elif key not in KEYS and _is_misspelling(key, "JOBS_ON_MISSING_COMMIT"):
+            yield f"{key} is not a setting of flask_jobs. Did you mean JOBS_ON_MISSING_COMMIT?"
 
 
 def _store(value: object, connections: Mapping[str, ConnectionSettings]) -> str | None:
@@ -229,8 +236,8 @@ def _store(value: object, connections: Mapping[str, ConnectionSettings]) -> str 
 
 def _reject_misspelled(source: Mapping[str, Any]) -> None:
     """Raise for misspelled settings. Other `JOBS_…` keys are allowed, since they may be app settings or CLI options."""
-    # Apps may already have keys of their own that resemble JOBS_POOLS, such as JOBS_SPOOL.
-    strict = [known for known in KEYS if known != "JOBS_POOLS"]
+    # Apps may already have keys of their own that resemble the later settings, such as JOBS_SPOOL.
+    strict = [known for known in KEYS if known not in ("JOBS_POOLS", "JOBS_ON_MISSING_COMMIT")]
     for key in source:
         if key not in KEYS and (meant := next((known for known in strict if _is_misspelling(key, known)), None)):
             raise ConfigurationError(
@@ -370,6 +377,13 @@ def _trace(value: object) -> Literal["link", "parent"] | None:
         case "link" | "parent":
             return value
     raise _invalid("JOBS_TRACE", '"link", "parent" or False', value)
+
+
+def _on_missing_commit(value: object) -> OnMissingCommit:
+    match value:
+        case "discard" | "store" | "raise":
+            return value
+    raise _invalid("JOBS_ON_MISSING_COMMIT", '"discard", "store" or "raise"', value)
 
 
 def _trace_url(value: object) -> str | None:

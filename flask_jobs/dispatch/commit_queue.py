@@ -9,8 +9,9 @@ from __future__ import annotations
 import sys
 from collections import Counter
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, field
-from enum import Enum
+from contextlib import ExitStack
+from dataclasses import dataclass, field, replace
+from enum import Enum, auto
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from ..errors import PushFailed
@@ -38,6 +39,9 @@ class CommitQueue:
     - `frames`: the transaction's frame, then one per open savepoint. Empty while no transaction is open.
     - `stored`, `discarded`: jobs stored within the transaction, and jobs whose savepoint was rolled back. Their
       handlers are notified when the transaction ends.
+    - `abandoned`: jobs whose savepoint was closed without being released or rolled back.
+    - `unflushed`: descriptions of the changes that were still in the session when it was closed.
+    - `is_committing`: the app has called `commit()`.
     - `began_unwatched`: the transaction began before the session was watched, so it may have written to any engine.
     - `has_jobs`: a job was added during this transaction.
     - `has_failed`: the request or job that uses the transaction has failed.
@@ -69,6 +73,9 @@ class CommitQueue:
         self.hidden_writes: list[sa.Connection] = []
         self.stored: list[QueuedItem] = []
         self.discarded: list[QueuedItem] = []
+        self.abandoned: list[QueuedItem] = []
+        self.unflushed: list[str] = []
+        self.is_committing = False
         self.began_unwatched = False
         self.context: int | None = None
         self.has_jobs = False
@@ -130,6 +137,11 @@ class CommitQueue:
         has_write_statement = any(frame.write_statements for frame in self.frames)
         return any(has_write_statement or job.needs_commit for job in self.queued())
 
+    @property
+    def is_missing_commit(self) -> bool:
+        """Whether closing the transaction must not store its jobs, as it does after reads."""
+        return self.needs_commit or bool(self.stored) or self.error is not None
+
     def check_last_write(self) -> None:
         """Remove the latest write from the count if it matched no rows. This is much cheaper than a listener."""
         last, self.last_write = self.last_write, None
@@ -179,11 +191,14 @@ class CommitQueue:
         """Close the innermost frame, and either move its jobs to the enclosing frame or discard them."""
         self.check_last_write()
         frame, outer = self.frames.pop(), self.frames[-1]
-        (outer.queued if frame.is_committed else self.discarded).extend(frame.queued)
+        if frame.is_committed:
+            outer.queued += frame.queued
+        else:
+            self.abandoned[:0] = frame.queued  # inner savepoints end first, and their jobs were dispatched last
         # If the savepoint was neither released nor rolled back, it ends with its transaction and loses its writes.
         outer.written |= frame.written
         outer.changed.update(frame.changed)
-        outer.write_statements = outer.write_statements | frame.write_statements
+        outer.write_statements |= frame.write_statements
         outer.expunged += frame.expunged
 
     def store_within(self, connection: sa.Connection) -> None:
@@ -210,8 +225,11 @@ class CommitQueue:
         root = self.frames[0]
         if root.is_committed and root.queued:
             self._store_in_outer_transaction(root)
-        unreported, discarded, stored = self._unreported(), self.discarded, self.stored
         reason = self.reason_to_discard()
+        if reason is Reason.CLOSED:
+            self._end_without_commit()
+            return
+        unreported, discarded, stored = self._unreported(), [*self.discarded, *self.abandoned], self.stored
         self.clear()
         if reason is not None:
             report_discarded(unreported, reason)
@@ -230,11 +248,27 @@ class CommitQueue:
             return Reason.ROLLED_BACK
         if self.has_failed or (sys.exception() is not self._handled_error and _is_failure(sys.exception())):
             return Reason.FAILED
-        return Reason.CLOSED if self.needs_commit or self.stored or self.error is not None else None
+        return Reason.CLOSED if self.is_missing_commit else None
+
+    def describe_uncommitted(self, unflushed: Sequence[str]) -> Uncommitted:
+        """Describe what closing the transaction loses, given the session's unflushed changes."""
+        statements = sorted({text for frame in self.frames for _, text in frame.write_statements})
+        failures = [] if self.error is None else [f"a statement that raised {type(self.error).__name__}"]
+        jobs = [*self.stored, *self.queued(), *self.abandoned]
+        return Uncommitted(jobs, [*unflushed, *statements, *failures], has_failed_commit=self.is_committing)
+
+    def _end_without_commit(self) -> None:
+        uncommitted, discarded = self.describe_uncommitted(self.unflushed), self.discarded
+        self.clear()
+        report_discarded(discarded, Reason.SAVEPOINT)
+        with ExitStack() as calls:  # calls every handler, even if one raises
+            for handler, _ in reversed(_by_handler(uncommitted.jobs)):
+                own = [job for job in uncommitted.jobs if job.handler is handler]
+                calls.callback(handler.handle_missing_commit, replace(uncommitted, jobs=own))
 
     def _unreported(self) -> list[QueuedItem]:
         waiting = [queued for frame in self.frames for queued in frame.queued]
-        return [*self.discarded, *self.stored, *waiting]
+        return [*self.discarded, *self.abandoned, *self.stored, *waiting]
 
     def _store(self, connection: sa.Connection, frame: TransactionFrame, *, is_joined: bool = False) -> None:
         storable = [queued for queued in frame.queued if queued.handler.shares(queued.item, connection.engine)]
@@ -282,36 +316,64 @@ class CommitHandler(Protocol[Item]):
     def report_discarded(self, items: Sequence[Item], reason: Reason) -> None:
         """Report that the jobs will never be stored. Does not raise."""
 
+    def handle_missing_commit(self, uncommitted: Uncommitted) -> None:
+        """Store or discard the jobs of a transaction that was closed without the commit that it needed. May raise."""
+
 
 class Reason(Enum):
-    """The reason for discarding deferred jobs.
+    """The reason for discarding deferred jobs. `text` completes the sentence "discarded because …"."""
 
-    `text` completes the sentence "discarded because …". `is_mistake` indicates that the app probably forgot to commit.
-    """
+    ROLLED_BACK = auto()
+    SAVEPOINT = auto()
+    CLOSED = auto()
+    FAILED = auto()
+    DROPPED = auto()
+    REFUSED = auto()
+    CUT_SHORT = auto()
 
-    ROLLED_BACK = "the transaction was rolled back", False
-    SAVEPOINT = "their savepoint was rolled back", False
-    CLOSED = "the session was closed without a commit", True
-    FAILED = "the session was closed without a commit", False
-    DROPPED = "the session was dropped without a commit", True
-    REFUSED = "they could not be stored in the outer transaction", False
-    CUT_SHORT = "storing jobs after the commit was interrupted", False
+    @property
+    def text(self) -> str:
+        """The reason as it appears in logs and signals."""
+        return _REASON_TEXTS[self]
 
-    def __init__(self, text: str, is_mistake: bool) -> None:
-        self.text = text
-        self.is_mistake = is_mistake
+
+_REASON_TEXTS = {
+    Reason.ROLLED_BACK: "the transaction was rolled back",
+    Reason.SAVEPOINT: "their savepoint was rolled back",
+    Reason.CLOSED: "the session was closed without a commit",
+    Reason.FAILED: "the session was closed without a commit",
+    Reason.DROPPED: "the session was dropped without a commit",
+    Reason.REFUSED: "they could not be stored in the outer transaction",
+    Reason.CUT_SHORT: "storing jobs after the commit was interrupted",
+}
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class QueuedItem:
     """One job (or cancellation) that waits for the commit, and the handler that will store it.
 
-    `needs_commit` means that the app explicitly deferred the job, so it is not stored without a commit.
+    `needs_commit` means that the app explicitly deferred the job, so it is not stored without a commit. `origin` names
+    the endpoint or job that dispatched it.
     """
 
     handler: CommitHandler[object]
     item: object
     needs_commit: bool = False
+    origin: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Uncommitted:
+    """The jobs and changes of a transaction that ends with neither a commit nor a rollback."""
+
+    jobs: Sequence[QueuedItem]
+    changes: Sequence[str]
+    has_failed_commit: bool
+
+    @property
+    def origin(self) -> str:
+        """The endpoint or job that dispatched the latest job."""
+        return self.jobs[-1].origin
 
 
 @dataclass(slots=True, eq=False)
@@ -320,7 +382,7 @@ class TransactionFrame:
 
     After a rollback, the frame is marked `is_rolled_back` and kept until the session leaves the transaction. `written`
     also includes engines that only ran statements such as ``SET search_path``. `changed` counts uncommitted writes per
-    engine. `write_statements` has the start of the latest uncommitted write on each engine, whether or not it matched a
+    engine. `write_statements` describes the uncommitted writes by engine, verb and table, whether or not they matched a
     row. `expunged` counts modified objects that were removed from the session without being flushed.
     """
 
@@ -328,7 +390,7 @@ class TransactionFrame:
     queued: list[QueuedItem] = field(default_factory=list)
     written: set[sa.Engine] = field(default_factory=set)
     changed: Counter[sa.Engine] = field(default_factory=Counter)
-    write_statements: dict[sa.Engine, str] = field(default_factory=dict)
+    write_statements: set[tuple[sa.Engine, str]] = field(default_factory=set)
     expunged: int = 0
     is_committed: bool = False
     is_rolled_back: bool = False
@@ -344,6 +406,18 @@ def count_changes(session: Session) -> int:
     dirty = session.dirty
     changed = sum(session.is_modified(row, include_collections=False) for row in dirty)
     return len(session.new) + len(session.deleted) + changed or any(map(session.is_modified, dirty))
+
+
+def describe_changes(session: Session) -> list[str]:
+    """Name the models and attributes that the next flush would write."""
+    from sqlalchemy import inspect  # an app without sessions never imports SQLAlchemy
+
+    changes = {f"a new {type(row).__name__}" for row in session.new}
+    changes |= {f"a deleted {type(row).__name__}" for row in session.deleted}
+    for row in session.dirty:
+        attributes = inspect(row, raiseerr=True).attrs
+        changes |= {f"{type(row).__name__}.{each.key}" for each in attributes if each.history.has_changes()}
+    return sorted(changes)
 
 
 def report_discarded(jobs: Sequence[QueuedItem], reason: Reason) -> None:

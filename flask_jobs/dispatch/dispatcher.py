@@ -20,9 +20,10 @@ from functools import partial
 from itertools import chain, groupby
 from operator import attrgetter
 from types import MappingProxyType
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, TypeVar, cast
 
 from .._internal import log
+from ..config import OnMissingCommit
 from ..driver import CancelsWithin, Driver, HoldsKeys, KeepsLocks, Transactional
 from ..driver.operator_capabilities import Promotable
 from ..driver.pushes import Package, pushes_in
@@ -32,10 +33,10 @@ from ..errors import CapabilityMissing, InvalidArgument, StoreError, StoreRefuse
 from ..events import JobEvents
 from ..job import Job, Middleware, require_job
 from ..serializer.serializer import Serializer
-from . import cancellation, transactions
+from . import cancellation, missing_commit, transactions
 from .builder import EnvelopeBuilder, NamedConnection
 from .cancellation import Pending, PendingCancel, separate
-from .commit_queue import Reason
+from .commit_queue import Reason, Uncommitted
 from .pusher import PendingPush, Pusher, as_deferred, id_of, leading_pushes, new_result, unique_key_of
 from .recovery import Failure, add_lost, combine_failures, is_only_logged, log_for_recovery
 from .resending import retry_once
@@ -73,7 +74,9 @@ class Dispatcher:
         check: Callable[[Job, NamedConnection], Sequence[Middleware]],
         encode_meta: Callable[[object], Mapping[str, object]],
         find_rollback_fixture: Callable[[], RollbackFixture | None],
+        on_missing_commit: OnMissingCommit,
     ) -> None:
+        self._on_missing_commit = on_missing_commit
         self._sessions = sessions
         self._events = events
         self.builder = EnvelopeBuilder(connections, serializer, check, encode_meta)
@@ -117,8 +120,7 @@ class Dispatcher:
             else:
                 deferred.append(as_deferred(push))
         if deferred:
-            # Within `jobs.after_commit()` a job may wait for a session that does not exist yet.
-            transactions.defer(session or self._sessions().for_deferral(), self, deferred, call=options.after_commit)
+            self._defer(session, deferred, options)
         self._push_now(pushed_now)
 
     def cancel(self, job: object, options: Options) -> Cancellation:
@@ -135,7 +137,7 @@ class Dispatcher:
                 return result
             result.status = cancellation.find_status(cancel)
         if result:
-            transactions.defer(session or self._sessions().for_deferral(), self, [cancel], call=options.after_commit)
+            self._defer(session, [cancel], options)
         return result
 
     def run_now(self, job: object, options: Options) -> bool:
@@ -265,18 +267,44 @@ class Dispatcher:
 
     def report_discarded(self, items: Sequence[Pending], reason: Reason) -> None:
         """Report the jobs of a transaction that did not commit, and drop its pending cancellations."""
+        self._discard(items, reason, missing_commit.DROPPED_ADVICE if reason is Reason.DROPPED else None)
+
+    def handle_missing_commit(self, uncommitted: Uncommitted) -> None:
+        """Store or discard the jobs of a transaction that was closed uncommitted, as `JOBS_ON_MISSING_COMMIT` says."""
+        may_store = self._on_missing_commit == "store" and not uncommitted.has_failed_commit
+        stored = [cast("Pending", job.item) for job in uncommitted.jobs if may_store and not job.needs_commit]
+        discarded = [job for job in uncommitted.jobs if not may_store or job.needs_commit]
+        if discarded:
+            explanation = missing_commit.explain(replace(uncommitted, jobs=discarded))
+            self._discard([cast("Pending", job.item) for job in discarded], Reason.CLOSED, explanation)
+        if stored:
+            message = '%s Its jobs are stored, because JOBS_ON_MISSING_COMMIT is "store".'
+            log.write(logger, logging.INFO, message, missing_commit.describe(uncommitted))
+            self.store_after_commit(stored)
+        if self._on_missing_commit == "raise":
+            raise missing_commit.new_error(uncommitted)
+
+    def _defer(self, session: Session | None, items: Sequence[Pending], options: Options) -> None:
+        # Within `jobs.after_commit()` a job may wait for a session that does not exist yet.
+        session = session or self._sessions().for_deferral()
+        transactions.defer(session, self, items, call=options.after_commit, origin=missing_commit.find_origin())
+        if self._on_missing_commit == "raise":
+            missing_commit.check_before_response(session)
+
+    def _discard(self, items: Sequence[Pending], reason: Reason, mistake: str | None) -> None:
+        """Discard jobs and cancellations. `mistake` explains a missing commit, and is logged as an error."""
         pushes, cancels = separate(items)
         for cancel in cancels:
             cancel.result.status = CancelStatus.DISCARDED
-            if reason.is_mistake:
-                message = "Job %s is not cancelled, because %s. Call commit() after cancel()."
-                log.write(logger, logging.ERROR, message, cancel.result.id, reason.text)
+            if mistake is not None:
+                message = "Job %s is not cancelled, because %s. %s"
+                log.write(logger, logging.ERROR, message, cancel.result.id, reason.text, mistake)
         for group in _by_connection(pushes):
             for push in group:
                 push.result.status = Status.DISCARDED
             envelopes = [each.envelope for push in group for each in pushes_in(push.package)]
             events = self._events(group[0].connection.settings.name)
-            events.discarded(envelopes, reason=reason.text, lacks_commit=reason.is_mistake)
+            events.discarded(envelopes, reason=reason.text, mistake=mistake)
 
     def _locate(self, job: object, options: Options) -> tuple[str, NamedConnection]:
         """Return the id and connection of a job that is given by its id or its dispatch result."""

@@ -21,7 +21,7 @@ from sqlalchemy.orm import Session, SessionTransaction, scoped_session, sessionm
 from ..errors import StoreRefused
 from ..serializer.autocommit import execute_in_autocommit
 from . import statements
-from .commit_queue import QUEUE, CommitQueue, QueuedItem, count_changes, is_in_transaction
+from .commit_queue import QUEUE, CommitQueue, QueuedItem, count_changes, describe_changes, is_in_transaction
 from .statement_events import begin_on_sqlite, context_id, on_error, on_execute, queues_on
 from .write_tracker import CLOSED, current_tracker, rolled_back
 
@@ -31,6 +31,8 @@ SessionSource = Session | type[Session] | sessionmaker[Session] | scoped_session
 _WATCHED = "_flask_jobs_watched"
 
 _BEGINS = "_flask_jobs_begins"
+
+HIDDEN_WRITE = "a write by an SQL function or a DBAPI cursor"
 
 _installing = threading.Lock()
 
@@ -208,12 +210,20 @@ def _before_expunge_all(session: Session) -> None:
     queue: CommitQueue = session.info[QUEUE]
     if queue.is_open:
         queue.frames[0].expunged += count_changes(session)
+        if queue.has_jobs:
+            queue.unflushed += describe_changes(session)
     if queue.tracker is not None:
         queue.tracker.on_expunge(session)
+    if queue.has_jobs or (queue.tracker is not None and queue.tracker.is_strict):
+        queue.hidden_writes = find_hidden_writes(queue)
+
+
+def find_hidden_writes(queue: CommitQueue) -> list[sa.Connection]:
+    """Return the connections that have written, although no statement looked like a write."""
     # A row lock, or a write that was rolled back to a savepoint, would look like a hidden write.
-    must_check = queue.has_jobs or (queue.tracker is not None and queue.tracker.is_strict)
-    if must_check and queue.is_open and not any(effect.locks for effect in queue.statements):
-        queue.hidden_writes = list(filter(statements.has_hidden_write, queue.connections.values()))
+    if not queue.is_open or any(effect.locks for effect in queue.statements):
+        return []
+    return list(filter(statements.has_hidden_write, queue.connections.values()))
 
 
 def _before_merge(session: Session, row: object) -> object:
@@ -244,6 +254,7 @@ def _before_commit(session: Session) -> None:
     if queue is None or len(queue.frames) != 1:
         return
     root, tracker = queue.frames[0], queue.tracker
+    queue.is_committing = True
     if tracker is not None:
         tracker.has_committed |= bool(queue.changed or session.new or session.deleted or session.dirty)
         if tracker.reject_commit is not None and (queue.needs_commit or count_changes(session)):
@@ -296,6 +307,7 @@ def _on_transaction_end(session: Session, transaction: SessionTransaction) -> No
     for connection in queue.hidden_writes:
         if not is_in_transaction(connection):  # otherwise the write may belong to the outer transaction
             queue.frames[0].changed[connection.engine] += 1
+            queue.frames[0].write_statements.add((connection.engine, HIDDEN_WRITE))
     if queue.tracker is not None:
         queue.tracker.open_sessions.pop(session, None)
         is_closed = queue.is_open and not queue.frames[0].is_committed

@@ -80,11 +80,11 @@ def _count_write(queue: CommitQueue, context: ExecutionContext, statement: str) 
     if queue.tracker is not None and queue.tracker.has_detached_rows and not root.transaction.session._flushing:
         queue.tracker.updated_tables.update(_UPDATED_TABLE.findall(statement[:200]))
     queue.frames[-1].changed[connection.engine] += 1
-    queue.frames[-1].write_statements[connection.engine] = statement[:200]
+    queue.frames[-1].write_statements.add((connection.engine, statements.describe_write(statement[:200])))
     if statements.commits_itself(statement, connection):
         for frame in queue.frames:
             frame.changed[connection.engine] = 0
-            frame.write_statements.pop(connection.engine, None)
+            frame.write_statements = {each for each in frame.write_statements if each[0] is not connection.engine}
     elif not context.executemany and statements.reports_row_count(statement):
         queue.last_write = connection.engine, context
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import sqlite3
 from contextlib import suppress
+from functools import lru_cache
 from typing import Any, NamedTuple
 
 import sqlalchemy as sa
@@ -56,6 +57,11 @@ _WRITING = re.compile(
 # Locks that are not row locks: PostgreSQL's advisory locks, MySQL's named locks, and SQLite's write lock.
 _OTHER_LOCK = re.compile(
     r"\b(?:pg_(?:try_)?advisory_(?:xact_)?lock(?:_shared)?|GET_LOCK)\s*\(|^\s*BEGIN\s+(?:IMMEDIATE|EXCLUSIVE)\b",
+    re.IGNORECASE,
+)
+
+_WRITTEN_TABLE = re.compile(
+    r"""\s*(?P<verb>UPDATE|DELETE\s+FROM|(?:INSERT|REPLACE)(?:\s+\w+){0,2}?\s+INTO)\s+(?P<table>[\w."`]+)""",
     re.IGNORECASE,
 )
 
@@ -133,6 +139,14 @@ def first_word(statement: str) -> str:
     """Return the statement's first keyword, in upper case."""
     found = _FIRST_WORD.match(statement)
     return " ".join(found[1].upper().split()) if found else ""
+
+
+@lru_cache(maxsize=256)
+def describe_write(statement: str) -> str:
+    """Return the verb and table of a write, such as ``UPDATE orders``. Leaves out the rest, which may hold values."""
+    if found := _WRITTEN_TABLE.match(statement):
+        return " ".join([*found["verb"].upper().split(), found["table"]])
+    return f"{first_word(statement) or 'an unknown'} statement"
 
 
 def reports_row_count(statement: str) -> bool:

@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from flask import Flask, after_this_request, got_request_exception, has_request_context
 
-from .commit_queue import QUEUE, CommitHandler, CommitQueue, QueuedItem, count_changes
+from .commit_queue import QUEUE, CommitHandler, CommitQueue, QueuedItem, Uncommitted, count_changes, describe_changes
 from .write_tracker import rolled_back
 
 if TYPE_CHECKING:
@@ -58,7 +58,9 @@ def must_wait(session: Session | None, handler: CommitHandler[Item], *, call: bo
     return _queue_of(session).is_open if call else default and has_written(session)
 
 
-def defer(session: Session, handler: CommitHandler[Item], items: Sequence[Item], *, call: bool | None = None) -> None:
+def defer(
+    session: Session, handler: CommitHandler[Item], items: Sequence[Item], *, call: bool | None = None, origin: str = ""
+) -> None:
     """Queue the jobs for the session's outermost commit. `call` is the `after_commit` passed by the caller.
 
     Begins a transaction if none is open, so that a commit, rollback or close always fires an event. This emits no SQL.
@@ -74,7 +76,8 @@ def defer(session: Session, handler: CommitHandler[Item], items: Sequence[Item],
         session_events.watch_expunge(session)
         if has_request_context():
             after_this_request(partial(_check_response, queue))
-    added = [QueuedItem(untyped_handler, item, bool(call) or handler in _deferring.get()) for item in items]
+    needs_commit = bool(call) or handler in _deferring.get()
+    added = [QueuedItem(untyped_handler, item, needs_commit, origin) for item in items]
     queue.add(added)
     for connection in queue.connections.values():
         session_events.listen_to_commit(connection, added)
@@ -89,18 +92,36 @@ def watch_request_errors(app: Flask, find_session: Callable[[], Session | None])
     """Discard a request's deferred jobs if the request raises an exception without committing."""
     handle_user_exception = app.handle_user_exception
 
-    def mark_failed(*_: object, **__: object) -> None:
-        queue: CommitQueue | None = None if (session := find_session()) is None else session.info.get(QUEUE)
-        if queue is not None:
-            queue.has_failed |= queue.has_jobs
+    def on_error(*_: object, **__: object) -> None:
+        mark_failed(find_session())
 
     def handle(*args: Any, **kwargs: Any) -> object:
-        mark_failed()
+        on_error()
         return handle_user_exception(*args, **kwargs)
 
     # Flask sends no signal for an exception that has a handler, and the handler may respond with a redirect.
     vars(app)["handle_user_exception"] = handle
-    got_request_exception.connect(mark_failed, app)
+    got_request_exception.connect(on_error, app)
+
+
+def mark_failed(session: Session | None) -> None:
+    """Record that the request has failed, so that only a commit can still store the session's deferred jobs."""
+    queue: CommitQueue | None = None if session is None else session.info.get(QUEUE)
+    if queue is not None:
+        queue.has_failed |= queue.has_jobs
+
+
+def find_missing_commit(session: Session) -> Uncommitted | None:
+    """Describe what would be lost if the session were closed now, or return None if that would lose no job."""
+    from . import session_events
+
+    queue: CommitQueue = session.info[QUEUE]
+    if queue.has_failed or not (queue.queued() or queue.stored):
+        return None
+    changes = describe_changes(session)
+    if session_events.find_hidden_writes(queue):
+        changes.append(session_events.HIDDEN_WRITE)
+    return queue.describe_uncommitted(changes) if changes or queue.is_missing_commit else None
 
 
 def queued_for(session: Session | None, handler: CommitHandler[Item]) -> list[Item]:

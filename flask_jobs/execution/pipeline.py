@@ -22,7 +22,7 @@ from ..control import DiscardJob, FailJob, JobInterrupted, JobStopped, JobTimeou
 from ..driver import Driver, HoldsKeys, RunsLines
 from ..driver.envelope import Envelope, Event, Progress, Reservation
 from ..driver.operator_capabilities import Promotable
-from ..errors import ConfigurationError, ModelNotFound
+from ..errors import ConfigurationError, MissingCommit, ModelNotFound
 from ..events import log_fields
 from ..job import Job, Middleware, TaskJob, advice_on_missing_field, body_of
 from ..registry.options import JobOptions, RecordOptions, WorkerDefaults
@@ -426,7 +426,7 @@ class JobRun:
         try:
             writes.end_transactions(has_failed=not isinstance(outcome, Done | Skipped | Released))
         except Exception as error:  # the store may be unavailable, and a job that runs inline may raise anything
-            return Raised(error)
+            return self._outcome_of(error)
         return outcome
 
     def _outcome_of_return(self) -> Outcome:
@@ -447,7 +447,7 @@ class JobRun:
             case FailJob():
                 cause = error.error
                 return Unretryable(cause if cause.__traceback__ else cause.with_traceback(error.__traceback__))
-            case JobStopped():
+            case JobStopped() | MissingCommit():
                 return Unretryable(error)
             case JobTimeout():
                 assert self.options is not None

@@ -15,7 +15,7 @@ from flask_sqlalchemy_lite import SQLAlchemy as SQLAlchemyLite
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, scoped_session, sessionmaker
 
 from flask_jobs.dispatch import session_events, transactions
-from flask_jobs.dispatch.commit_queue import Reason
+from flask_jobs.dispatch.commit_queue import Reason, Uncommitted
 from flask_jobs.dispatch.session_discovery import sessions_of
 from flask_jobs.dispatch.sessions import Sessions
 
@@ -81,6 +81,9 @@ class Outbox:
     def report_discarded(self, items: Sequence[str], reason: Reason) -> None:
         self.log.append(("discarded", list(items)))
         self.reasons.append(reason)
+
+    def handle_missing_commit(self, uncommitted: Uncommitted) -> None:
+        self.report_discarded([job.item for job in uncommitted.jobs], Reason.CLOSED)
 
 
 class TwoDatabaseShop:

@@ -33,6 +33,9 @@ class AppHandler:
     def report_discarded(self, items, reason):
         pass
 
+    def handle_missing_commit(self, uncommitted):
+        pass
+
 
 def use_once(app):
     """Defer a job in a committed, a rolled back and an unfinished transaction."""
@@ -302,6 +305,7 @@ from flask_jobs.dispatch import session_events, transactions
 class Printer:
     def store_after_commit(self, items): print("after", *items)
     def report_discarded(self, items, reason): print("discarded", *items)
+    def handle_missing_commit(self, uncommitted): print("discarded", *(job.item for job in uncommitted.jobs))
 
 session_events.watch(factory)
 for ending in ("commit", "rollback", "close"):

@@ -75,12 +75,13 @@ def test_exception_discards_all_jobs_in_one_call(stored):
     assert (stored.orders, stored.jobs) == ([], [])
 
 
-def test_request_teardown_discards_all_jobs_in_one_call(stored):
+def test_request_teardown_discards_each_job_once_with_its_own_reason(stored):
     dispatch_tree(stored)
 
     stored.end()
 
-    assert [set(jobs) for jobs in stored.outbox.calls("discarded")] == [{"A", "B", "C", "D"}]
+    assert stored.outbox.calls("discarded") == [["C"], ["A", "B", "D"]]
+    assert stored.outbox.reasons == [Reason.SAVEPOINT, Reason.CLOSED]
     assert (stored.orders, stored.jobs) == ([], [])
 
 

@@ -1,0 +1,95 @@
+"""Explains a transaction that ended with neither a commit nor a rollback, and checks requests for one.
+
+`JOBS_ON_MISSING_COMMIT` decides what becomes of its jobs; see `Dispatcher.handle_missing_commit`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from flask import Flask, has_request_context, request
+
+from ..control import running
+from ..errors import MissingCommit
+from . import transactions
+from .commit_queue import Uncommitted
+
+if TYPE_CHECKING:
+    from sqlalchemy.orm import Session
+    from werkzeug import Response
+
+_SESSIONS = "flask_jobs.sessions"
+"""The key in the WSGI environment under which a request's sessions with deferred jobs are kept."""
+
+_MAX_LISTED = 5
+
+DROPPED_ADVICE = "Call commit() or close() before the session is garbage collected."
+
+
+def find_origin() -> str:
+    """Name the job or endpoint that is dispatching, as the subject of a sentence."""
+    if (run := running.get(None)) is not None:
+        return f"The job {run.reservation.envelope.name!r}"
+    if has_request_context() and request.endpoint is not None:
+        return f"The endpoint {request.endpoint!r}"
+    return "The command or script"
+
+
+def describe(uncommitted: Uncommitted) -> str:
+    """Say who did not commit what. Names models, columns and tables, but never values."""
+    if uncommitted.has_failed_commit:
+        return f"{uncommitted.origin} called commit(), which failed."
+    if not uncommitted.changes:
+        return f"{uncommitted.origin} neither committed nor rolled back."
+    return f"{uncommitted.origin} neither committed nor rolled back its changes: {_list(uncommitted.changes)}."
+
+
+def explain(uncommitted: Uncommitted) -> str:
+    """Say why the jobs were discarded, and what to do about it."""
+    if uncommitted.has_failed_commit:
+        advice = "Roll back and repeat the transaction. JOBS_ON_MISSING_COMMIT stores no job after a failed commit."
+    elif any(job.needs_commit for job in uncommitted.jobs):
+        advice = (
+            "Call commit(), or rollback() to drop the jobs. They were deferred with after_commit, so "
+            "JOBS_ON_MISSING_COMMIT does not store them."
+        )
+    else:
+        advice = (
+            "Call commit() if these changes are meant to be saved, or rollback() to drop the jobs with them. To store "
+            'the jobs without the changes, dispatch with after_commit=False or set JOBS_ON_MISSING_COMMIT = "store".'
+        )
+    return f"{describe(uncommitted)} {advice}"
+
+
+def new_error(uncommitted: Uncommitted) -> MissingCommit:
+    """Return the error that the setting ``"raise"`` asks for."""
+    return MissingCommit(f"Deferred jobs were not stored. {explain(uncommitted)}")
+
+
+def check_before_response(session: Session) -> None:
+    """Have `check_response` inspect this session, if a request is being handled."""
+    if has_request_context():
+        request.environ.setdefault(_SESSIONS, []).append(session)
+
+
+def check_response(app: Flask, response: Response, **_: object) -> None:
+    """Raise `MissingCommit` instead of reporting success for a request whose deferred jobs are about to be discarded.
+
+    Receives `request_finished`, which Flask sends after the `after_request` functions, as one of them may commit.
+    """
+    errors = []
+    for session in dict.fromkeys(request.environ.pop(_SESSIONS, ())):
+        uncommitted = transactions.find_missing_commit(session)
+        if uncommitted is None:
+            continue
+        transactions.mark_failed(session)
+        if response.status_code < 400:
+            errors.append(new_error(uncommitted))
+    if errors:
+        raise errors[0]
+
+
+def _list(changes: Sequence[str]) -> str:
+    more = f" and {len(changes) - _MAX_LISTED} more" if len(changes) > _MAX_LISTED else ""
+    return ", ".join(changes[:_MAX_LISTED]) + more
