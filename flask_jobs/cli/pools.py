@@ -13,6 +13,7 @@ from typing import Any
 import click
 
 from ..app_state import current_state
+from ..config.normalize import POOL_OPTIONS
 from ..driver import KeepsNotes, Renewable
 from ..driver.validation import did_you_mean
 from ..errors import ConfigurationError, InvalidArgument
@@ -26,10 +27,7 @@ Options = Mapping[str, Any]
 """Parsed options of `flask jobs work`, by parameter name."""
 
 # Maps the keys of a pool to parameter names.
-_KEYS = {
-    key: "queues" if key == "queue" else key
-    for key in ("connection", "queue", "processes", "threads", "balance", "clear_in", "jobs_each", "total")
-} | {key: key for key in ("timeout", "tries", "backoff", "memory", "recycle")}
+_KEYS = {key: "queues" if key == "queue" else key for key in POOL_OPTIONS}
 
 _FIXED_SIZE = dict.fromkeys(("clear_in", "jobs_each", "total"))
 
@@ -38,6 +36,7 @@ def read_pools(work: click.Command) -> dict[str, Options]:
     """Parse `JOBS_POOLS` like the options of the `work` command. Each pool gets a name, a connection and queues."""
     config, parameters = current_state().config, {parameter.name: parameter for parameter in work.params}
     if not isinstance(config.pools, Mapping):
+        _reject_invalid_json(config.pools, "JOBS_POOLS")
         raise ConfigurationError(f"JOBS_POOLS must be a dict of pools, not {type(config.pools).__name__}.")
     pools: dict[str, Options] = {}
     for name, configured in config.pools.items():
@@ -48,19 +47,30 @@ def read_pools(work: click.Command) -> dict[str, Options]:
             )
         where, pool = f"JOBS_POOLS[{name!r}]", dict[str, Any](name=name, is_pool=True)
         if not isinstance(configured, Mapping):
+            _reject_invalid_json(configured, where)
             raise ConfigurationError(f"{where} must be a dict of settings, not {type(configured).__name__}.")
         for key, value in configured.items():
-            if (option := _KEYS.get(str(key).lower())) is None:
+            if (option := _KEYS.get(key)) is None:
                 raise ConfigurationError(
                     f"{where} has no setting {key!r}.{did_you_mean(key, _KEYS)} The choices are {', '.join(_KEYS)}."
                 )
-            if value is not None:
-                with _as_configuration_error(f"{where}[{key!r}]"):
-                    pool[option] = parameters[option].type.convert(_as_text(value), None, None)
+            _reject_invalid_json(value, f"{where}[{key!r}]")
+            with _as_configuration_error(f"{where}[{key!r}]"):
+                pool[option] = parameters[option].type.convert(_as_text(value), None, None)
         with _as_configuration_error(where):
             connection = config.connection(pool.get("connection"))
         pools[name] = {"queues": {connection.queue: 0}, **pool, "connection": connection.name}
     return pools
+
+
+def _reject_invalid_json(value: object, where: str) -> None:
+    """Raise if the value is text that starts like JSON but has a syntax error. The message does not quote it."""
+    if not isinstance(value, str) or not value.startswith(("{", "[")):
+        return
+    try:
+        json.loads(value)
+    except json.JSONDecodeError as error:
+        raise ConfigurationError(f"{where} is not valid JSON: {error}.") from None
 
 
 def _as_text(value: object) -> str:
@@ -123,7 +133,10 @@ def merge_pools(pools: Sequence[Options], *, is_supervised: bool) -> Options:
 
 
 def plan_pools(target: CommandTarget, options: Options, pools: Sequence[Options]) -> list[WorkSettings]:
-    """Return the settings of each pool that a supervisor runs. Balanced pools are expanded into plain ones."""
+    """Return the settings of each pool that a supervisor runs. Balanced pools are expanded into plain ones.
+
+    `options` are the defaults of every pool, so they must not include the result of `merge_pools`.
+    """
     if not pools and not options["balance"]:
         return [build_settings(target, options)]
     planned: list[Options] = []

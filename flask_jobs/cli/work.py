@@ -241,10 +241,11 @@ def work(**options: Any) -> None:
     reject_green_threads()
     # A worker gets its pool from the supervisor, because JOBS_POOLS may have been edited since the command started.
     pools = select_pools(work, options) if handle is None else []
+    pool_defaults = dict(options)
     options |= merge_pools(pools, is_supervised=command is not None) if pools else _sent_options(handle)
     target = CommandTarget.of(options["connection"])
     _check(target)
-    plan = [] if command is None else plan_pools(target, options, pools)
+    plan = [] if command is None else plan_pools(target, pool_defaults, pools)
     fork_server = None
     if options["preload"]:
         if command is not None:

@@ -45,6 +45,7 @@ def normalize(
     references: _Converters = {
         "JOBS_DEFAULT": lambda name: _match(name, names),
         "JOBS_STORE": lambda name: _match(name, [*names, "memory"]),
+        "JOBS_POOLS": lambda pools: _normalize_pools(pools, names),
     }
     return {**_convert(settings, references), "JOBS_CONNECTIONS": connections}
 
@@ -66,9 +67,15 @@ def _merge_connections(raw: Mapping[Any, Any], defaults: Collection[str]) -> dic
     return merged
 
 
-def _pools(value: object) -> object:
-    pools = _mapping(value)
-    return _merge_connections(pools, ()) if isinstance(pools, Mapping) else pools
+def _normalize_pools(raw: object, connections: Collection[str]) -> object:
+    if not isinstance(raw, Mapping):
+        return raw
+    converters = {**POOL_OPTIONS, "connection": lambda name: _match(name, connections)}
+    pools = _merge_connections({name: _mapping(options) for name, options in raw.items()}, ())
+    return {
+        name: _convert(_merge_keys(options, converters), converters) if isinstance(options, Mapping) else options
+        for name, options in pools.items()
+    }
 
 
 def _normalize_options(
@@ -76,16 +83,22 @@ def _normalize_options(
 ) -> dict[str, Any]:
     drivers = [value for key, value in raw.items() if _word(key) == "driver" and _text(value) is not None]
     driver, own = _find_driver(drivers[-1] if drivers else default_driver, driver_keys)
-    options: dict[str, Any] = {}
-    for key, value in raw.items():
-        key = _match(key, ["driver", *COMMON_OPTIONS, *own])
-        if key not in options or _text(value) is not None:
-            options[key] = value
+    options = _merge_keys(raw, ["driver", *COMMON_OPTIONS, *own])
     converters = {key: convert for key, (_, convert) in COMMON_OPTIONS.items()}
     converters |= _DRIVER_OPTIONS.get(str(driver), {})
     if "store" in converters:
         converters["store"] = lambda name: _match(name, connections)
     return {**_convert(options, converters), "driver": driver}
+
+
+def _merge_keys(raw: Mapping[Any, Any], known: Collection[str]) -> dict[str, Any]:
+    """Give each key its known spelling. If a key occurs in several spellings, the last non-empty value wins."""
+    options: dict[str, Any] = {}
+    for key, value in raw.items():
+        key = _match(key, known)
+        if key not in options or _text(value) is not None:
+            options[key] = value
+    return options
 
 
 def _find_driver(name: object, driver_keys: DriverKeys) -> tuple[object, Collection[str]]:
@@ -213,7 +226,7 @@ SETTINGS: _Converters = {
     "JOBS_VERSION": _version,
     "JOBS_TRACE": _trace,
     "JOBS_TRACE_URL": _url,
-    "JOBS_POOLS": _pools,
+    "JOBS_POOLS": _mapping,
 }
 """The name and converter of each setting. Connection names are matched later, once all connections are known."""
 
@@ -232,6 +245,14 @@ COMMON_OPTIONS: Mapping[str, tuple[object, Callable[[Any], object]]] = {
     "clock": (None, _word),
 }
 """The default and the converter of each option that all connections have."""
+
+POOL_OPTIONS: _Converters = {
+    "connection": _unchanged,
+    "queue": _mapping,
+    **dict.fromkeys(("processes", "threads", "balance", "clear_in", "jobs_each", "total"), _text),
+    **dict.fromkeys(("timeout", "tries", "backoff", "memory", "recycle"), _text),
+}
+"""The converter of each option of a pool. `flask jobs work` parses the results like its own options."""
 
 # Third-party drivers receive the values of their own options unchanged.
 _DRIVER_OPTIONS: Mapping[str, _Converters] = {

@@ -117,3 +117,50 @@ def test_environment_variables_override_the_settings_of_a_pool(shop: Any) -> Non
 
     assert "queues mail, reports." in result.stderr
     assert "uses queue default, which no pool of connection database serves." in result.stderr
+
+
+POOL_KEYS = "connection queue processes threads balance clear_in jobs_each total timeout tries backoff memory recycle"
+
+
+@pytest.mark.parametrize("empty", ["", " ", None])
+def test_an_empty_setting_selects_the_default(shop: Any, empty: str | None) -> None:
+    shop.config["JOBS_POOLS"] = {"main": dict.fromkeys(POOL_KEYS.upper().split(), empty), "unset": empty}
+
+    checked, worked = shop.invoke("check", "--no-store"), shop.invoke("work", "--once")
+
+    assert checked.exit_code == 0, checked.output
+    assert "on connection database, queues default." in worked.stderr
+
+
+def test_an_empty_variable_does_not_override_the_setting_of_a_pool(shop: Any) -> None:
+    shop.config["JOBS_POOLS"] = {"mail": {"queue": "mail"}, "MAIL": {"QUEUE": ""}}
+
+    assert "queues mail." in shop.invoke("work", "--once").stderr
+
+
+def test_case_and_surrounding_whitespace_are_ignored_except_for_the_case_of_queues(shop: Any) -> None:
+    main = {" Connection ": " DATABASE ", "QUEUE": ' {"Mail": 2} ', "processes": " 2-4\n", "balance": " ON "}
+    shop.config["JOBS_POOLS"] = {"main": {**main, "timeout": " 20S "}, "video": ' {"Queue": " video "} '}
+
+    checked, worked = shop.invoke("check", "--no-store"), shop.invoke("work", "--once")
+
+    assert checked.exit_code == 0, checked.output
+    assert "on connection database, queues Mail, video." in worked.stderr
+
+
+@pytest.mark.parametrize(
+    ("pools", "where"),
+    [
+        (' {"secret": {"threads": 3}', "JOBS_POOLS"),
+        ({"mail": "{'queue': 'secret'}"}, "JOBS_POOLS['mail']"),
+        ({"mail": {"queue": '["secret",]'}}, "JOBS_POOLS['mail']['queue']"),
+    ],
+)
+def test_a_json_syntax_error_is_reported_with_its_position(shop: Any, pools: object, where: str) -> None:
+    shop.config["JOBS_POOLS"] = pools
+
+    (finding,) = shop.json("check", "--no-store", exit_code=1)["findings"]
+
+    assert finding["problem"].startswith(f"{where} is not valid JSON: ")
+    assert "line 1 column" in finding["problem"]
+    assert "secret" not in finding["problem"]

@@ -49,6 +49,21 @@ def test_mail_starts_while_long_jobs_fill_the_video_pool(site: Site) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("timeout", [600, 0])
+def test_a_pool_does_not_inherit_the_timeout_of_another_pool(site: Site, timeout: int) -> None:
+    video = {"queue": "video", "processes": "0-1", "timeout": timeout}
+    site.config["JOBS_POOLS"] = {"mail": {"queue": "mail"}, "video": video}
+    site.dispatch(Gated("mail"), queue="mail")
+    site.supervise()
+
+    (job,) = wait_until(
+        lambda: [job for pool in heartbeats(site, "mail") for worker in pool["workers"] for job in worker["jobs"]]
+    )
+
+    assert job["limit"] == 60
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [[], ["--queue", "default,reports", "--processes", "3-4", "--balance"]])
 def test_a_balanced_pool_keeps_a_process_for_each_queue(site: Site, options: list[str]) -> None:
     site.config["JOBS_POOLS"] = {"main": {"queue": "default,reports", "processes": "3-4", "balance": True}}
