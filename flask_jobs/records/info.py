@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import InitVar, dataclass, field
 from datetime import datetime
 from enum import StrEnum
 from typing import Any, Generic, Literal, Protocol, TypeVar
@@ -48,6 +48,9 @@ class JobInfo(Generic[R_co]):
     `attempt` counts the attempts since the job last yielded. `error` is a one-line summary of the latest failure.
     `reason` says why a job ended without running to completion. The times are in UTC, and `started_at` refers to the
     first attempt. What the store does not know is None.
+
+    A snapshot can be copied, pickled and passed to `jsonify`, which omits `meta` and `value`. After unpickling, these
+    two are decoded by the current app.
     """
 
     id: str
@@ -56,18 +59,29 @@ class JobInfo(Generic[R_co]):
     attempt: int = 0
     progress: Progress | None = None
     error: str | None = None
-    _decode: Callable[[], R_co] | None = field(default=None, repr=False, compare=False)
+    _decode: None = field(default=None, repr=False, compare=False)  # programs may delete this key from `asdict()`
     queue: str | None = None
     dispatched_at: datetime | None = None
     started_at: datetime | None = None
     ended_at: datetime | None = None
     reason: EndReason | None = None
-    _decode_meta: Callable[[], Mapping[str, Any]] = field(default=dict, repr=False, compare=False)
+    # The decoders are not fields, because `jsonify` serializes every field. `dataclasses.replace` still copies them.
+    _decode_value: InitVar[Callable[[], R_co] | None] = None
+    _decode_meta: InitVar[Callable[[], Mapping[str, Any]] | None] = None
+
+    def __post_init__(
+        self, _decode_value: Callable[[], R_co] | None, _decode_meta: Callable[[], Mapping[str, Any]] | None
+    ) -> None:
+        if _decode_value is not None:
+            object.__setattr__(self, "_decode_value", _decode_value)
+        if _decode_meta is not None:
+            object.__setattr__(self, "_decode_meta", _decode_meta)
 
     @property
     def meta(self) -> Mapping[str, Any]:
         """The job's metadata, decoded on each access. It is empty if the job has none, or if it is no longer kept."""
-        return self._decode_meta()
+        decode: Callable[[], Mapping[str, Any]] = vars(self).get("_decode_meta", dict)
+        return decode()
 
     @property
     def has_ended(self) -> bool:
@@ -77,10 +91,11 @@ class JobInfo(Generic[R_co]):
     @property
     def value(self) -> R_co:
         """The job's return value, decoded on each access. Raises `NoResult` unless the state is `DONE`."""
-        if self._decode is None:
+        decode: Callable[[], R_co] | None = vars(self).get("_decode_value")
+        if decode is None:
             advice = "See .error for the cause." if self.state is JobState.FAILED else "Check for 'done' first."
             raise NoResult(f"Job {self.id} has no result: its state is '{self.state}'. {advice}")
-        return self._decode()
+        return decode()
 
 
 @dataclass(frozen=True)

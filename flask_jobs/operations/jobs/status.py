@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
-from functools import partial
 from itertools import takewhile
-from typing import Any, cast
+from typing import Any, Self, cast
 
 from ... import clock
 from ..._internal.ids import MAX_PART, part_id, split_part_id
+from ...app_state import current_state
 from ...control import running
 from ...dispatch import transactions
 from ...dispatch.pusher import PendingPush
@@ -181,7 +181,7 @@ class JobLookup:
         )
 
     def _describe_envelope(self, envelope: Envelope, meta_updates: Mapping[str, JSON] | None = None) -> JobInfo[Any]:
-        meta = partial(self._records.decode_meta, {**self._records.meta_of(envelope), **(meta_updates or {})})
+        meta = self._meta_decoder({**self._records.meta_of(envelope), **(meta_updates or {})})
         return JobInfo(envelope.id, envelope.name, JobState.WAITING, queue=envelope.queue, _decode_meta=meta)
 
     def _describe_ended(self, driver: Inspectable, job_id: str, record: StoredRecord | None) -> JobInfo[Any] | None:
@@ -201,8 +201,8 @@ class JobLookup:
             started_at=_time(data.started_at),
             ended_at=_time(data.ended_at),
             reason=cast("EndReason | None", data.end_reason),
-            _decode=partial(self._records.result_of, data.name or self._name, data),
-            _decode_meta=partial(self._records.decode_meta, {**data.meta, **data.meta_updates}),
+            _decode_value=_Decoder(self._records, AppRecords.result_of, data.name or self._name, data),
+            _decode_meta=self._meta_decoder({**data.meta, **data.meta_updates}),
         )
 
     def _describe_part(self, driver: Inspectable, job_id: str) -> JobInfo[Any] | None:
@@ -242,7 +242,31 @@ class JobLookup:
             record = find_record(driver, sibling_id)
             data = RecordData() if record is None else self._records.load(record)
             meta = read_ending(self._records, driver, sibling_id, data).meta
-        return JobInfo(job_id, None, JobState.WAITING, _decode_meta=partial(self._records.decode_meta, meta))
+        return JobInfo(job_id, None, JobState.WAITING, _decode_meta=self._meta_decoder(meta))
+
+    def _meta_decoder(self, meta: Mapping[str, JSON]) -> _Decoder | None:
+        return _Decoder(self._records, AppRecords.decode_meta, meta) if meta else None
+
+
+class _Decoder:
+    """A call of an `AppRecords` method that can be copied and pickled, which the app's own objects cannot.
+
+    Copies share the app. An unpickled decoder has no `records`, and uses those of the current app.
+    """
+
+    def __init__(self, records: AppRecords | None, method: Callable[..., Any], *arguments: object) -> None:
+        self._records = records
+        self._method = method
+        self._arguments = arguments
+
+    def __call__(self) -> Any:
+        return self._method(self._records or current_state().records, *self._arguments)
+
+    def __deepcopy__(self, memo: object) -> Self:
+        return self
+
+    def __reduce__(self) -> tuple[type[Self], tuple[object, ...]]:
+        return type(self), (None, self._method, *self._arguments)
 
 
 def live_workers(driver: Driver, queue: str | None) -> list[WorkerInfo]:
