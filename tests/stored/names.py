@@ -61,10 +61,12 @@ PUBLIC_NAMES = {
     "validation": ["queue_name"],
 }
 
-# What the API reference shows of `Contract`, and the other fixtures and traits that a driver's tests override.
+# What the API reference shows of `Contract`, and the other fixtures, traits and helpers that a driver's tests use.
 CONTRACT_MEMBERS = {
     *("advance", "answers_repeats", "delay", "driver", "lease", "refuses", "remember_ids", "second"),
     *("app_engine", "hold", "other", "store", "window"),
+    *("batches", "called_back", "capability", "chains", "counts", "keys", "limit", "stored"),
+    *("shares_app_transaction", "wait_for_a_window"),
 }
 
 # The API reference hides these constructors, because only the library calls them.

@@ -169,6 +169,24 @@ class RunsBatchesContract(PruningContract):
 
     capability = RunsBatches
 
+    @pytest.fixture
+    def batches(self, driver: Driver) -> RunsBatches:
+        """The driver, typed as `RunsBatches`, for tests that a subclass adds."""
+        assert isinstance(driver, RunsBatches)
+        return driver
+
+    def stored(self, batches: RunsBatches, plan: BatchPush) -> StoredBatch:
+        """Return the batch as it is stored."""
+        return _stored(batches, plan)
+
+    def counts(self, batches: RunsBatches, plan: BatchPush) -> tuple[int, int, int, int]:
+        """Return the number of pending, done, failed and skipped members."""
+        return _counts(batches, plan)
+
+    def called_back(self, driver: Driver) -> list[str]:
+        """Run the callbacks that have been pushed, and return their names."""
+        return _run_callbacks(driver)
+
     def test_members_are_pushed_in_order_and_counted(self, driver: _Batches) -> None:
         plan = batch(3)
 

@@ -43,6 +43,12 @@ class RunsChainsContract(Contract):
 
     capability = RunsChains
 
+    @pytest.fixture
+    def chains(self, driver: Driver) -> RunsChains:
+        """The driver, typed as `RunsChains`, for tests that a subclass adds."""
+        assert isinstance(driver, RunsChains)
+        return driver
+
     def test_only_the_first_link_is_queued(self, driver: _Chains) -> None:
         plan = chain(3)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
+from typing import ClassVar
 
 import pytest
 import sqlalchemy as sa
@@ -31,6 +32,9 @@ class TransactionalContract(Contract):
     """Pushing within the app's transaction. These tests also require the `app_engine` fixture."""
 
     capability = Transactional
+
+    shares_app_transaction: ClassVar[bool] = True
+    """Always true, for tests that a subclass adds. The inherited tests do not read it."""
 
     @pytest.fixture
     def app_engine(self) -> sa.Engine:

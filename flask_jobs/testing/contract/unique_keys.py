@@ -45,6 +45,12 @@ class HoldsKeysContract(Contract):
 
     capability = HoldsKeys
 
+    @pytest.fixture
+    def keys(self, driver: Driver) -> HoldsKeys:
+        """The driver, typed as `HoldsKeys`, for tests that a subclass adds."""
+        assert isinstance(driver, HoldsKeys)
+        return driver
+
     def test_a_push_with_a_duplicate_key_stores_nothing_and_reports_the_holder(
         self, driver: HoldsKeys, second: Driver
     ) -> None:
