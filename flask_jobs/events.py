@@ -90,7 +90,8 @@ def log_fields(reservation: Reservation) -> dict[str, object]:
 class JobEvents:
     """Reports job events for one connection. `app` is the sender of the signals, and is unwrapped if it is a proxy.
 
-    `trace_failure` records a failed store operation as a span.
+    `trace_failure` records a failed store operation as a span. `check_duplicate` takes a job that the store has dropped
+    and the id of its key's holder, and warns if the job is probably lost work.
     """
 
     def __init__(
@@ -100,8 +101,10 @@ class JobEvents:
         *,
         trace_failure: Callable[[str, Envelope, BaseException | str], None] = lambda *_: None,
         remember_removal: Callable[[StoredJob | FailedJob, str], None] = lambda *_: None,
+        check_duplicate: Callable[[Envelope, str], None] = lambda *_: None,
     ) -> None:
         self.trace_failure = trace_failure
+        self.check_duplicate = check_duplicate
         self._remember_removal = remember_removal
         self.app = app._get_current_object() if isinstance(app, LocalProxy) else app
         self.connection = connection

@@ -30,6 +30,7 @@ from .errors import StoreError
 from .job import ConsumerOptions, Duration, Job, Task, TaskOptions
 from .migrations import exclude_tables_from_autogenerate
 from .records.info import JobInfo, Returns, WorkerInfo
+from .registry.carried import CarriedValue
 from .registry.consumers import Message, check_consumer
 from .registry.hints import explain_foreign_options
 from .registry.limits import LimiterFunction
@@ -114,14 +115,25 @@ class Jobs:
         """Register a function that migrates a job's stored fields from one version to the next."""
         return self.registry.upcast(job, version)
 
-    def carry(self, name: str, read: Callable[[], str | int | None], restore: Callable[[Any], object]) -> None:
+    def carry(
+        self,
+        name: str,
+        read: Callable[[], str | int | None],
+        restore: Callable[[Any], object],
+        *,
+        scope: bool | None = None,
+    ) -> None:
         """Store a request-scoped value, such as a tenant, with each job and restore it in the worker.
 
         `read` is called at dispatch and returns the value, or None to store nothing. `restore` is called with the value
         before each attempt, before the job's model instances are loaded, and before `failed()`. Each call has its own
         app context and context variables, so you need not reset the value.
+
+        With `scope=True` the value is part of every unique key, so jobs with different values are never duplicates.
+        Otherwise keys ignore it, and a warning is logged if a duplicate's value differs from that of the job that holds
+        the key. Pass `scope=False` if that is intended, as it is for a request id.
         """
-        self.registry.carried.add(name, read, restore)
+        self.registry.carried.add(name, CarriedValue(read, restore, scope))
 
     @overload
     def limiter(self, name: str) -> Callable[[L], L]: ...

@@ -20,6 +20,7 @@ from .._internal.cron import Timing
 from ..config import ConnectionSettings
 from ..dispatch.builder import NamedConnection
 from ..dispatch.dispatcher import Dispatcher
+from ..dispatch.duplicates import Duplicate
 from ..dispatch.results import Batch, Options
 from ..dispatch.session_discovery import sessions_of
 from ..dispatch.sessions import NoSessions, Sessions
@@ -199,9 +200,13 @@ class AppState:
     def events(self, connection: str) -> JobEvents:
         """Return the reporter that emits signals and log lines for a connection's jobs."""
         if connection not in self._events:
-            remember = partial(self._remember_removal, connection)
-            events = JobEvents(self.app, connection, trace_failure=self._trace_failure, remember_removal=remember)
-            self._events[connection] = events
+            self._events[connection] = JobEvents(
+                self.app,
+                connection,
+                trace_failure=self._trace_failure,
+                remember_removal=partial(self._remember_removal, connection),
+                check_duplicate=partial(self._check_duplicate, connection),
+            )
         return self._events[connection]
 
     def executor(self, connection: str) -> Executor:
@@ -266,6 +271,10 @@ class AppState:
 
     def _remember_removal(self, connection: str, job: StoredJob | FailedJob, reason: str) -> None:
         endings.remember_removal(self.records, self.connections.driver(connection, job.envelope.id), job, reason)
+
+    def _check_duplicate(self, connection: str, envelope: Envelope, holder: str) -> None:
+        driver = self.connections.driver(connection, holder)
+        self.dispatcher.pusher.duplicate_warnings.check(Duplicate(driver, envelope, holder))
 
     def _trace_failure(self, operation: str, envelope: Envelope, error: BaseException | str) -> None:
         with suppress(Exception):  # an error in the app's span processor must not replace the store's error

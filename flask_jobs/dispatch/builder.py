@@ -234,7 +234,8 @@ class EnvelopeBuilder:
         redactor = serializer.redactor(Envelope(id_, name, queue, body)) if job.sensitive else None
         if job.unique:  # already validated; this check saves two calls for non-unique jobs
             connection.require_keys()
-            ties = replace(ties or Ties(), key=unique_key_of(job, name, redactor or str))
+            scope = serializer.carried_values(Envelope(id_, name, queue, body), scope=True)
+            ties = replace(ties or Ties(), key=unique_key_of(job, name, redactor or str, scope=scope))
         if (partition := partition_of(job, queue, redactor or str)) is not None:
             connection.require_partitions()
             ties = replace(ties or Ties(), partition=partition)

@@ -77,7 +77,7 @@ class Dispatcher:
         self._sessions = sessions
         self._events = events
         self.builder = EnvelopeBuilder(connections, serializer, check, encode_meta)
-        self.pusher = Pusher(events, find_rollback_fixture)
+        self.pusher = Pusher(events, find_rollback_fixture, serializer)
 
     def dispatch(self, job: Job, options: Options) -> Dispatched:
         """Push the job, immediately or when the current transaction commits."""
@@ -113,7 +113,8 @@ class Dispatcher:
             if not waits[case]:
                 pushed_now.append(push)
             elif (holder := self._find_key_holder(session, push, deferred)) is not None:
-                self.pusher.report_duplicate(push, push.package, holder)
+                queued = chain(transactions.queued_for(session, self), deferred)
+                self.pusher.drop_before_commit(push, holder, session=session, queued=queued)
             else:
                 deferred.append(as_deferred(push))
         if deferred:

@@ -14,12 +14,16 @@ from ..driver.envelope import After, Key
 from ..driver.pushes import BatchPush, ChainPush, Package, Push, Pushed, pushes_in
 from ..errors import CapabilityMissing, JobsError
 from ..events import JobEvents, has_dispatch_listeners
+from ..serializer.serializer import Serializer
+from . import transactions
 from .builder import NamedConnection
+from .duplicates import Duplicate, DuplicateWarnings
 from .resending import send
 from .results import Dispatched, Status
 
 if TYPE_CHECKING:
     import sqlalchemy as sa
+    from sqlalchemy.orm import Session
 
     from .rollback_fixtures import RollbackFixture
 
@@ -28,8 +32,12 @@ class Pusher:
     """Pushes jobs to their drivers. `events` maps a connection name to that connection's events."""
 
     def __init__(
-        self, events: Callable[[str], JobEvents], find_rollback_fixture: Callable[[], RollbackFixture | None]
+        self,
+        events: Callable[[str], JobEvents],
+        find_rollback_fixture: Callable[[], RollbackFixture | None],
+        serializer: Callable[[Driver], Serializer],
     ) -> None:
+        self.duplicate_warnings = DuplicateWarnings(serializer)
         self._events = events
         self._find_rollback_fixture = find_rollback_fixture
 
@@ -80,6 +88,7 @@ class Pusher:
             if key is not None and key.until_processing and results[0].holder is not None and not is_final:
                 postponed.append(push)
             else:
+                push.app_connection = connection
                 self.record_results(push, leading, results)
         return postponed
 
@@ -87,9 +96,9 @@ class Pusher:
         """Record which jobs were stored, and report the jobs that were dropped as duplicates."""
         pairs = list(zip(pushes, results, strict=True))
         pending.stored = [push for push, result in pairs if result.stored]
-        for push, result in pairs:
-            if result.holder is not None:
-                self.report_duplicate(pending, push, result.holder)
+        pending.duplicates = [
+            self._report_duplicate(pending, push, result.holder) for push, result in pairs if result.holder is not None
+        ]
 
     def report_stored(self, pending: Sequence[PendingPush], status: Status) -> None:
         """Set the results to `status`, and send `job_dispatched` for each stored job."""
@@ -98,6 +107,8 @@ class Pusher:
                 push.result.status = status
                 if not push.stored:
                     self._report_if_cancelled(push)
+            for duplicate in push.duplicates:
+                self.duplicate_warnings.check(duplicate, connection=push.app_connection)
         if not has_dispatch_listeners():
             return
         for push in pending:
@@ -107,7 +118,17 @@ class Pusher:
                 delay = due.seconds if isinstance(due, After) and due.seconds else None
                 events.dispatched(stored.envelope, delay=delay)
 
-    def report_duplicate(self, pending: PendingPush, package: Package, holder: str) -> None:
+    def drop_before_commit(
+        self, pending: PendingPush, holder: str, *, session: Session | None, queued: Iterable[object]
+    ) -> None:
+        """Report a duplicate that was found before it was deferred. `queued` is what waits for the session's commit."""
+        duplicate = self._report_duplicate(pending, pending.package, holder)
+        driver = pending.connection.driver
+        shared = transactions.open_connection(session, driver.shares) if isinstance(driver, Transactional) else None
+        envelopes = (push.envelope for one in queued if isinstance(one, PendingPush) for push in pushes_in(one.package))
+        self.duplicate_warnings.check(duplicate, queued=envelopes, connection=shared, session=session)
+
+    def _report_duplicate(self, pending: PendingPush, package: Package, holder: str) -> Duplicate:
         """Report that a job was dropped as a duplicate. `holder` is the id of the job that holds the unique key."""
         dropped = leading_pushes(package)[0]
         if not isinstance(pending.package, BatchPush):
@@ -119,6 +140,7 @@ class Pusher:
         driver = pending.connection.driver
         if isinstance(driver, HoldsKeys):
             driver.duplicate_dropped(dropped, holder)
+        return Duplicate(driver, dropped.envelope, holder)
 
     def _trace_failure(self, pending: Sequence[PendingPush], error: Exception) -> None:
         for one in pending:
@@ -168,7 +190,8 @@ class PendingPush:
     """A job, chain or batch that is not stored yet, with the result object that `dispatch` returned to its caller.
 
     `connection` keeps the driver it had at dispatch time, even if a fake replaces that driver before the commit.
-    `after_commit` is the job class's setting. `stored` lists the jobs that the driver has added.
+    `after_commit` is the job class's setting. `stored` lists the jobs that the driver has added, and `duplicates`
+    those that it has dropped. `app_connection` is set if they were pushed in the app's transaction.
     """
 
     connection: NamedConnection
@@ -177,6 +200,8 @@ class PendingPush:
     is_sensitive: bool = False
     after_commit: bool | None = None
     stored: Sequence[Push] = ()
+    duplicates: Sequence[Duplicate] = ()
+    app_connection: sa.Connection | None = None
 
 
 def run_if_inline(pending: Sequence[PendingPush]) -> None:

@@ -102,6 +102,7 @@ class OutcomeReporter:
             self._events.dispatched(followed.envelope)
         else:
             self._events.discarded_duplicate(followed.envelope, holder=followed.holder)
+            self._events.check_duplicate(followed.envelope, followed.holder)
 
 
 def _in_scope(attempt: Attempt) -> AbstractContextManager[object]:

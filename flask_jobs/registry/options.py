@@ -447,8 +447,11 @@ UNTIL_FINISHED, UNTIL_PROCESSING = "until_finished", "until_processing"
 _MAX_SHOWN_LENGTH = 200
 
 
-def unique_key_of(job: Job, name: str, redact: Callable[[str], str] = str) -> Key | None:
-    """Return the job's unique key, or None if the job is not unique. `name` is its registered name."""
+def unique_key_of(job: Job, name: str, redact: Callable[[str], str] = str, *, scope: Mapping[str, str]) -> Key | None:
+    """Return the job's unique key, or None if the job is not unique.
+
+    `name` is its registered name, and `scope` has the carried values that are part of the key.
+    """
     if not (unique := read_option(job, "unique")):
         return None
     id_ = job.unique_id()
@@ -457,9 +460,14 @@ def unique_key_of(job: Job, name: str, redact: Callable[[str], str] = str) -> Ke
             f"{_class_name(job)}.unique_id() must return a string, a whole number or a UUID, not {type(id_).__name__}."
         )
     shown = f"{name}:{redact(str(id_))}" if id_ != "" else name
+    # A registered name contains no zero byte, so two different pairs of name and id never give the same text.
+    text = f"{name}\0{id_}"
+    if scope:
+        # The scope comes first, where an id cannot imitate it: no registered name starts with a brace.
+        text = f"{json.dumps(scope, sort_keys=True)}\0{text}"
+        shown = f"{shown} (per {', '.join(sorted(scope))})"
     return Key(
-        # A registered name contains no zero byte, so two different pairs of name and id never give the same text.
-        digest=hashlib.sha256(f"{name}\0{id_}".encode("utf-8", "surrogatepass")).hexdigest(),
+        digest=hashlib.sha256(text.encode("utf-8", "surrogatepass")).hexdigest(),
         said=shown_key(shown),
         until_processing=unique == UNTIL_PROCESSING,
         seconds=read_option(job, "unique_for"),

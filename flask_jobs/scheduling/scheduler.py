@@ -309,6 +309,7 @@ def report_tick(events: JobEvents, push: Push, result: Pushed) -> None:
     """Emit the same events for a scheduled job as for a manually dispatched job."""
     if result.holder is not None:
         events.discarded_duplicate(push.envelope, holder=result.holder, is_expected=True)
+        events.check_duplicate(push.envelope, result.holder)
     elif result.stored:
         events.dispatched(push.envelope)
 

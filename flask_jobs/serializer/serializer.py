@@ -15,6 +15,7 @@ from .._internal.redaction import HIDDEN, Redactor, sensitive_names
 from ..driver.envelope import Envelope
 from ..errors import MalformedEnvelope, ModelNotFound, NewerVersion, UnknownJob, UnrebuildableJob, UnserializableJob
 from ..job import Job, TaskJob, fields_of, is_set, rebuild
+from ..registry.carried import stored_values
 from ..registry.options import read_or_default
 from ..registry.registry import Registry
 from .annotations import Annotations
@@ -77,6 +78,7 @@ class Serializer:
     ) -> None:
         self._trace = trace
         self._registry = registry
+        self.carried = registry.carried
         self._signer = signer
         self.references = references
         self._max_payload = max_payload
@@ -185,6 +187,16 @@ class Serializer:
         except MalformedEnvelope:
             return {}
         return metadata if type(metadata) is dict else {}
+
+    def carried_values(self, envelope: Envelope, *, scope: bool | None) -> dict[str, str]:
+        """Return the job's values that are carried with this `scope`, as text, so that 7 and "7" are the same tenant.
+
+        Raises `MalformedEnvelope` or `NewerVersion`.
+        """
+        if not (names := self.carried.names(scope=scope)):
+            return {}
+        values = stored_values(self.read_payload(envelope).get("meta"))
+        return {name: str(values[name]) for name in names if name in values}
 
     def describe(self, envelope: Envelope) -> Description:
         """Describe the job of an envelope for operators. Loads no rows, and raises no error for invalid data.

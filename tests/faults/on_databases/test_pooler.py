@@ -153,6 +153,20 @@ def test_the_first_dispatch_of_a_unique_job_in_a_transaction_needs_no_second_con
     assert driver.size("default").ready == 1
 
 
+def test_comparing_the_tenant_of_a_duplicate_needs_no_second_connection(open_app, driver, caplog):
+    shop, tenants = open_app(), ["acme", "birch"]
+    shop.jobs.carry("tenant", tenants.pop, lambda tenant: None)
+    report = shop.jobs.task("report", unique=True)(lambda: None)
+
+    for _ in range(2):
+        shop.add_order()
+        shop.jobs.dispatch(report())
+        shop.db.session.commit()
+
+    assert "differ in the carried value of 'tenant'" in caplog.text
+    assert shop.orders() == 2
+
+
 @with_each_client
 def test_an_atomic_job_with_steps_and_follow_up_jobs_needs_no_second_connection(open_app, driver):
     shop = open_app()
