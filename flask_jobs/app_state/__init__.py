@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping
+from functools import partial
 from typing import Any
 
 from flask import Flask, appcontext_pushed, current_app, request_finished, request_started
@@ -34,8 +35,8 @@ def attach(app: Flask, *, registry: Registry, session: Any, factories: Mapping[s
     state = AppState(app, registry, session, factories=factories, surroundings=build_surroundings)
     app.extensions[EXTENSION] = state
     watch_request_errors(app, lambda: state.sessions.existing())
-    if state.config.on_missing_commit == "raise":
-        request_finished.connect(check_response, app)
+    if state.config.on_missing_commit != "discard":
+        request_finished.connect(partial(check_response, state.config.on_missing_commit), app, weak=False)
     if state.config.base_url is not None:
         appcontext_pushed.connect(apply_base_url, app)
 

@@ -45,6 +45,8 @@ class CommitQueue:
     - `began_unwatched`: the transaction began before the session was watched, so it may have written to any engine.
     - `has_jobs`: a job was added during this transaction.
     - `has_failed`: the request or job that uses the transaction has failed.
+    - `is_released`: that job has released itself, so it will run again.
+    - `has_merged_deleted_row`: a commit would recreate a row that was deleted while the job waited.
     - `statements`: the effects of the transaction's statements, excluding statements run by `after_begin` listeners.
     - `streams`: the streamed queries.
     - `error`: the latest statement error.
@@ -82,6 +84,8 @@ class CommitQueue:
         self.statements: set[Effect] = set()
         self.error: BaseException | None = None
         self.has_failed = False
+        self.is_released = False
+        self.has_merged_deleted_row = False
         self.aborted_by: BaseException | None = None
         self.streams: list[ref[ExecutionContext]] = []
         self.last_write: tuple[sa.Engine, Any] | None = None
@@ -255,7 +259,8 @@ class CommitQueue:
         statements = sorted({text for frame in self.frames for _, text in frame.write_statements})
         failures = [] if self.error is None else [f"a statement that raised {type(self.error).__name__}"]
         jobs = [*self.stored, *self.queued(), *self.abandoned]
-        return Uncommitted(jobs, [*unflushed, *statements, *failures], has_failed_commit=self.is_committing)
+        changes = [*unflushed, *statements, *failures]
+        return Uncommitted(jobs, changes, has_failed_commit=self.is_committing, is_released=self.is_released)
 
     def _end_without_commit(self) -> None:
         uncommitted, discarded = self.describe_uncommitted(self.unflushed), self.discarded
@@ -369,6 +374,7 @@ class Uncommitted:
     jobs: Sequence[QueuedItem]
     changes: Sequence[str]
     has_failed_commit: bool
+    is_released: bool
 
     @property
     def origin(self) -> str:

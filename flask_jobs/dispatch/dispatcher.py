@@ -272,7 +272,9 @@ class Dispatcher:
 
     def handle_missing_commit(self, uncommitted: Uncommitted) -> None:
         """Store or discard the jobs of a transaction that was closed uncommitted, as `JOBS_ON_MISSING_COMMIT` says."""
-        may_store = self._on_missing_commit == "store" and not uncommitted.has_failed_commit
+        # A released job has not ended. It repeats its dispatches when it runs again.
+        setting = "discard" if uncommitted.is_released else self._on_missing_commit
+        may_store = setting == "store" and not uncommitted.has_failed_commit
         stored = [cast("Pending", job.item) for job in uncommitted.jobs if may_store and not job.needs_commit]
         discarded = [job for job in uncommitted.jobs if not may_store or job.needs_commit]
         if discarded:
@@ -282,14 +284,14 @@ class Dispatcher:
             message = '%s Its jobs are stored, because JOBS_ON_MISSING_COMMIT is "store".'
             log.write(logger, logging.INFO, message, missing_commit.describe(uncommitted))
             self.store_after_commit(stored)
-        if self._on_missing_commit == "raise":
+        if setting == "raise":
             raise missing_commit.new_error(uncommitted)
 
     def _defer(self, session: Session | None, items: Sequence[Pending], options: Options) -> None:
         # Within `jobs.after_commit()` a job may wait for a session that does not exist yet.
         session = session or self._sessions().for_deferral()
         transactions.defer(session, self, items, call=options.after_commit, origin=missing_commit.find_origin())
-        if self._on_missing_commit == "raise":
+        if self._on_missing_commit != "discard":
             missing_commit.check_before_response(session)
 
     def _discard(self, items: Sequence[Pending], reason: Reason, mistake: str | None) -> None:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 from flask import Flask, has_request_context, request
 
+from ..config import OnMissingCommit
 from ..control import running
 from ..errors import MissingCommit
 from . import transactions
@@ -49,6 +50,8 @@ def explain(uncommitted: Uncommitted) -> str:
     """Say why the jobs were discarded, and what to do about it."""
     if uncommitted.has_failed_commit:
         advice = "Roll back and repeat the transaction. JOBS_ON_MISSING_COMMIT stores no job after a failed commit."
+    elif uncommitted.is_released:
+        advice = "It was released, so JOBS_ON_MISSING_COMMIT does not apply. Call commit() or rollback() beforehand."
     elif any(job.needs_commit for job in uncommitted.jobs):
         advice = (
             "Call commit(), or rollback() to drop the jobs. They were deferred with after_commit, so "
@@ -73,21 +76,21 @@ def check_before_response(session: Session) -> None:
         request.environ.setdefault(_SESSIONS, []).append(session)
 
 
-def check_response(app: Flask, response: Response, **_: object) -> None:
-    """Raise `MissingCommit` instead of reporting success for a request whose deferred jobs are about to be discarded.
+def check_response(setting: OnMissingCommit, app: Flask, response: Response, **_: object) -> None:
+    """Note that a request has failed, or raise `MissingCommit` if it would report success and lose its jobs.
 
-    Receives `request_finished`, which Flask sends after the `after_request` functions, as one of them may commit.
+    Receives `request_finished`, which Flask sends after the `after_request` functions. They may commit, or change the
+    status.
     """
-    errors = []
-    for session in dict.fromkeys(request.environ.pop(_SESSIONS, ())):
-        uncommitted = transactions.find_missing_commit(session)
-        if uncommitted is None:
-            continue
-        transactions.mark_failed(session)
-        if response.status_code < 400:
-            errors.append(new_error(uncommitted))
-    if errors:
-        raise errors[0]
+    sessions = dict.fromkeys(request.environ.pop(_SESSIONS, ()))
+    has_failed, uncommitted = response.status_code >= 400, None
+    if setting == "raise" and not has_failed:
+        uncommitted = next(filter(None, map(transactions.find_missing_commit, sessions)), None)
+    if has_failed or uncommitted is not None:
+        for session in sessions:
+            transactions.mark_failed(session)
+    if uncommitted is not None:
+        raise new_error(uncommitted)
 
 
 def _list(changes: Sequence[str]) -> str:

@@ -18,7 +18,7 @@ import sqlalchemy as sa
 from sqlalchemy import event
 from sqlalchemy.orm import Session, SessionTransaction, scoped_session, sessionmaker
 
-from ..errors import StoreRefused
+from ..errors import CheckpointError, StoreRefused
 from ..serializer.autocommit import execute_in_autocommit
 from . import statements
 from .commit_queue import QUEUE, CommitQueue, QueuedItem, count_changes, describe_changes, is_in_transaction
@@ -102,6 +102,7 @@ def track(session: Session) -> None:
     """Report the session's open transaction to the running job, if there is one."""
     if (tracker := current_tracker.get()) is not None and tracker.adopt(session):
         watch_expunge(session)
+        _intercept(session, "expunge", _before_expunge, parameter="instance")
         _intercept(session, "merge", _before_merge, parameter="instance")
         _intercept(session, "merge_all", _before_merge_all, parameter="instances")  # from SQLAlchemy 2.1 on
         _intercept(session, "bulk_save_objects", _before_bulk_save, parameter="objects")
@@ -206,8 +207,15 @@ def _on_connection_begin(session: Session, transaction: SessionTransaction, conn
     connection.execution_options(**{QUEUE: (*others, queue)})
 
 
+def _before_expunge(session: Session, row: object) -> object:
+    _reload_expired_rows(session, row)
+    return row
+
+
 def _before_expunge_all(session: Session) -> None:
     queue: CommitQueue = session.info[QUEUE]
+    if queue.tracker is not None and not queue.tracker.has_ended:
+        _reload_expired_rows(session)
     if queue.is_open:
         queue.frames[0].expunged += count_changes(session)
         if queue.has_jobs:
@@ -227,8 +235,10 @@ def find_hidden_writes(queue: CommitQueue) -> list[sa.Connection]:
 
 
 def _before_merge(session: Session, row: object) -> object:
-    if (tracker := session.info[QUEUE].tracker) is not None:
-        tracker.on_merge(row)
+    queue: CommitQueue = session.info[QUEUE]
+    if queue.tracker is not None:
+        queue.tracker.on_merge(row)
+        queue.has_merged_deleted_row |= queue.tracker.merges_deleted_row(row)
     return row
 
 
@@ -259,6 +269,11 @@ def _before_commit(session: Session) -> None:
         tracker.has_committed |= bool(queue.changed or session.new or session.deleted or session.dirty)
         if tracker.reject_commit is not None and (queue.needs_commit or count_changes(session)):
             tracker.reject_commit()
+    if queue.has_merged_deleted_row:
+        raise CheckpointError(
+            "The job merged a row that has been deleted, so this commit would recreate it with empty columns. Nothing "
+            "was committed. Check that the row exists before you merge it."
+        )
     if is_aborted(queue) and root.queued:
         queue.aborted_by = queue.error
     if queue.aborted_by is not None:
@@ -268,8 +283,14 @@ def _before_commit(session: Session) -> None:
         )
     if tracker is not None and is_aborted(queue) and queue.writes:
         tracker.add(rolled_back(queue.error, by_app=False))
-    if queue.refresher is not None and not is_aborted(queue):
-        queue.refresher.before_commit(session)
+    if not session.expire_on_commit:  # the app relies on its instances remaining readable
+        _reload_expired_rows(session)
+
+
+def _reload_expired_rows(session: Session, only: object = None) -> None:
+    queue: CommitQueue = session.info[QUEUE]
+    if queue.refresher is not None and queue.is_open and not is_aborted(queue):
+        queue.refresher.reload(session, only)
 
 
 def is_aborted(queue: CommitQueue) -> bool:

@@ -48,7 +48,7 @@ def on_execute(cursor: object, sql: object, *arguments: Any) -> None:
         if queue.refresher is not None:
             queue.refresher.before_statement()
         if statements.takes_lock(statement, effect):
-            _refresh_loaded_rows(queue)
+            _refresh_loaded_rows(queue, context)
         if effect.defers:
             queue.frames[-1].written.add(connection.engine)
         # Ignore statements run while the session connects. They come from listeners that run for every transaction.
@@ -62,13 +62,15 @@ def on_execute(cursor: object, sql: object, *arguments: Any) -> None:
             queue.streams = [*(stream for stream in queue.streams if stream()), weakref.ref(context)]
 
 
-def _refresh_loaded_rows(queue: CommitQueue) -> None:
+def _refresh_loaded_rows(queue: CommitQueue, context: ExecutionContext) -> None:
     session = queue.frames[0].transaction.session
     if session._flushing:  # a flush reads the instances' values, and the library's own reads also set this flag
         return
     if queue.refresher is None:
         queue.refresher = RowRefresher()
     queue.refresher.before_lock(session)
+    if statements.READ in queue.statements and statements.locks_bypass_snapshot(context.root_connection):
+        queue.refresher.warn_of_old_snapshot(context)
 
 
 def _count_write(queue: CommitQueue, context: ExecutionContext, statement: str) -> None:

@@ -135,6 +135,14 @@ def takes_lock(statement: str, effect: Effect) -> bool:
     return is_candidate and _OTHER_LOCK.search(statement) is not None
 
 
+def locks_bypass_snapshot(connection: sa.Connection) -> bool:
+    """Whether a locking query sees later commits than a plain one, as it does on MySQL under REPEATABLE READ."""
+    if connection.dialect.name not in ("mysql", "mariadb"):
+        return False
+    level = connection.get_execution_options().get("isolation_level", connection.default_isolation_level)
+    return str(level).upper().replace("_", " ") == "REPEATABLE READ"
+
+
 def first_word(statement: str) -> str:
     """Return the statement's first keyword, in upper case."""
     found = _FIRST_WORD.match(statement)

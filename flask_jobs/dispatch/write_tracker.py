@@ -83,6 +83,7 @@ class WriteTracker:
     - `open_sessions`: the sessions with an open transaction. `is_used`: any session has had a transaction.
     - `has_committed`: the job has committed changes since `reset`.
     - `is_strict`: a loss fails the job, so detecting it is worth a query.
+    - `has_ended`: the job's code has returned or raised.
     - `reject_commit`: set while an atomic job runs, and raises unless the library is committing.
     - `deleted_rows`: placeholders for the rows that no longer existed when the job resumed.
     - `updated_tables`: tables with an explicit UPDATE, which may have saved the job's changes to detached rows.
@@ -90,6 +91,7 @@ class WriteTracker:
 
     is_used = False
     is_strict = False
+    has_ended = False
     has_committed = False
     reject_commit: Callable[[], None] | None = None
 
@@ -133,9 +135,17 @@ class WriteTracker:
         if session.deleted:
             self.add(CLOSED)
 
+    def merges_deleted_row(self, row: object) -> bool:
+        """Whether merging this instance merges the placeholder of a deleted row, directly or through a cascade."""
+        if not self.deleted_rows:
+            return False
+        state = _state_of(row)
+        merged = [row, *(related for related, *_ in state.mapper.cascade_iterator("merge", state))]
+        return any(each is deleted for each in merged for deleted in self.deleted_rows.values())
+
     def on_merge(self, row: object) -> None:
         """Detect when a deleted row's placeholder is merged into a session, which would re-insert the row."""
-        if any(row is deleted for deleted in self.deleted_rows.values()):
+        if self.merges_deleted_row(row):
             self.add(_DELETED)
         elif self._detached and (state := _state_of(row)).key is None:
             self._detached.pop(state, None)
@@ -178,11 +188,12 @@ class WriteTracker:
             key: state for key, state in self._detached.items() if _is_alive(state) and not _is_unsaved(state)
         }
 
-    def end_transactions(self, *, has_failed: bool) -> None:
+    def end_transactions(self, *, has_failed: bool, is_released: bool) -> None:
         """Store or discard any jobs that are still deferred. Called before the attempt's outcome is finalized."""
-        self.is_strict = False
+        self.is_strict, self.has_ended = False, True
         for session, queue in list(self.open_sessions.items()):
             queue.has_failed |= has_failed
+            queue.is_released = is_released
             if queue.has_jobs and not has_failed:
                 session.close()
 

@@ -424,7 +424,8 @@ class JobRun:
                 "the keys are available. Return other columns from a step before the rows are deleted."
             )
         try:
-            writes.end_transactions(has_failed=not isinstance(outcome, Done | Skipped | Released))
+            has_failed = not isinstance(outcome, Done | Skipped | Released)
+            writes.end_transactions(has_failed=has_failed, is_released=isinstance(outcome, Released))
         except Exception as error:  # the store may be unavailable, and a job that runs inline may raise anything
             return self._outcome_of(error)
         return outcome

@@ -2,30 +2,40 @@
 
 SQLAlchemy does not refresh an instance that the session already holds, even in a locking query. The app did not load
 these instances, so it expects to see them as they are under its lock. Expiring them just before the locking statement
-makes SQLAlchemy fill them from its result, or on their next use.
+makes SQLAlchemy fill them from its result, or on their next use. Reading them all at once instead would, on MySQL,
+either take locks that the app did not ask for, or begin its snapshot too early.
 """
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterable
 from contextlib import suppress
-from functools import lru_cache
+from functools import cache, lru_cache
 from typing import TYPE_CHECKING, Any
-from weakref import WeakSet
+from weakref import WeakKeyDictionary
 
 if TYPE_CHECKING:
+    from sqlalchemy.engine.interfaces import ExecutionContext
     from sqlalchemy.orm import InstanceState, Mapper, Session
+
+logger = logging.getLogger(__name__)
 
 _LOADED = "flask_jobs.loaded_rows"
 
 _EAGER = ("joined", False, "selectin", "subquery", "immediate")
 
+_Fingerprints = dict[str, tuple[object, int]]
+"""Each dict or list that a row was loaded with, and a hash of its content at that time, by attribute."""
+
 
 def mark_loaded(session: Session, states: Iterable[InstanceState[Any]]) -> None:
     """Record that the library, and not the app, has loaded these instances into the session."""
     if _LOADED not in session.info:
-        session.info[_LOADED] = WeakSet()
-    session.info[_LOADED].update(states)
+        session.info[_LOADED] = WeakKeyDictionary()
+    for state in states:
+        values = state.dict.items()
+        session.info[_LOADED][state] = {name: (each, hash(repr(each))) for name, each in values if _is_json(each)}
 
 
 class RowRefresher:
@@ -51,26 +61,58 @@ class RowRefresher:
     def before_lock(self, session: Session) -> None:
         """Expire the values that may have changed before the lock is granted. Unflushed changes are kept."""
         self._expired = {}
-        for state in list(session.info.get(_LOADED, ())):
+        for state, fingerprints in list(session.info.get(_LOADED, {}).items()):
             row = state.object
             if row is None or not state.persistent or state.session is not session:
                 continue
-            names = (state.unmodified & _refreshable_names(state.mapper)) - self._locked.get(state, set())
+            names = state.unmodified & _refreshable_names(state.mapper)
+            names -= self._locked.get(state, set()) | _changed_in_place(state, fingerprints)
             if loaded := names & state.dict.keys():
                 session.expire(row, loaded)
             self._expired[state] = names
         self._has_pending_result = True
 
-    def before_commit(self, session: Session) -> None:
-        """Reload what is still expired, if the app relies on its instances remaining readable after a commit."""
-        from sqlalchemy.exc import InvalidRequestError  # an app without sessions never imports SQLAlchemy
-
-        if session.expire_on_commit:
+    def warn_of_old_snapshot(self, context: ExecutionContext) -> None:
+        """Warn if this lock leaves rows to be reloaded from a snapshot that began before it."""
+        statement = context.compiled.statement if context.compiled is not None else None
+        selected = [column["type"] for column in getattr(statement, "column_descriptions", ())]
+        if any(isinstance(each, type) for each in selected):  # a query for instances returns the rows that it locks
             return
-        for state, names in self._expired.items():
-            if (row := state.object) is not None and (expired := names & state.expired_attributes):
-                with suppress(InvalidRequestError):  # the row was deleted or detached
+        for model in {state.class_.__name__ for state, names in self._expired.items() if names}:
+            _warn_once(model)
+
+    def reload(self, session: Session, only: object = None) -> None:
+        """Reload what is still expired, in all instances or `only` one, while the session can still do so."""
+        from sqlalchemy.exc import SQLAlchemyError  # an app without sessions never imports SQLAlchemy
+
+        for state, names in list(self._expired.items()):
+            row, expired = state.object, names & state.expired_attributes
+            if row is not None and expired and (only is None or row is only):
+                with suppress(SQLAlchemyError), session.no_autoflush:  # the row may have been deleted or detached
                     session.refresh(row, expired)
+
+
+@cache
+def _warn_once(model: str) -> None:
+    logger.warning(
+        "A job took a lock after its transaction had already read, with a statement that does not load its %s. Under "
+        "REPEATABLE READ, that row may still have its values from before the lock. Take the lock first, or call "
+        "session.refresh(row, with_for_update=True). This is logged once per model.",
+        model,
+    )
+
+
+def _is_json(value: object) -> bool:
+    return type(value) is dict or type(value) is list
+
+
+def _changed_in_place(state: InstanceState[Any], fingerprints: _Fingerprints) -> set[str]:
+    """Return the attributes that were mutated, which SQLAlchemy learns only from a later `flag_modified()`."""
+    return {
+        name
+        for name, (value, fingerprint) in fingerprints.items()
+        if state.dict.get(name) is value and hash(repr(value)) != fingerprint
+    }
 
 
 @lru_cache(maxsize=256)

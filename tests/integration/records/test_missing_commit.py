@@ -9,7 +9,7 @@ from flask import Flask, abort
 from flask.cli import with_appcontext
 from sqlalchemy.orm import Session
 
-from flask_jobs import ConfigurationError, Jobs, MissingCommit
+from flask_jobs import ConfigurationError, Jobs, MissingCommit, current_job
 from tests.integration.records.conftest import EVERYWHERE, SETTINGS, add, committed, drain, on
 from tests.support.apps import KINDS, Note, Order
 
@@ -248,6 +248,30 @@ def test_the_setting_decides_about_the_follow_up_of_a_job(open_with, caplog, val
     first.assert_failed_with(MissingCommit) if value == "raise" else first.assert_done()
     assert (shop.noted, committed(shop)) == (["mail"] if value == "store" else [], ["new"])
     assert ("The job 'forgetful'" in errors(caplog)) is (value != "store")
+
+
+@pytest.mark.parametrize("value", VALUES)
+def test_a_job_that_releases_itself_dispatches_its_follow_up_once(open_with, value):
+    shop = open_with(value)
+
+    @shop.jobs.task("patient", max_attempts=3)
+    def patient():
+        assign_and_dispatch(shop)
+        if current_job.attempt < 3:
+            current_job.release(0)
+        shop.session.commit()
+
+    shop.jobs.dispatch(patient())
+    drain(shop.jobs)
+
+    assert shop.noted == ["mail"]
+
+
+def test_store_discards_the_job_if_an_after_request_function_sets_an_error_status(open_with):
+    shop = open_with("store")
+    shop.app.after_request(lambda response: shop.app.make_response(("", 409)))
+
+    assert (post(shop, lambda: assign_and_dispatch(shop)), shop.noted) == (409, [])
 
 
 def test_store_does_not_store_the_follow_up_of_a_failed_job(open_with):

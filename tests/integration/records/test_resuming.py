@@ -253,6 +253,31 @@ def test_a_change_to_a_deleted_row_fails_the_job(shop, jobs, erase, way):
     assert committed(shop) == []
 
 
+class Receipts(sa.orm.DeclarativeBase):
+    pass
+
+
+class Receipt(Receipts):
+    __tablename__ = "receipts"
+    id = sa.Column(sa.Integer, primary_key=True)
+    order_id = sa.Column(sa.ForeignKey(Order.id))
+    order = sa.orm.relationship(Order)
+
+
+@pytest.mark.parametrize("cascades", [False, True])
+def test_the_jobs_own_commit_does_not_recreate_a_merged_row(shop, jobs, erase, cascades):
+    Receipt.__table__.create(shop.engine)
+
+    def save(order):
+        shop.session.merge(Receipt(order=order) if cascades else order)
+        shop.session.commit()
+
+    job = erase(save, max_attempts=1)
+
+    jobs.run(job, resume=True).assert_failed_with(CheckpointError, "has been deleted")
+    assert committed(shop) == []
+
+
 @on(*QUEUED)
 @pytest.mark.parametrize("crash", [JobInterrupted, JobTimeout, ConnectionError])
 def test_a_job_interrupted_in_its_first_step_fails_instead_of_being_skipped(shop, jobs, crash):

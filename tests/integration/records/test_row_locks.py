@@ -5,6 +5,7 @@ from contextlib import nullcontext
 import pytest
 import sqlalchemy as sa
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, relationship
+from sqlalchemy.orm.attributes import flag_modified
 from sqlalchemy.orm.exc import StaleDataError
 
 from flask_jobs import Job, current_job
@@ -137,19 +138,47 @@ def test_a_row_that_the_job_loaded_itself_is_left_to_sqlalchemy(shop):
     assert seen == ["new", "paid"]
 
 
-def test_an_argument_stays_readable_after_a_commit_that_expires_nothing(shop):
+WAYS_TO_DETACH = {
+    "commit and close": lambda session, order: (session.commit(), session.close()),
+    "close": lambda session, order: session.close(),
+    "expunge": lambda session, order: session.expunge(order),
+    "expunge_all": lambda session, order: session.expunge_all(),
+}
+
+
+@pytest.mark.parametrize("detach", WAYS_TO_DETACH)
+def test_an_argument_that_was_not_locked_stays_readable_when_it_is_detached(shop, detach):
     key, seen = shop.add_order().id, []
 
     def body(order):
         shop.session().expire_on_commit = False
         LOCKS["get"](shop.session, key)
-        shop.session.commit()
-        shop.session.close()
+        WAYS_TO_DETACH[detach](shop.session, order)
         seen.append(order.state)
 
     run(shop, body).assert_done()
 
     assert seen == ["new"]
+
+
+@on("mariadb")
+@pytest.mark.parametrize(
+    ("lock", "has_read", "warns"), [("column", True, True), ("column", False, False), ("get", True, False)]
+)
+def test_a_lock_that_leaves_the_argument_in_an_older_snapshot_is_reported(open_store, caplog, lock, has_read, warns):
+    shop = open_store(SQLALCHEMY_ENGINE_OPTIONS={"isolation_level": "REPEATABLE READ"})
+    name = f"Order_{lock}_{has_read}"  # the warning is logged once per model
+    model = shop.jobs.model("copy")(type(name, (Ledger,), {"__table__": Order.__table__}))
+    shop.add_order()
+
+    def body(order):
+        if has_read:
+            shop.session.scalar(sa.select(sa.func.count(Order.id)))
+        shop.session.execute(sa.select(model if lock == "get" else model.id).with_for_update()).all()
+
+    run(shop, body, shop.session.scalars(sa.select(model)).one()).assert_done()
+
+    assert (f"does not load its {name}" in caplog.text) is warns
 
 
 def test_a_prefetched_argument_is_refreshed(shop, jobs):
@@ -215,6 +244,7 @@ class Account(Ledger):
     __tablename__ = "accounts"
     id: Mapped[int] = mapped_column(primary_key=True)
     balance: Mapped[int] = mapped_column(default=0)
+    settings: Mapped[dict] = mapped_column(sa.JSON, default={"tags": []})
 
 
 class Invoice(Ledger):
@@ -263,3 +293,20 @@ def test_a_version_counter_still_detects_a_concurrent_update(shop, invoice):
     run(shop, body, invoice).assert_failed_with(StaleDataError)
 
     assert seen == [True]
+
+
+@pytest.mark.parametrize("mutates", [False, True])
+def test_a_json_value_is_refreshed_unless_the_job_has_changed_it_in_place(shop, invoice, mutates):
+    def body(invoice):
+        account = invoice.account
+        if mutates:
+            account.settings["tags"].append("mine")
+        else:
+            change_elsewhere(shop, sa.update(Account).values(settings={"tags": ["theirs"]}))
+        shop.session.get(Account, account.id, with_for_update=True)
+        flag_modified(account, "settings")
+        shop.session.commit()
+
+    run(shop, body, invoice).assert_done()
+
+    assert shop.session.scalar(sa.select(Account.settings)) == {"tags": ["mine" if mutates else "theirs"]}
