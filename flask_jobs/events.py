@@ -90,7 +90,8 @@ def log_fields(reservation: Reservation) -> dict[str, object]:
 class JobEvents:
     """Reports job events for one connection. `app` is the sender of the signals, and is unwrapped if it is a proxy.
 
-    `trace_failure` records a failed store operation as a span.
+    `trace_failure` records a failed store operation as a span. `check_duplicate` takes a job that the store has dropped
+    and the id of its key's holder, and warns if the job is probably lost work.
     """
 
     def __init__(
@@ -100,8 +101,10 @@ class JobEvents:
         *,
         trace_failure: Callable[[str, Envelope, BaseException | str], None] = lambda *_: None,
         remember_removal: Callable[[StoredJob | FailedJob, str], None] = lambda *_: None,
+        check_duplicate: Callable[[Envelope, str], None] = lambda *_: None,
     ) -> None:
         self.trace_failure = trace_failure
+        self.check_duplicate = check_duplicate
         self._remember_removal = remember_removal
         self.app = app._get_current_object() if isinstance(app, LocalProxy) else app
         self.connection = connection
@@ -116,13 +119,14 @@ class JobEvents:
         message, args = ("dispatched", ()) if delay is None else ("dispatched, due in %.12g s", (round(delay, 2),))
         self._report(job_dispatched, logging.DEBUG, envelope, 0, {"delay": delay}, message, *args)
 
-    def discarded(self, envelopes: Sequence[Envelope], *, reason: str, lacks_commit: bool = False) -> None:
-        """Report jobs that were discarded before being stored. Logs a single line and sends one signal per job."""
+    def discarded(self, envelopes: Sequence[Envelope], *, reason: str, mistake: str | None = None) -> None:
+        """Report jobs that were discarded before being stored. Logs a single line and sends one signal per job.
+
+        `mistake` explains what the app did wrong, and makes the line an error.
+        """
         listed = ", ".join(f"[job:{envelope.id}] {named(envelope)}" for envelope in envelopes[:_MAX_LISTED])
         more = f" and {len(envelopes) - _MAX_LISTED} more" if len(envelopes) > _MAX_LISTED else ""
-        level, advice = (
-            (logging.ERROR, ". Call commit() after the dispatch.") if lacks_commit else (logging.WARNING, "")
-        )
+        level, advice = (logging.WARNING, "") if mistake is None else (logging.ERROR, f". {mistake}")
         log.write(lifecycle, level, "discarded, because %s: %s%s", reason, listed, more + advice, fields={})
         for envelope in envelopes:
             _send(job_discarded, self.app, {**self._fields(envelope, 0), "reason": reason})

@@ -10,7 +10,7 @@ from __future__ import annotations
 import sys
 import threading
 import weakref
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -18,10 +18,10 @@ import sqlalchemy as sa
 from sqlalchemy import event
 from sqlalchemy.orm import Session, SessionTransaction, scoped_session, sessionmaker
 
-from ..errors import StoreRefused
+from ..errors import CheckpointError, StoreRefused
 from ..serializer.autocommit import execute_in_autocommit
 from . import statements
-from .commit_queue import QUEUE, CommitQueue, QueuedItem, count_changes, is_in_transaction
+from .commit_queue import QUEUE, CommitQueue, QueuedItem, count_changes, describe_changes, is_in_transaction
 from .statement_events import begin_on_sqlite, context_id, on_error, on_execute, queues_on
 from .write_tracker import CLOSED, current_tracker, rolled_back
 
@@ -31,6 +31,8 @@ SessionSource = Session | type[Session] | sessionmaker[Session] | scoped_session
 _WATCHED = "_flask_jobs_watched"
 
 _BEGINS = "_flask_jobs_begins"
+
+HIDDEN_WRITE = "a write by an SQL function or a DBAPI cursor"
 
 _installing = threading.Lock()
 
@@ -100,8 +102,10 @@ def track(session: Session) -> None:
     """Report the session's open transaction to the running job, if there is one."""
     if (tracker := current_tracker.get()) is not None and tracker.adopt(session):
         watch_expunge(session)
-        _intercept(session, "merge", _before_merge)
-        _intercept(session, "bulk_save_objects", _before_bulk_save)
+        _intercept(session, "expunge", _before_expunge, parameter="instance")
+        _intercept(session, "merge", _before_merge, parameter="instance")
+        _intercept(session, "merge_all", _before_merge_all, parameter="instances")  # from SQLAlchemy 2.1 on
+        _intercept(session, "bulk_save_objects", _before_bulk_save, parameter="objects")
 
 
 def track_idle(session: Session) -> None:
@@ -110,15 +114,24 @@ def track_idle(session: Session) -> None:
     track(session)
 
 
-def _intercept(session: Session, method: str, before: Callable[..., tuple[Any, ...]]) -> None:
-    """Wrap a session method that has no event. `before` receives its positional arguments and may replace them."""
-    if method in vars(session):
+def _intercept(session: Session, method: str, before: Callable[..., object], *, parameter: str | None = None) -> None:
+    """Call `before` with the session ahead of a method that has no event. All arguments are forwarded.
+
+    If the method's first `parameter` is named, `before` also receives that argument, and returns its replacement.
+    """
+    if method in vars(session) or not hasattr(session, method):
         return
     reference = weakref.ref(session)
 
     def call(*args: Any, **kwargs: Any) -> Any:
         session = reference()
-        return getattr(type(session), method)(session, *before(session, *args), **kwargs)
+        if parameter is None:
+            before(session)
+        elif args:
+            args = before(session, args[0]), *args[1:]
+        elif parameter in kwargs:
+            kwargs[parameter] = before(session, kwargs[parameter])
+        return getattr(type(session), method)(session, *args, **kwargs)
 
     vars(session)[method] = call
 
@@ -194,31 +207,50 @@ def _on_connection_begin(session: Session, transaction: SessionTransaction, conn
     connection.execution_options(**{QUEUE: (*others, queue)})
 
 
-def _before_expunge_all(session: Session) -> tuple[()]:
+def _before_expunge(session: Session, row: object) -> object:
+    _reload_expired_rows(session, row)
+    return row
+
+
+def _before_expunge_all(session: Session) -> None:
     queue: CommitQueue = session.info[QUEUE]
+    if queue.tracker is not None and not queue.tracker.has_ended:
+        _reload_expired_rows(session)
     if queue.is_open:
         queue.frames[0].expunged += count_changes(session)
+        if queue.has_jobs:
+            queue.unflushed += describe_changes(session)
     if queue.tracker is not None:
         queue.tracker.on_expunge(session)
+    if queue.has_jobs or (queue.tracker is not None and queue.tracker.is_strict):
+        queue.hidden_writes = find_hidden_writes(queue)
+
+
+def find_hidden_writes(queue: CommitQueue) -> list[sa.Connection]:
+    """Return the connections that have written, although no statement looked like a write."""
     # A row lock, or a write that was rolled back to a savepoint, would look like a hidden write.
-    must_check = queue.has_jobs or (queue.tracker is not None and queue.tracker.is_strict)
-    if must_check and queue.is_open and not any(effect.locks for effect in queue.statements):
-        queue.hidden_writes = list(filter(statements.has_hidden_write, queue.connections.values()))
-    return ()
+    if not queue.is_open or any(effect.locks for effect in queue.statements):
+        return []
+    return list(filter(statements.has_hidden_write, queue.connections.values()))
 
 
-def _before_merge(session: Session, *args: object) -> tuple[object, ...]:
-    if args and (tracker := session.info[QUEUE].tracker) is not None:
-        tracker.on_merge(args[0])
-    return args
+def _before_merge(session: Session, row: object) -> object:
+    queue: CommitQueue = session.info[QUEUE]
+    if queue.tracker is not None:
+        queue.tracker.on_merge(row)
+        queue.has_merged_deleted_row |= queue.tracker.merges_deleted_row(row)
+    return row
 
 
-def _before_bulk_save(session: Session, *args: Any) -> tuple[object, ...]:
-    if not args or (tracker := session.info[QUEUE].tracker) is None:
-        return args
-    rows = list(args[0])
-    tracker.on_save(rows)
-    return rows, *args[1:]
+def _before_merge_all(session: Session, rows: Iterable[object]) -> list[object]:
+    return [_before_merge(session, row) for row in rows]
+
+
+def _before_bulk_save(session: Session, rows: Iterable[object]) -> list[object]:
+    rows = list(rows)  # an iterator can be read only once
+    if (tracker := session.info[QUEUE].tracker) is not None:
+        tracker.on_save(rows)
+    return rows
 
 
 def _before_flush(session: Session, *_: object) -> None:
@@ -232,10 +264,16 @@ def _before_commit(session: Session) -> None:
     if queue is None or len(queue.frames) != 1:
         return
     root, tracker = queue.frames[0], queue.tracker
+    queue.is_committing = True
     if tracker is not None:
         tracker.has_committed |= bool(queue.changed or session.new or session.deleted or session.dirty)
         if tracker.reject_commit is not None and (queue.needs_commit or count_changes(session)):
             tracker.reject_commit()
+    if queue.has_merged_deleted_row:
+        raise CheckpointError(
+            "The job merged a row that has been deleted, so this commit would recreate it with empty columns. Nothing "
+            "was committed. Check that the row exists before you merge it."
+        )
     if is_aborted(queue) and root.queued:
         queue.aborted_by = queue.error
     if queue.aborted_by is not None:
@@ -245,6 +283,14 @@ def _before_commit(session: Session) -> None:
         )
     if tracker is not None and is_aborted(queue) and queue.writes:
         tracker.add(rolled_back(queue.error, by_app=False))
+    if not session.expire_on_commit:  # the app relies on its instances remaining readable
+        _reload_expired_rows(session)
+
+
+def _reload_expired_rows(session: Session, only: object = None) -> None:
+    queue: CommitQueue = session.info[QUEUE]
+    if queue.refresher is not None and queue.is_open and not is_aborted(queue):
+        queue.refresher.reload(session, only)
 
 
 def is_aborted(queue: CommitQueue) -> bool:
@@ -282,6 +328,7 @@ def _on_transaction_end(session: Session, transaction: SessionTransaction) -> No
     for connection in queue.hidden_writes:
         if not is_in_transaction(connection):  # otherwise the write may belong to the outer transaction
             queue.frames[0].changed[connection.engine] += 1
+            queue.frames[0].write_statements.add((connection.engine, HIDDEN_WRITE))
     if queue.tracker is not None:
         queue.tracker.open_sessions.pop(session, None)
         is_closed = queue.is_open and not queue.frames[0].is_committed
@@ -327,6 +374,6 @@ def _on_connection_prepare(connection: sa.Connection, xid: object) -> None:
         queue.store_within(connection)
 
 
-def _begin_before_savepoint(cursor: object, statement: str, *_: object) -> None:
-    if statement.startswith("SAVEPOINT"):
+def _begin_before_savepoint(cursor: object, statement: object, *_: object) -> None:
+    if isinstance(statement, str) and statement.startswith("SAVEPOINT"):
         begin_on_sqlite(cursor)

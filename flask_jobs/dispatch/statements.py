@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import sqlite3
 from contextlib import suppress
+from functools import lru_cache
 from typing import Any, NamedTuple
 
 import sqlalchemy as sa
@@ -53,6 +54,17 @@ _WRITING = re.compile(
     r"\bINTO\b(?!\s*@)|(?:[()]|\b(?:EXPLAIN|ANALYZE|VERBOSE)\b)\s*(?:INSERT|UPDATE|DELETE)\s+(?!\()", re.IGNORECASE
 )
 
+# Locks that are not row locks: PostgreSQL's advisory locks, MySQL's named locks, and SQLite's write lock.
+_OTHER_LOCK = re.compile(
+    r"\b(?:pg_(?:try_)?advisory_(?:xact_)?lock(?:_shared)?|GET_LOCK)\s*\(|^\s*BEGIN\s+(?:IMMEDIATE|EXCLUSIVE)\b",
+    re.IGNORECASE,
+)
+
+_WRITTEN_TABLE = re.compile(
+    r"""\s*(?P<verb>UPDATE|DELETE\s+FROM|(?:INSERT|REPLACE)(?:\s+\w+){0,2}?\s+INTO)\s+(?P<table>[\w."`]+)""",
+    re.IGNORECASE,
+)
+
 _RETURNING = re.compile("RETURNING", re.IGNORECASE)
 
 _SEVERAL_ROWS = re.compile(r"\)\s*,\s*\(|\bSELECT\b", re.IGNORECASE)
@@ -63,6 +75,21 @@ _MYSQL_DDL = frozenset({"CREATE", "ALTER", "DROP", "RENAME", "TRUNCATE", "ANALYZ
 _MYSQL_ROLLBACKS, _MYSQL_LOCK_TIMEOUT = (1020, 1206, 1213), 1205
 
 _POSTGRESQL_IN_ERROR = 3
+
+
+def text_of(statement: object, context: ExecutionContext) -> str:
+    """Return the SQL of any statement that a database client accepts, such as bytes or psycopg's `Composed`.
+
+    The text of an unknown kind of statement is empty, which counts as a write.
+    """
+    if isinstance(statement, str):
+        return statement
+    if isinstance(statement, bytes):
+        return statement.decode(errors="replace")
+    if hasattr(statement, "as_string"):
+        with suppress(Exception):  # the client reports an invalid statement itself, when it runs it
+            return str(statement.as_string(context.root_connection.connection.driver_connection))
+    return ""
 
 
 def effect_of(statement: str, context: ExecutionContext | None) -> Effect:
@@ -100,10 +127,34 @@ def _effect_of(text: str) -> Effect:
     return max(LOCK if locks else READ, *effects)
 
 
+def takes_lock(statement: str, effect: Effect) -> bool:
+    """Whether the statement takes a lock without writing, which the app does in order to read under that lock."""
+    if effect.locks:
+        return not effect.writes
+    is_candidate = effect.pins or statement[:5].upper() == "BEGIN"  # spares plain queries the search
+    return is_candidate and _OTHER_LOCK.search(statement) is not None
+
+
+def locks_bypass_snapshot(connection: sa.Connection) -> bool:
+    """Whether a locking query sees later commits than a plain one, as it does on MySQL under REPEATABLE READ."""
+    if connection.dialect.name not in ("mysql", "mariadb"):
+        return False
+    level = connection.get_execution_options().get("isolation_level", connection.default_isolation_level)
+    return str(level).upper().replace("_", " ") == "REPEATABLE READ"
+
+
 def first_word(statement: str) -> str:
     """Return the statement's first keyword, in upper case."""
     found = _FIRST_WORD.match(statement)
     return " ".join(found[1].upper().split()) if found else ""
+
+
+@lru_cache(maxsize=256)
+def describe_write(statement: str) -> str:
+    """Return the verb and table of a write, such as ``UPDATE orders``. Leaves out the rest, which may hold values."""
+    if found := _WRITTEN_TABLE.match(statement):
+        return " ".join([*found["verb"].upper().split(), found["table"]])
+    return f"{first_word(statement) or 'an unknown'} statement"
 
 
 def reports_row_count(statement: str) -> bool:

@@ -23,7 +23,7 @@ from ..driver import Driver, HoldsKeys, RunsLines
 from ..driver.envelope import Envelope, Event, Progress, Reservation
 from ..driver.locks import Store
 from ..driver.operator_capabilities import Promotable
-from ..errors import ConfigurationError, ModelNotFound
+from ..errors import ConfigurationError, MissingCommit, ModelNotFound
 from ..events import log_fields
 from ..job import Job, Middleware, TaskJob, advice_on_missing_field, body_of
 from ..registry.options import JobOptions, RecordOptions, WorkerDefaults
@@ -426,9 +426,10 @@ class JobRun:
                 "the keys are available. Return other columns from a step before the rows are deleted."
             )
         try:
-            writes.end_transactions(has_failed=not isinstance(outcome, Done | Skipped | Released))
+            has_failed = not isinstance(outcome, Done | Skipped | Released)
+            writes.end_transactions(has_failed=has_failed, is_released=isinstance(outcome, Released))
         except Exception as error:  # the store may be unavailable, and a job that runs inline may raise anything
-            return Raised(error)
+            return self._outcome_of(error)
         return outcome
 
     def _outcome_of_return(self) -> Outcome:
@@ -449,7 +450,7 @@ class JobRun:
             case FailJob():
                 cause = error.error
                 return Unretryable(cause if cause.__traceback__ else cause.with_traceback(error.__traceback__))
-            case JobStopped():
+            case JobStopped() | MissingCommit():
                 return Unretryable(error)
             case JobTimeout():
                 assert self.options is not None
