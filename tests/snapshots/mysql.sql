@@ -531,7 +531,7 @@ WHERE flask_jobs.seq = :row_seq;
 --   :seq1      number of a row; as many as there are, the last one repeated up to a power of two
 --   :holder    token of the pop that reserved the job
 --   :is_alone  whether the pop took a single job
-UPDATE flask_jobs
+UPDATE flask_jobs FORCE INDEX (PRIMARY)
 SET state=2, at=(:lease + (field(flask_jobs.seq, :seq0, :seq1) - 1) * 1e-06), token=:holder, alone=:is_alone,
     attempts=(flask_jobs.attempts + 1)
 WHERE flask_jobs.seq IN (:seq0, :seq1);
@@ -2668,20 +2668,6 @@ SELECT :queue AS anon_1, (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP
 FROM DUAL
 WHERE true = 1
 ON DUPLICATE KEY UPDATE queue = flask_jobs_paused.queue;
-
--- cancel_within: reads what changes with a job, to compare the app's snapshot with the present.
--- [Snapshots._job]
---   :job_id  id of the job
-SELECT flask_jobs.state, flask_jobs.at, flask_jobs.token, flask_jobs.ties
-FROM flask_jobs
-WHERE flask_jobs.id = :job_id;
-
--- cancel_within: asks whether a job has booked a turn.
--- [Snapshots._booked]
---   :job_id  id of the job
-SELECT flask_jobs_bookings.`key`
-FROM flask_jobs_bookings
-WHERE flask_jobs_bookings.owner = :job_id;
 
 -- write_notes: stores a note in place of the one with its kind and key.
 -- [_NoteStatements.write]

@@ -183,8 +183,6 @@ STATEMENTS: Mapping[str, str] = {
     "_QueueStatements.is_paused": "resume: asks whether a queue is paused.",
     "_QueueStatements.resume": "pause, resume: removes the pause of a queue.",
     "_QueueStatements.pause": "pause: stores the pause of a queue.",
-    "Snapshots._job": "cancel_within: reads what changes with a job, to compare the app's snapshot with the present.",
-    "Snapshots._booked": "cancel_within: asks whether a job has booked a turn.",
     # notes
     "_NoteStatements.write": "write_notes: stores a note in place of the one with its kind and key.",
     "_NoteStatements.page": "notes: reads a page of notes.",

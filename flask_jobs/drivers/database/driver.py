@@ -33,7 +33,7 @@ from .servers.dialect import Dialect, Watch
 from .servers.errors import retry_on_conflict
 from .servers.mysql.dialect import Mysql
 from .servers.mysql.pop import MysqlJobReserver
-from .servers.mysql.push import MysqlJobInserter, Snapshots
+from .servers.mysql.push import MysqlJobInserter
 from .servers.postgresql.dialect import Postgresql
 from .servers.postgresql.exchange import PostgresqlJobReserver, PostgresqlSettlementWriter, SingleRoundTrip
 from .servers.postgresql.partitions import PostgresqlPartitions
@@ -93,7 +93,6 @@ class TableDriver(Leases, WorkflowOperations, AdminQueries, FailedJobs, Notes, K
         self.workflows = Workflows(self.compile, self._inserter, self.partitions)
         self._reserver = parts.reserver(self.compile, retry_after=self.retry_after)
         self.settlement_writer = parts.settlement_writer(self.compile, self.ended_jobs, self.notifier, self.workflows)
-        self._snapshots = None if parts.snapshots is None else parts.snapshots(self)
         self._single_round_trip = None
         if parts.single_round_trip is not None:
             self._single_round_trip = parts.single_round_trip(
@@ -317,11 +316,10 @@ class DatabaseDriver(TableDriver, CancelsWithin):
     def cancel_within(self, connection: sa.Connection, job_ids: Sequence[str]) -> list[bool]:
         """Delete waiting jobs in the app's transaction, and return whether each job was deleted.
 
-        A job is skipped if the transaction cannot see it, or if locking its row would abort the transaction.
+        A job is skipped if the transaction cannot see it.
         """
-        with self.within(connection) as transaction:
-            lockable = job_ids if self._snapshots is None else self._snapshots.lockable(transaction, job_ids)
-            deleted = dict(zip(lockable, self.remove_waiting(transaction, lockable), strict=True))
+        with self.within(connection) as transaction, self.dialect.locking_latest(connection):
+            deleted = dict(zip(job_ids, self.remove_waiting(transaction, job_ids), strict=True))
             # If an id is repeated, only its first occurrence counts as deleted.
             return [deleted.pop(job_id, False) for job_id in job_ids]
 
@@ -361,12 +359,11 @@ class _Parts(NamedTuple):
     partitions: type[Partitions] = Partitions
     store: type[DatabaseStore] = DatabaseStore
     single_round_trip: type[SingleRoundTrip] | None = None
-    snapshots: type[Snapshots] | None = None
 
 
 _PARTS: Mapping[type[Dialect], _Parts] = {
     Sqlite: _Parts(),
-    Mysql: _Parts(MysqlJobInserter, MysqlJobReserver, snapshots=Snapshots),
+    Mysql: _Parts(MysqlJobInserter, MysqlJobReserver),
     Postgresql: _Parts(
         PostgresqlJobInserter,
         PostgresqlJobReserver,

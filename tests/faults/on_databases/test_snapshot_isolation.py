@@ -4,6 +4,8 @@ With `innodb_snapshot_isolation`, on by default since MariaDB 11.6, the server r
 which has changed since its snapshot.
 """
 
+from contextlib import closing
+
 import pytest
 import sqlalchemy as sa
 
@@ -31,7 +33,7 @@ def strict_engine(engine, request):
         if not connection.exec_driver_sql("SHOW VARIABLES LIKE 'innodb_snapshot_isolation'").all():
             pytest.skip("this server has no innodb_snapshot_isolation")
     strict = sa.create_engine(engine.url, isolation_level="REPEATABLE READ")
-    setting = f"SET SESSION innodb_snapshot_isolation = {request.param}"
+    setting = f"SET SESSION innodb_snapshot_isolation = {request.param}, innodb_lock_wait_timeout = 5"
     sa.event.listen(strict, "connect", lambda raw, _: raw.cursor().execute(setting))
     with strict.begin() as connection:
         connection.exec_driver_sql("CREATE TABLE IF NOT EXISTS purchases (id INT PRIMARY KEY) ENGINE=InnoDB")
@@ -123,6 +125,44 @@ def test_cancelling_jobs_changed_after_the_snapshot_does_not_abort_the_transacti
         ids = [push.envelope.id for push in (unchanged, running, new, batch.members[1])]
         results = driver.cancel_within(connection, ids)
 
-    assert results[:2] == [True, False]
+    assert results == [True, False, True, True]
     assert [driver.find(id_) is None for id_ in ids] == results
     assert purchases(engine) == 1
+
+
+@pytest.mark.parametrize("stored", ["before the snapshot", "after the snapshot"])
+def test_a_unique_job_can_be_replaced_within_one_transaction(driver, strict_engine, stored):
+    old, new = keyed(), keyed()
+    with strict_engine.begin() as connection:
+        if stored == "after the snapshot":
+            connection.exec_driver_sql("SELECT * FROM flask_jobs").all()
+        driver.push([old])
+
+        cancelled = driver.cancel_within(connection, [old.envelope.id])
+        (pushed,) = driver.push_within(connection, [new])
+
+    assert (cancelled, pushed.stored) == ([True], True)
+    assert driver.holder(digest(new)) == new.envelope.id
+
+
+def test_a_cancellation_restores_the_apps_setting(driver, order):
+    setting = sa.text("SELECT @@innodb_snapshot_isolation")
+    before = order.scalar(setting)
+
+    driver.cancel_within(order, [driver.push([job()])[0].id])
+
+    assert order.scalar(setting) == before
+
+
+@pytest.mark.parametrize("amount", [2, 40])
+def test_a_worker_does_not_wait_for_an_uncommitted_job(driver, strict_engine, amount):
+    """With snapshot isolation, an UPDATE that scans the table no longer skips the locked rows that do not match."""
+    driver.push([job() for _ in range(amount)])
+    with strict_engine.begin() as connection:
+        connection.exec_driver_sql("ANALYZE TABLE flask_jobs")
+    with closing(DatabaseDriver(strict_engine, owns_engine=False)) as worker, strict_engine.begin() as request:
+        driver.push_within(request, [job()])
+
+        popped = worker.pop(["default"], new_id(), Room(amount, 1.0, {job().envelope.name: 0.0001}))
+
+    assert len(popped.reservations) == amount

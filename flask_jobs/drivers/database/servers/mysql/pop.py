@@ -96,4 +96,5 @@ def _reserve(size: int) -> sa.Update:
     numbers = placeholders("seq", size, sa.BigInteger)
     index = sa.func.field(jobs.c.seq, *numbers, type_=sa.Double) - constant(1)
     lease = parameter("lease", sa.Double) + index * sa.literal_column(repr(LEASE_STEP), sa.Double)
-    return reserve_jobs(lease).where(jobs.c.seq.in_(numbers))
+    # The optimizer would scan a small table. With `innodb_snapshot_isolation`, a scan waits for uncommitted rows.
+    return reserve_jobs(lease).where(jobs.c.seq.in_(numbers)).with_hint("FORCE INDEX (PRIMARY)")

@@ -14,9 +14,9 @@ from ...base import DatabaseBase
 from ...compiler import parameter
 from ...push import JobInserter, have_ties, have_unused_ids, id_is_used, key_digests, push_row, push_rows, row_values
 from ...receipts import EndedJobs
-from ...schema import bookings, jobs, schema
+from ...schema import jobs, schema
 from ...statements import OwnTransaction, Transaction, multi_row_insert
-from ..dialect import Parameters, Statement
+from ..dialect import Parameters
 from .dialect import SEE_ALL, Mysql
 
 # Bytes of job data per statement, well below the smallest max_allowed_packet in use.
@@ -158,38 +158,3 @@ def _parts(rows: Sequence[Parameters]) -> Iterator[list[Parameters]]:
             part, size = [], 0
     if part:
         yield part
-
-
-# On by default since MariaDB 11.6. The server then aborts a transaction that locks a row that has changed since the
-# transaction's first read.
-
-
-_IS_STRICT = Statement("SHOW VARIABLES LIKE 'innodb_snapshot_isolation'", None)
-
-
-class Snapshots:
-    """Finds the jobs that the app's transaction can lock without MariaDB aborting the transaction."""
-
-    def __init__(self, database: DatabaseBase) -> None:
-        self._database = database
-        job_id = parameter("job_id", sa.String)
-        # Renewing a lease, reserving the job or delaying it always changes one of these columns.
-        self._job = database.compile(
-            sa.select(jobs.c.state, jobs.c.at, jobs.c.token, jobs.c.ties).where(jobs.c.id == job_id)
-        )
-        self._booked = database.compile(sa.select(bookings.c.key).where(bookings.c.owner == job_id))
-
-    def lockable(self, transaction: Transaction, job_ids: Sequence[str]) -> list[str]:
-        """Return the ids of the jobs that the transaction can delete."""
-        if not any(value == "ON" for _, value in transaction.rows(_IS_STRICT, {})):
-            return list(job_ids)
-        return [job_id for job_id in job_ids if self._is_unchanged(transaction, {"job_id": job_id})]
-
-    def _is_unchanged(self, transaction: Transaction, row: dict[str, object]) -> bool:
-        with self._database.reading() as latest:
-            latest.run_later(SEE_ALL, {})
-            found = [tuple(job) for job in latest.rows(self._job, row)]
-            is_booked = bool(latest.rows(self._booked, row))
-        # The rows of batches, chains and rate limits may be changed by other jobs.
-        is_independent = bool(found) and found[0][-1] is None and not is_booked
-        return is_independent and found == [tuple(job) for job in transaction.rows(self._job, row)]
