@@ -11,6 +11,7 @@ import sqlalchemy as sa
 from flask import g, has_app_context
 from sqlalchemy.engine.interfaces import ExceptionContext, ExecutionContext
 
+from ..serializer.loaded_rows import RowRefresher
 from . import statements
 from .commit_queue import QUEUE, CommitQueue
 from .write_tracker import rolled_back
@@ -44,6 +45,10 @@ def on_execute(cursor: object, sql: object, *arguments: Any) -> None:
     statement = statements.text_of(sql, context)
     effect, options = statements.effect_of(statement, context), context.execution_options
     for queue in queues:
+        if queue.refresher is not None:
+            queue.refresher.before_statement()
+        if statements.takes_lock(statement, effect):
+            _refresh_loaded_rows(queue)
         if effect.defers:
             queue.frames[-1].written.add(connection.engine)
         # Ignore statements run while the session connects. They come from listeners that run for every transaction.
@@ -57,6 +62,15 @@ def on_execute(cursor: object, sql: object, *arguments: Any) -> None:
             queue.streams = [*(stream for stream in queue.streams if stream()), weakref.ref(context)]
 
 
+def _refresh_loaded_rows(queue: CommitQueue) -> None:
+    session = queue.frames[0].transaction.session
+    if session._flushing:  # a flush reads the instances' values, and the library's own reads also set this flag
+        return
+    if queue.refresher is None:
+        queue.refresher = RowRefresher()
+    queue.refresher.before_lock(session)
+
+
 def _count_write(queue: CommitQueue, context: ExecutionContext, statement: str) -> None:
     connection, root = context.root_connection, queue.frames[0]
     queue.check_last_write()
@@ -66,11 +80,11 @@ def _count_write(queue: CommitQueue, context: ExecutionContext, statement: str) 
     if queue.tracker is not None and queue.tracker.has_detached_rows and not root.transaction.session._flushing:
         queue.tracker.updated_tables.update(_UPDATED_TABLE.findall(statement[:200]))
     queue.frames[-1].changed[connection.engine] += 1
-    queue.frames[-1].write_statements[connection.engine] = statement[:200]
+    queue.frames[-1].write_statements.add((connection.engine, statements.describe_write(statement[:200])))
     if statements.commits_itself(statement, connection):
         for frame in queue.frames:
             frame.changed[connection.engine] = 0
-            frame.write_statements.pop(connection.engine, None)
+            frame.write_statements = {each for each in frame.write_statements if each[0] is not connection.engine}
     elif not context.executemany and statements.reports_row_count(statement):
         queue.last_write = connection.engine, context
 
