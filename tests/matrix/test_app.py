@@ -70,8 +70,8 @@ def test_a_job_dispatched_in_a_route_runs_in_a_worker_with_the_fresh_row():
         assert [send(path) for path in paths] == [{"invoiced_to": "new@example.com"}] * 4, output
 
 
-def test_the_apps_own_test_passes_with_the_fake():
-    assert "1 passed" in run("pytest check_orders.py")
+def test_the_apps_own_tests_pass_with_the_fake():
+    assert "3 passed" in run("pytest check_orders.py")
 
 
 def test_the_driver_interface_is_importable_from_its_former_paths():
