@@ -38,6 +38,9 @@ EXTRAS = ["metrics", "mysql", "postgresql", "rabbitmq", "redis", "sqs", "tracing
 
 RELEASES = {"0.1.0": "5f4c6cf", "0.2.0": "89a60f5", "0.3.0": "ee5c21ee"}
 
+# The releases that the differential rows compare with the checkout.
+COMPARED_RELEASES = [release for release in RELEASES if release != "0.1.0"]
+
 APP_TESTS = "tests/matrix/test_app.py"
 LIBRARY_TESTS = [
     "tests/unit/serializer",
@@ -46,8 +49,22 @@ LIBRARY_TESTS = [
     "tests/testing",
 ]
 PRIVATE_API_TESTS = "tests/integration/test_private_apis.py"
+FRAMEWORK_TESTS = ["tests/unit/dispatch", "tests/integration/transactions", "tests/integration/test_apps.py"]
 PLAN_TESTS = ["tests/faults/on_databases/test_plans.py", "tests/faults/on_databases/test_open_transactions.py"]
 FENCING_TESTS = ["tests/integration/records/test_atomic.py", "tests/faults/with_records/test_kills.py"]
+
+# Tests in which the library sends statements in the app's transaction.
+APP_TRANSACTION_TESTS = [
+    "tests/faults/on_databases/test_open_transactions.py",
+    "tests/faults/on_databases/test_row_locks.py",
+    "tests/faults/on_databases/test_unique_keys_in_transactions.py",
+    "tests/faults/on_databases/test_waits_on_mariadb.py",
+    "tests/integration/habits",
+    "tests/integration/middleware",
+    "tests/integration/records",
+    "tests/integration/test_cancelling.py",
+    "tests/integration/workflows",
+]
 
 # For each server: its conda package, the expression that selects its tests, and their files.
 SERVERS = {
@@ -91,6 +108,16 @@ def lowest(session: nox.Session) -> None:
     row.run_suite(*LIBRARY_TESTS, *signal_tests, PRIVATE_API_TESTS, "-k", "not (postgresql or mysql or redis)")
 
 
+@nox.session(default=False)
+def prerelease(session: nox.Session) -> None:
+    """The pre-releases of Flask, SQLAlchemy, the database drivers and all other dependencies."""
+    row = Row(session, prerelease=True)
+    row.install(EXTRAS, *SUITE_PACKAGES)
+    session.run(find_uv_bin(), "pip", "list", "--python", row.python)  # shows which packages have a pre-release
+    row.run_app(stores="sqlite or postgresql or mysql or redis")
+    row.run_suite(*LIBRARY_TESTS, PRIVATE_API_TESTS, *FRAMEWORK_TESTS, "-n2")
+
+
 @nox.session
 @variants("version", "1.13", "1.18", "newest")
 def alembic(session: nox.Session, version: str) -> None:
@@ -124,10 +151,24 @@ def server(session: nox.Session, name: str) -> None:
 
 
 @nox.session
+def snapshot_isolation(session: nox.Session) -> None:
+    """The installed MariaDB with `innodb_snapshot_isolation`, which is the default since 11.6."""
+    if "--app-only" in session.posargs:
+        session.skip("server rows always run the contract suite")
+    # conda-forge has no MariaDB server.
+    if not is_installed("mariadbd"):
+        session.skip("MariaDB is not installed")
+    files = [APP_TESTS, PRIVATE_API_TESTS, "tests/contract/test_mariadb.py", *APP_TRANSACTION_TESTS]
+    # The habits are all slow on a server, so only their sample runs.
+    selection = "(mariadb or mysql) and (not test_habits or sampled)"
+    Row(session).run_suite(*files, "-k", selection, "-n2", "-p", "tests.matrix.servers", "--server=mariadb")
+
+
+@nox.session
 @variants("client", "psycopg", "psycopg2")
 def pgbouncer(session: nox.Session, client: str) -> None:
     """The app and a burst of requests behind PgBouncer in transaction mode, with `extra_float_digits = 0`."""
-    if shutil.which("pgbouncer", path=f"{os.environ['PATH']}{os.pathsep}/usr/sbin") is None:
+    if not is_installed("pgbouncer"):
         session.skip("PgBouncer is not installed")
     row = Row(session)
     row.install([], {"psycopg": "psycopg[binary]", "psycopg2": "psycopg2-binary"}[client])
@@ -139,14 +180,16 @@ def pgbouncer(session: nox.Session, client: str) -> None:
 @variants("release", *RELEASES)
 def upgrade(session: nox.Session, release: str) -> None:
     """A rolling deploy from an earlier release, which is installed from the git history."""
-    folder = CACHE / "rows" / f"upgrade-{release}"
-    python = folder / "bin/python"
-    package = f"flask_jobs[{','.join(EXTRAS)}] @ git+{Path.cwd().as_uri()}@{RELEASES[release]}"
-    options = ["--compile-bytecode", "--constraint=requirements-dev.lock"]
-    uv(session, "venv", "--clear", "--python", sys.executable, folder)
-    uv(session, "pip", "install", "--python", python, *options, package, *APP_PACKAGES)
-    env = {"OLD_PYTHON": str(python), "OLD_RELEASE": release}
-    session.run(*PYTEST, "-n2", "tests/matrix/check_upgrade.py", env=env)
+    session.run(*PYTEST, "-n2", "tests/matrix/check_upgrade.py", env=install_release(session, release))
+
+
+@nox.session
+@variants("release", *COMPARED_RELEASES)
+def differential(session: nox.Session, release: str) -> None:
+    """The same small programs on an earlier release and on the checkout, which must give the same results."""
+    # Temporary servers do not wait for the disk, which matters with thousands of commits.
+    env = {**install_release(session, release), "JOBS_TEST_SERVERS": "installed,wheels"}
+    session.run(*PYTEST, "tests/matrix/check_differences.py", *session.posargs, env=env)
 
 
 @nox.session
@@ -177,15 +220,24 @@ def windows(session: nox.Session) -> None:
 class Row:
     """A virtual environment with the wheel, which later runs upgrade and reuse."""
 
-    def __init__(self, session: nox.Session, *, interpreter: str | Path = sys.executable, lowest: bool = False) -> None:
+    def __init__(
+        self,
+        session: nox.Session,
+        *,
+        interpreter: str | Path = sys.executable,
+        lowest: bool = False,
+        prerelease: bool = False,
+    ) -> None:
         self.session = session
-        self.folder = CACHE / "rows" / session.name.replace("(", "-").rstrip(")")
+        self.folder = row_folder(session)
         self.python = self.folder / "venv/bin/python"
         self.wheel = build_wheel(session, self.folder)
         self.options = ["--python", self.python, "--exact", *UPGRADE]
         uv(session, "venv", "--allow-existing", "--python", interpreter, self.folder / "venv")
         if lowest:
             self.options += ["--constraint", self._pin_lowest()]
+        if prerelease:
+            self.options.append("--prerelease=allow")
 
     def run_app(self, *packages: str, stores: str = "sqlite", env: Mapping[str, str] | None = None) -> None:
         """Test the app from outside, so that no test dependency can hide a missing dependency of the wheel."""
@@ -215,6 +267,25 @@ class Row:
         options = ["--resolution=lowest-direct", "--upgrade", *(f"--extra={extra}" for extra in EXTRAS)]
         uv(self.session, "pip", "compile", "pyproject.toml", *options, "--python", self.python, "-o", pins)
         return pins
+
+
+def row_folder(session: nox.Session) -> Path:
+    return CACHE / "rows" / session.name.replace("(", "-").rstrip(")")
+
+
+def install_release(session: nox.Session, release: str) -> dict[str, str]:
+    """Install an earlier release from the git history, and return the variables through which tests find it."""
+    folder = row_folder(session)
+    python = folder / "bin/python"
+    package = f"flask_jobs[{','.join(EXTRAS)}] @ git+{Path.cwd().as_uri()}@{RELEASES[release]}"
+    options = ["--compile-bytecode", "--constraint=requirements-dev.lock"]
+    uv(session, "venv", "--clear", "--python", sys.executable, folder)
+    uv(session, "pip", "install", "--python", python, *options, package, *APP_PACKAGES)
+    return {"OLD_PYTHON": str(python), "OLD_RELEASE": release}
+
+
+def is_installed(program: str) -> bool:
+    return shutil.which(program, path=f"{os.environ['PATH']}{os.pathsep}/usr/sbin") is not None
 
 
 def run_app_tests(session: nox.Session, stores: str, env: Mapping[str, str]) -> None:

@@ -20,12 +20,21 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          fetch-depth: 0  # the upgrade rows install earlier releases from the history
+          fetch-depth: 0  # the upgrade and differential rows install earlier releases from the history
       - uses: ./.github/actions/setup
       - name: Install Wine for the Windows row
         if: matrix.target == 'test-matrix'
         run: sudo apt-get install --yes --no-install-recommends wine wine64
       - run: make ${{ matrix.target }}
+
+  # Not part of test-matrix: a failure here warns of a future release, and says nothing about the supported ones.
+  prerelease:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+      - uses: ./.github/actions/setup
+      - run: make test-matrix ROWS=prerelease
 
   macos:
     runs-on: macos-latest

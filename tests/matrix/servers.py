@@ -1,4 +1,4 @@
-"""A pytest plugin that starts a server from a conda environment and points the tests to it."""
+"""A pytest plugin that starts a server, usually from a conda environment, and points the tests to it."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.brokers import RABBITMQ
-from tests.support.database_servers import PostgresqlServer
+from tests.support.database_servers import MariadbServer, PostgresqlServer
 from tests.support.databases import MARIADB, POSTGRESQL
 from tests.support.processes import ServerProcess, free_port, shared
 from tests.support.programs import program, unprivileged
@@ -20,18 +20,23 @@ from tests.support.servers import REDIS, RedisServer
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--server", choices=list(_SERVERS), help="the server to start")
-    parser.addoption("--server-prefix", type=Path, help="the conda environment that contains it")
+    parser.addoption("--server-prefix", type=Path, help="the conda environment that contains it; default: installed")
 
 
 @pytest.fixture(scope="session", autouse=True)
 def _server(pytestconfig: pytest.Config) -> None:
-    kind, folder = pytestconfig.getoption("server"), pytestconfig.getoption("server_prefix") / "bin"
+    kind, prefix = pytestconfig.getoption("server"), pytestconfig.getoption("server_prefix")
     variable, executable, start = _SERVERS[kind]
+    if prefix is not None:
+        _put_on_path(prefix / "bin", executable, user=unprivileged() if kind == "postgresql" else None)
+    os.environ[variable] = shared(kind, start)
+
+
+def _put_on_path(folder: Path, executable: str, *, user: str | None) -> None:
     os.environ["PATH"] = f"{folder}{os.pathsep}{os.environ['PATH']}"
     # Otherwise the row would silently test the system's server.
-    if program(executable, user=unprivileged() if kind == "postgresql" else None) != folder / executable:
+    if program(executable, user=user) != folder / executable:
         pytest.exit(f"Cannot run {folder / executable}. Set JOBS_MATRIX_CACHE to a folder that all users can read.")
-    os.environ[variable] = shared(kind, start)
 
 
 def is_listening(port: int) -> bool:
@@ -73,6 +78,13 @@ def _start_mysql(folder: Path) -> tuple[str, ServerProcess]:
     return f"mysql://root@127.0.0.1:{port}/", server
 
 
+def _start_mariadb(folder: Path) -> tuple[str, ServerProcess]:
+    """The other tests cover MariaDB without snapshot isolation. A server that lacks the setting fails to start."""
+    server = MariadbServer(folder, "innodb-snapshot-isolation=ON")
+    server.start()
+    return str(server.url), server
+
+
 def _start_port_mapper(folder: Path) -> tuple[str, ServerProcess]:
     """Erlang would otherwise start its port mapper as a daemon that outlives the tests."""
     port = free_port()
@@ -100,6 +112,7 @@ def _start_rabbitmq(folder: Path) -> tuple[str, ServerProcess]:
 
 
 _SERVERS = {
+    "mariadb": (MARIADB, "mariadbd", _start_mariadb),
     "mysql": (MARIADB, "mysqld", _start_mysql),
     "postgresql": (POSTGRESQL, "postgres", _start_postgresql),
     "redis": (REDIS, "redis-server", _start_redis),
