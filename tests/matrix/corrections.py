@@ -3,7 +3,7 @@
 If the earlier result was merely different, restore it instead of listing it here.
 """
 
-from tests.matrix.differences import Correction
+from tests.matrix.differences import STORES, Correction
 
 # The session is closed without a commit, a rollback or a failure. A later exception cannot be foreseen.
 CLOSING = ["close", "remove", "nothing", "close, exception", "exit with 0"]
@@ -13,6 +13,7 @@ BY_DEFAULT = ["after_the_statement"]
 
 QUERIES_AND_SETTINGS = ["text WITH SELECT", "EXPLAIN", "SET", "PRAGMA"]
 LOCKS = ["SELECT FOR UPDATE", "text SELECT FOR UPDATE", "LOCK TABLE"]
+SELF_COMMITTING = ["DDL", "text WITH UPDATE"]  # except on PostgreSQL
 WRITES_OF_NO_ROW = [
     "UPDATE of no row",
     "DELETE of no row",
@@ -26,6 +27,22 @@ WITH_SQLITE = ["sqlite", "fake", "redis"]
 
 LOST_JOB = {"old": {"jobs": 0}, "new": {"jobs": 1}}
 UNWANTED_JOB = {"old": {"jobs": 1}, "new": {"jobs": 0}}
+
+LIMITS_OF_ONE = ["ConcurrencyLimit of 1", "several"]
+HIGHER_LIMITS = ["ConcurrencyLimit of 2", "ConcurrencyLimit of 10"]
+WITHOUT_REDIS = [store for store in STORES if store != "redis"]
+
+
+def overtaken(workload, old, new, *, middleware=(*LIMITS_OF_ONE, *HIGHER_LIMITS), stores=STORES):
+    return Correction(
+        reason="A job under a ConcurrencyLimit with a free slot was overtaken by jobs that were dispatched later.",
+        release="0.3.0",
+        stores=stores,
+        programs={"middleware": middleware, "workload": [workload]},
+        old={"order": old},
+        new={"order": new},
+    )
+
 
 CORRECTIONS = [
     Correction(
@@ -41,22 +58,26 @@ CORRECTIONS = [
         **LOST_JOB,
     ),
     Correction(
-        reason="The same two losses in a job, whose session is closed before teardown functions run.",
-        release="0.2.0",
-        programs={
-            "context": ["job"],
-            "dispatch": BY_DEFAULT,
-            "statement": [*QUERIES_AND_SETTINGS, *LOCKS],
-            "ending": ["commit on teardown"],
-        },
-        **LOST_JOB,
-    ),
-    Correction(
         reason="The statement committed itself, so its effect was kept while its job was lost.",
         release="0.2.0",
         stores=[*WITH_SQLITE, "mariadb"],
-        programs={"dispatch": BY_DEFAULT, "statement": ["DDL", "text WITH UPDATE"], "ending": CLOSING},
+        programs={"dispatch": BY_DEFAULT, "statement": SELF_COMMITTING, "ending": CLOSING},
         **LOST_JOB,
+    ),
+    *(
+        Correction(
+            reason="The same losses in a job, whose session is closed before teardown functions run.",
+            release="0.2.0",
+            stores=stores,
+            programs={
+                "context": ["job"],
+                "dispatch": BY_DEFAULT,
+                "statement": [*QUERIES_AND_SETTINGS, *LOCKS, *self_committing],
+                "ending": ["commit on teardown"],
+            },
+            **LOST_JOB,
+        )
+        for stores, self_committing in [([*WITH_SQLITE, "mariadb"], SELF_COMMITTING), (["postgresql"], [])]
     ),
     Correction(
         reason="PostgreSQL answers the COMMIT of an aborted transaction with a rollback, but the job was stored.",
@@ -88,4 +109,16 @@ CORRECTIONS = [
         },
         **UNWANTED_JOB,
     ),
+    overtaken("before_a_plain_job", "a 1 2 3", "1 2 3 a"),
+    overtaken("with_a_key_each", "a 1 b 2 c 3", "1 a 2 b 3 c"),
+    overtaken("one_after_the_other", "a 1 b 2 c 3", "1 a 2 b 3 c", stores=WITHOUT_REDIS),
+    overtaken("one_after_the_other", "a 1 2 b c 3", "1 a 2 b 3 c", stores=["redis"]),
+    overtaken("in_bulk", "a 1 b 2 3", "1 a 2 3 b"),
+    overtaken("in_a_transaction", "a 1 b 2 3", "1 a 2 3 b"),
+    overtaken("after_a_delayed_job", "a 2", "2 a"),
+    overtaken("after_a_cancelled_job", "a 2", "2 a"),
+    overtaken("after_a_failure", "a 1 b 2", "1 a 2 b"),
+    overtaken("while_the_first_is_running", "a 1 2", "1 a 2", middleware=LIMITS_OF_ONE),
+    overtaken("while_the_first_is_running", "a 1 2", "1 2 a", middleware=HIGHER_LIMITS),
+    overtaken("in_a_batch", "a 1 c 2 b", "1 a 2 c b"),
 ]
