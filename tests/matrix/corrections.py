@@ -1,0 +1,124 @@
+"""The only differences that the `differential` rows accept: results of earlier releases that were wrong.
+
+If the earlier result was merely different, restore it instead of listing it here.
+"""
+
+from tests.matrix.differences import STORES, Correction
+
+# The session is closed without a commit, a rollback or a failure. A later exception cannot be foreseen.
+CLOSING = ["close", "remove", "nothing", "close, exception", "exit with 0"]
+CLOSING_ALSO_AFTER_A_SAVEPOINT = [*CLOSING, "savepoint released"]
+
+BY_DEFAULT = ["after_the_statement"]
+
+QUERIES_AND_SETTINGS = ["text WITH SELECT", "EXPLAIN", "SET", "PRAGMA"]
+LOCKS = ["SELECT FOR UPDATE", "text SELECT FOR UPDATE", "LOCK TABLE"]
+SELF_COMMITTING = ["DDL", "text WITH UPDATE"]  # except on PostgreSQL
+WRITES_OF_NO_ROW = [
+    "UPDATE of no row",
+    "DELETE of no row",
+    "text INSERT of no row",
+    "text UPDATE of no row",
+    "text DELETE of no row",
+]
+
+# With the fake and Redis, the app's own data is in SQLite.
+WITH_SQLITE = ["sqlite", "fake", "redis"]
+
+LOST_JOB = {"old": {"jobs": 0}, "new": {"jobs": 1}}
+UNWANTED_JOB = {"old": {"jobs": 1}, "new": {"jobs": 0}}
+
+LIMITS_OF_ONE = ["ConcurrencyLimit of 1", "several"]
+HIGHER_LIMITS = ["ConcurrencyLimit of 2", "ConcurrencyLimit of 10"]
+WITHOUT_REDIS = [store for store in STORES if store != "redis"]
+
+
+def overtaken(workload, old, new, *, middleware=(*LIMITS_OF_ONE, *HIGHER_LIMITS), stores=STORES):
+    return Correction(
+        reason="A job under a ConcurrencyLimit with a free slot was overtaken by jobs that were dispatched later.",
+        release="0.3.0",
+        stores=stores,
+        programs={"middleware": middleware, "workload": [workload]},
+        old={"order": old},
+        new={"order": new},
+    )
+
+
+CORRECTIONS = [
+    Correction(
+        reason="A program that only read or changed a setting has nothing to commit, but lost its job.",
+        release="0.2.0",
+        programs={"dispatch": BY_DEFAULT, "statement": QUERIES_AND_SETTINGS, "ending": CLOSING_ALSO_AFTER_A_SAVEPOINT},
+        **LOST_JOB,
+    ),
+    Correction(
+        reason="A program that took a lock and attempted no write has nothing to commit, but lost its job.",
+        release="0.2.0",
+        programs={"dispatch": BY_DEFAULT, "statement": LOCKS, "ending": CLOSING_ALSO_AFTER_A_SAVEPOINT},
+        **LOST_JOB,
+    ),
+    Correction(
+        reason="The statement committed itself, so its effect was kept while its job was lost.",
+        release="0.2.0",
+        stores=[*WITH_SQLITE, "mariadb"],
+        programs={"dispatch": BY_DEFAULT, "statement": SELF_COMMITTING, "ending": CLOSING},
+        **LOST_JOB,
+    ),
+    *(
+        Correction(
+            reason="The same losses in a job, whose session is closed before teardown functions run.",
+            release="0.2.0",
+            stores=stores,
+            programs={
+                "context": ["job"],
+                "dispatch": BY_DEFAULT,
+                "statement": [*QUERIES_AND_SETTINGS, *LOCKS, *self_committing],
+                "ending": ["commit on teardown"],
+            },
+            **LOST_JOB,
+        )
+        for stores, self_committing in [([*WITH_SQLITE, "mariadb"], SELF_COMMITTING), (["postgresql"], [])]
+    ),
+    Correction(
+        reason="PostgreSQL answers the COMMIT of an aborted transaction with a rollback, but the job was stored.",
+        release="0.2.0",
+        stores=["postgresql"],
+        programs={
+            "context": ["request"],
+            "dispatch": ["with_after_commit_true", "first_in_an_after_commit_block"],
+            "statement": ["failed SELECT"],
+            "ending": ["commit"],
+        },
+        old={"jobs": 1, "error": None, "end": 200},
+        new={"jobs": 0, "error": "StoreRefused", "end": 500},
+    ),
+    Correction(
+        reason="A write that matched no row let the job be stored without the commit, which the program withheld.",
+        release="0.3.0",
+        programs={"dispatch": BY_DEFAULT, "statement": WRITES_OF_NO_ROW, "ending": CLOSING_ALSO_AFTER_A_SAVEPOINT},
+        **UNWANTED_JOB,
+    ),
+    Correction(
+        reason="A repeated event that the program did not commit dispatched its job again.",
+        release="0.3.0",
+        stores=[*WITH_SQLITE, "mariadb"],
+        programs={
+            "dispatch": BY_DEFAULT,
+            "statement": ["ON CONFLICT DO NOTHING of no row"],
+            "ending": CLOSING_ALSO_AFTER_A_SAVEPOINT,
+        },
+        **UNWANTED_JOB,
+    ),
+    overtaken("before_a_plain_job", "a 1 2 3", "1 2 3 a"),
+    overtaken("with_a_key_each", "a 1 b 2 c 3", "1 a 2 b 3 c"),
+    overtaken("one_after_the_other", "a 1 b 2 c 3", "1 a 2 b 3 c", stores=WITHOUT_REDIS),
+    overtaken("one_after_the_other", "a 1 2 b c 3", "1 a 2 b 3 c", stores=["redis"]),
+    overtaken("in_bulk", "a 1 b 2 3", "1 a 2 3 b"),
+    overtaken("in_a_transaction", "a 1 b 2 3", "1 a 2 3 b"),
+    overtaken("after_a_delayed_job", "a 2", "2 a"),
+    overtaken("after_a_cancelled_job", "a 2", "2 a"),
+    overtaken("after_a_failure", "a 1 b 2", "1 a 2 b"),
+    overtaken("while_the_first_is_running", "a 1 2", "1 a 2", middleware=LIMITS_OF_ONE),
+    overtaken("while_the_first_is_running", "a 1 2", "1 2 a", middleware=HIGHER_LIMITS),
+    overtaken("in_a_batch", "a 1 c 2 b", "1 a 2 c b"),
+]
