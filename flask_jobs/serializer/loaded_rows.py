@@ -9,7 +9,8 @@ either take locks that the app did not ask for, or begin its snapshot too early.
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable
+import sys
+from collections.abc import Hashable, Iterable
 from contextlib import suppress
 from functools import cache, lru_cache
 from typing import TYPE_CHECKING, Any
@@ -26,7 +27,7 @@ _LOADED = "flask_jobs.loaded_rows"
 _EAGER = ("joined", False, "selectin", "subquery", "immediate")
 
 _Fingerprints = dict[str, tuple[object, int]]
-"""Each dict or list that a row was loaded with, and a hash of its content at that time, by attribute."""
+"""Each plain dict or list that a row was loaded with, and a hash of its content at that time, by attribute."""
 
 
 def mark_loaded(session: Session, states: Iterable[InstanceState[Any]]) -> None:
@@ -66,7 +67,8 @@ class RowRefresher:
             if row is None or not state.persistent or state.session is not session:
                 continue
             names = state.unmodified & _refreshable_names(state.mapper)
-            names -= self._locked.get(state, set()) | _changed_in_place(state, fingerprints)
+            names -= self._locked.get(state, set())
+            names -= {name for name in names & state.dict.keys() if _is_in_use(state, name, fingerprints)}
             if loaded := names & state.dict.keys():
                 session.expire(row, loaded)
             self._expired[state] = names
@@ -106,13 +108,32 @@ def _is_json(value: object) -> bool:
     return type(value) is dict or type(value) is list
 
 
-def _changed_in_place(state: InstanceState[Any], fingerprints: _Fingerprints) -> set[str]:
-    """Return the attributes that were mutated, which SQLAlchemy learns only from a later `flag_modified()`."""
-    return {
-        name
-        for name, (value, fingerprint) in fingerprints.items()
-        if state.dict.get(name) is value and hash(repr(value)) != fingerprint
-    }
+def _is_in_use(state: InstanceState[Any], name: str, fingerprints: _Fingerprints) -> bool:
+    """Whether the app has changed this mutable value in place, or holds it and may still do so.
+
+    Expiring the value would detach it from its row, and lose the change.
+    """
+    if isinstance(state.dict[name], Hashable):
+        return False
+    if name not in fingerprints or fingerprints[name][0] is not state.dict[name]:
+        return _is_referenced(state.dict, name, owners=1)
+    return hash(repr(state.dict[name])) != fingerprints[name][1] or _is_referenced(state.dict, name, owners=2)
+
+
+def _is_referenced(container: Any, key: object, *, owners: int) -> bool:
+    """Whether more than its `owners` refer to this item, or anything else to a dict or list inside it.
+
+    SQLAlchemy has no event for reading an attribute, and a dict has no weak references, so only the count can tell.
+    """
+    if _count_references(container, key) > _count_references([[]], 0) + owners - 1:
+        return True
+    value = container[key]
+    keys = value if isinstance(value, dict) else range(len(value)) if isinstance(value, list) else ()
+    return any(isinstance(value[each], dict | list) and _is_referenced(value, each, owners=1) for each in keys)
+
+
+def _count_references(container: Any, key: object) -> int:
+    return sys.getrefcount(container[key])
 
 
 @lru_cache(maxsize=256)

@@ -4,6 +4,7 @@ from contextlib import nullcontext
 
 import pytest
 import sqlalchemy as sa
+from sqlalchemy.ext.mutable import MutableDict
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, relationship
 from sqlalchemy.orm.attributes import flag_modified
 from sqlalchemy.orm.exc import StaleDataError
@@ -245,6 +246,7 @@ class Account(Ledger):
     id: Mapped[int] = mapped_column(primary_key=True)
     balance: Mapped[int] = mapped_column(default=0)
     settings: Mapped[dict] = mapped_column(sa.JSON, default={"tags": []})
+    flags: Mapped[dict] = mapped_column(MutableDict.as_mutable(sa.JSON), default=dict)
 
 
 class Invoice(Ledger):
@@ -263,7 +265,9 @@ def invoice(shop):
     shop.jobs.model("invoice")(Invoice)
     shop.session.add(invoice := Invoice(account=Account()))
     shop.session.commit()
-    return invoice
+    yield invoice
+    shop.session.close()
+    Ledger.metadata.drop_all(shop.engine)
 
 
 def test_a_row_that_was_loaded_eagerly_with_the_argument_is_refreshed(shop, invoice):
@@ -295,6 +299,7 @@ def test_a_version_counter_still_detects_a_concurrent_update(shop, invoice):
     assert seen == [True]
 
 
+@on(*SQL)
 @pytest.mark.parametrize("mutates", [False, True])
 def test_a_json_value_is_refreshed_unless_the_job_has_changed_it_in_place(shop, invoice, mutates):
     def body(invoice):
@@ -302,11 +307,32 @@ def test_a_json_value_is_refreshed_unless_the_job_has_changed_it_in_place(shop, 
         if mutates:
             account.settings["tags"].append("mine")
         else:
-            change_elsewhere(shop, sa.update(Account).values(settings={"tags": ["theirs"]}))
+            change_elsewhere(shop, sa.update(Account).values(settings={"tags": ["theirs"]}, flags={"theirs": 1}))
         shop.session.get(Account, account.id, with_for_update=True)
         flag_modified(account, "settings")
+        account.flags["mine"] = 1
         shop.session.commit()
 
     run(shop, body, invoice).assert_done()
 
     assert shop.session.scalar(sa.select(Account.settings)) == {"tags": ["mine" if mutates else "theirs"]}
+    assert shop.session.scalar(sa.select(Account.flags)).keys() == ({"mine"} if mutates else {"mine", "theirs"})
+
+
+@pytest.mark.parametrize("has_committed", [False, True])
+@pytest.mark.parametrize("locked", [Account, Order])
+def test_a_json_value_that_the_job_holds_stays_attached_to_its_row(shop, invoice, locked, has_committed):
+    def body(invoice):
+        account = invoice.account
+        if has_committed:
+            shop.session.commit()
+        flags, tags = account.flags, account.settings["tags"]
+        shop.session.scalars(sa.select(locked).with_for_update()).all()
+        flags["mine"] = 1
+        tags.append("mine")
+        flag_modified(account, "settings")
+        shop.session.commit()
+
+    run(shop, body, invoice).assert_done()
+
+    assert shop.session.execute(sa.select(Account.flags, Account.settings)).one() == ({"mine": 1}, {"tags": ["mine"]})
