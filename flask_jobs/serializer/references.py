@@ -14,6 +14,7 @@ from sqlalchemy.orm import InstanceState, Mapper, Session, make_transient_to_det
 from sqlalchemy.orm.attributes import set_committed_value
 from sqlalchemy.types import TypeDecorator, TypeEngine
 
+from .._internal.snapshot_isolation import without_snapshot_isolation
 from ..errors import ModelNotFound, NotRegistered, UnrebuildableJob, UnserializableJob
 from ..registry.registry import Model, Registry, kebab
 from .autocommit import AUTOCOMMIT
@@ -28,8 +29,6 @@ _KEY = "flask_jobs_key"
 _Key = tuple[Any, ...]
 
 _SNAPSHOT_LEVELS = ("REPEATABLE READ", "SERIALIZABLE")
-
-_SNAPSHOT_ISOLATION = "innodb_snapshot_isolation"
 
 
 class ModelReferences:
@@ -299,25 +298,8 @@ def _load_latest(session: Session, model: Model, keys: Mapping[Reference, _Key])
     connection = session.connection(bind_arguments={"mapper": _mapper_of(model)})
     if not _has_snapshot(connection):
         return _load_model(session, model, keys, locks=False, autocommit=False)
-    with _without_snapshot_isolation(connection):
+    with without_snapshot_isolation(connection):
         return _load_model(session, model, keys, locks=True, autocommit=False)
-
-
-@contextmanager
-def _without_snapshot_isolation(connection: sa.Connection) -> Iterator[None]:
-    """Within the block, keep MariaDB from rolling back a transaction that locks a row changed since its snapshot."""
-    is_mariadb = getattr(connection.dialect, "is_mariadb", False)
-    # Releases before 10.6.18 do not have the variable.
-    found = connection.exec_driver_sql(f"SHOW VARIABLES LIKE '{_SNAPSHOT_ISOLATION}'").all() if is_mariadb else ()
-    if not any(value == "ON" for _, value in found):
-        yield
-        return
-    try:
-        connection.exec_driver_sql(f"SET SESSION {_SNAPSHOT_ISOLATION} = OFF")
-        yield
-    finally:
-        if not connection.invalidated:
-            connection.exec_driver_sql(f"SET SESSION {_SNAPSHOT_ISOLATION} = ON")
 
 
 def _load_model(

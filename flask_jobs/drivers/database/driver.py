@@ -12,6 +12,7 @@ from typing import NamedTuple
 import sqlalchemy as sa
 
 from ... import clock as clocks
+from ..._internal.snapshot_isolation import without_snapshot_isolation
 from ..._internal.threads import start_with_signals_blocked
 from ...driver import PORTION, CancelsWithin, KeepsLocks, KeepsTables
 from ...driver.envelope import Envelope, Exchange, Popped, Release, Room, Settled, Settlement, is_line_number
@@ -322,7 +323,7 @@ class DatabaseDriver(TableDriver, CancelsWithin):
 
         A job is skipped if the transaction cannot see it.
         """
-        with self.within(connection) as transaction, self.dialect.locking_latest(connection):
+        with self.within(connection) as transaction, without_snapshot_isolation(connection):
             deleted = dict(zip(job_ids, self.remove_waiting(transaction, job_ids), strict=True))
             # If an id is repeated, only its first occurrence counts as deleted.
             return [deleted.pop(job_id, False) for job_id in job_ids]

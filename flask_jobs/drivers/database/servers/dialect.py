@@ -165,10 +165,6 @@ class Dialect(ABC):
         """Build a DELETE that examines only the rows with the given keys. See `by_primary_key`."""
         return sa.delete(table)
 
-    def locking_latest(self, connection: sa.Connection) -> AbstractContextManager[None]:
-        """Within the block, let the app's transaction lock rows that have changed since its snapshot, if it can."""
-        return NO_OP
-
     def follows(self, columns: Columns, values: Columns, *, backwards: bool = False) -> Condition:
         """Return the keyset pagination condition for rows after `values`, ordered by the indexed `columns`."""
         row, last = sa.tuple_(*columns), sa.tuple_(*values)

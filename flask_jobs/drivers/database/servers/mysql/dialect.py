@@ -110,21 +110,6 @@ class Mysql(base.Dialect):
         # Only the multiple-table syntax, DELETE t FROM t, accepts an index hint.
         return sa.delete(table).prefix_with(table.name).with_hint("FORCE INDEX (PRIMARY)")
 
-    @contextmanager
-    def locking_latest(self, connection: sa.Connection) -> Iterator[None]:
-        # With this setting, the default since MariaDB 11.6, locking such a row rolls back the transaction. InnoDB reads
-        # the setting for each statement, and the snapshot is not affected.
-        found = connection.exec_driver_sql("SHOW VARIABLES LIKE 'innodb_snapshot_isolation'").all()
-        if not any(value == "ON" for _, value in found):
-            yield
-            return
-        connection.exec_driver_sql("SET SESSION innodb_snapshot_isolation = OFF")
-        try:
-            yield
-        finally:
-            if not connection.invalidated:
-                connection.exec_driver_sql("SET SESSION innodb_snapshot_isolation = ON")
-
     def follows(self, columns: Columns, values: Columns, *, backwards: bool = False) -> Condition:
         # A row comparison would not use an index.
         column, value = columns[0], values[0]
