@@ -38,6 +38,7 @@ class Habit:
     `independent`: it commits them outside `db.session`, which atomic jobs do not cover.
     `raises`: the errors of SQLAlchemy that count as a visible failure, in addition to `JobsError`.
     `outlives_rollback`: a rollback does not undo all of it, such as a listener or a replaced session.
+    `needs_commit`: it has no effect, but sends a write, so a job that follows it is stored only by a commit.
     `only` and `unless` name a database or a kind of session.
     """
 
@@ -49,6 +50,7 @@ class Habit:
     works: Works = Works.EVERYWHERE
     raises: tuple[type[Exception], ...] = ()
     outlives_rollback: bool = False
+    needs_commit: bool = False
     only: str = ""
     unless: str = ""
 
@@ -127,7 +129,7 @@ def read_part_of_stream(app):
         next(rows)
 
 
-@habit()
+@habit(needs_commit=True)
 def update_and_delete_no_rows(app):
     assert not app.session.query(Account).filter_by(id=99).update({"notes": "a"})
     with app.session.begin_nested():

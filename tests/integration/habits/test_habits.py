@@ -123,7 +123,7 @@ def find_promised(habit, kind):
         return promised | labels(kind.effects)
     if kind.has_checkpoints:
         return promised | pending | labels(habit.lost)
-    has_only_read = pending == mails(pending) and not habit.lost
+    has_only_read = pending == mails(pending) and not habit.lost and not habit.needs_commit
     if kind.body is kinds.commit or (kind.body is kinds.forget_commit and has_only_read):
         return promised | pending
     return promised
