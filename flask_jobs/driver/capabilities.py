@@ -143,7 +143,8 @@ class RunsLines(Driver):
     goes directly into its queue. The limit comes from the settlement, or else from the next waiting job.
 
     A job for which the line has room when it is pushed is an ordinary ready job. A job that has waited, or that joined
-    by a release, is enqueued as a due delayed job, so that a backlog does not hold up the ready jobs.
+    by a release, is enqueued as a due delayed job, so that a backlog does not hold up the ready jobs. It should not be
+    enqueued while a head is still ready, which it could overtake.
 
     A line only decides which jobs are fetched. Locks enforce the limit, so a line that is wrong can only cost time.
     """

@@ -38,6 +38,7 @@ class LinesMachine(BatchesMachine):
         self.dispatched_at: dict[str, float] = {}
         self.due: dict[str, float] = {}
         self.tokens: dict[str, str] = {}
+        self.was_ready: set[str] = set()
         self.batch_line = None
 
     def waiting_ids(self):
@@ -49,6 +50,7 @@ class LinesMachine(BatchesMachine):
     def join(self, job_id, joined, limit=None):
         self.lines[joined.number].waiting[job_id] = self.dispatched_at[job_id], joined.limit
         self.changed[joined.number] = limit
+        self.was_ready.discard(job_id)
 
     def leave(self, expected, limit=None):
         if (left := expected.push.envelope.line) is not None:
@@ -66,6 +68,7 @@ class LinesMachine(BatchesMachine):
 
     def on_popped(self, reservation):
         assert self.is_poppable(reservation.envelope.id)
+        self.was_ready.add(reservation.envelope.id)  # it is ready again if it is recovered
         super().on_popped(reservation)
 
     def settle_as(self, id_, how):
@@ -173,15 +176,20 @@ class LinesMachine(BatchesMachine):
 
     @invariant()
     def lines_match_the_model(self):
-        for id_, expected in self.expected_jobs.items():
-            if id_ not in self.dispatched_at:
-                self.dispatched_at[id_] = clock.now()
-                if expected.push.envelope.line is not None:
-                    self.join(id_, expected.push.envelope.line)
-        still_waiting = self.stored_waiting_ids()
-        while self.changed:
-            number, limit = self.changed.popitem()
-            self.lines[number].advance(limit, still_waiting=still_waiting)
+        new_ids = [id_ for id_ in self.expected_jobs if id_ not in self.dispatched_at]
+        for id_ in new_ids:
+            self.dispatched_at[id_] = clock.now()
+            if (joined := self.expected_jobs[id_].push.envelope.line) is not None:
+                self.join(id_, joined)
+        still_waiting, ready = self.stored_waiting_ids(), self.was_ready - set(self.ids(running=True))
+        for number, model in self.lines.items():
+            if number in self.changed:
+                has_waited = not model.waiting.keys() <= set(new_ids)
+                may_hold_back = has_waited and not ready.isdisjoint(model.heads)
+                model.advance(self.changed.pop(number), still_waiting=still_waiting, may_hold_back=may_hold_back)
+            elif model.is_held_back:  # a periodic scan may have advanced it
+                model.advance(None, still_waiting=still_waiting, may_hold_back=True)
+        self.was_ready |= set(new_ids) - still_waiting
         assert still_waiting == self.waiting_ids()
         self.check_listing()
         if self.stage.count_heads is not None:

@@ -133,17 +133,25 @@ class ModelLine:
 
     heads: set[str] = field(default_factory=set)
     waiting: dict[str, tuple[float, int]] = field(default_factory=dict)
+    is_held_back: bool = False
 
     def leave(self, job_id):
         self.heads.discard(job_id)
         self.waiting.pop(job_id, None)
 
-    def advance(self, limit, *, still_waiting):
-        """Promote the oldest jobs. Ties may be promoted in any order, so the store's `still_waiting` breaks them."""
+    def advance(self, limit, *, still_waiting, may_hold_back):
+        """Promote the oldest jobs. Ties may be promoted in any order, so the store's `still_waiting` breaks them.
+
+        With `may_hold_back`, the store may stop before the line is full.
+        """
+        self.is_held_back = False
         in_order = sorted(self.waiting, key=lambda job_id: (self.waiting[job_id][0], job_id in still_waiting))
         if in_order:
             oldest = min(in_order, key=lambda job_id: (self.waiting[job_id][0], job_id))
             room = (limit or self.waiting[oldest][1]) - len(self.heads)
             for job_id in in_order[: max(room, 0)]:
+                if may_hold_back and job_id in still_waiting:
+                    self.is_held_back = True
+                    break
                 del self.waiting[job_id]
                 self.heads.add(job_id)

@@ -1082,7 +1082,12 @@ SELECT flask_jobs_partitions.number, (
     FROM flask_jobs
     WHERE flask_jobs.id = flask_jobs_partitions.first
     LIMIT 0, 1
-) AS anon_1
+) AS anon_1, (
+    SELECT flask_jobs.state
+    FROM flask_jobs
+    WHERE flask_jobs.id = flask_jobs_partitions.first
+    LIMIT 0, 1
+) AS anon_2
 FROM flask_jobs_partitions
 WHERE flask_jobs_partitions.number >= :partition
     AND flask_jobs_partitions.number < :partition + 1024;

@@ -2197,7 +2197,13 @@ SELECT flask_jobs_partitions.number, (
     WHERE flask_jobs.id = flask_jobs_partitions.first
     LIMIT 1
     OFFSET 0
-) AS anon_1
+) AS anon_1, (
+    SELECT flask_jobs.state
+    FROM flask_jobs
+    WHERE flask_jobs.id = flask_jobs_partitions.first
+    LIMIT 1
+    OFFSET 0
+) AS anon_2
 FROM flask_jobs_partitions
 WHERE flask_jobs_partitions.number >= :partition
     AND flask_jobs_partitions.number < :partition + 1024;

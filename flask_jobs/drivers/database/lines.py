@@ -5,7 +5,8 @@ the partitions table, numbered upwards from the line's number. A transaction loc
 rows. Workers of earlier releases see a partition with one head.
 
 A job that becomes a head when it is pushed is an ordinary ready job. A job that has waited is enqueued as a due delayed
-job, because as a ready job its `seq` would put a whole backlog ahead of all later jobs.
+job, because as a ready job its `seq` would put a whole backlog ahead of all later jobs. It could then overtake a
+head that is still ready, so it waits until those have started, and the next settlement or scan enqueues it.
 
 An app transaction on a server cannot lock a line, so it cannot know whether the line has room. It stores its first jobs
 of each line as ready jobs, so that the jobs after them cannot overtake them. After the commit, these
@@ -17,6 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
+from itertools import takewhile
 from typing import Any
 
 import sqlalchemy as sa
@@ -49,7 +51,9 @@ class Lines:
             dialect.insert_or_replace(partitions, {**row, "first": parameter("job_id", sa.String)})
         )
         self._remove_head = compile_(sa.delete(partitions).where(partitions.c.number == _NUMBER))
-        self._heads = compile_(sa.select(partitions.c.number, _head_id()).where(*_OF_LINE))
+        self._heads = compile_(
+            sa.select(partitions.c.number, _of_head(jobs.c.id), _of_head(jobs.c.state)).where(*_OF_LINE)
+        )
         self._room = compile_(_select_room())
         # Order is not guaranteed, so skip a job that an open transaction of the app is cancelling.
         self._waiting = compile_(dialect.skip_locked(limited(_select_waiting(jobs.c.seq, jobs.c.id, jobs.c.ties))))
@@ -126,11 +130,14 @@ class Lines:
         """Enqueue waiting jobs until the line has `limit` heads. The default is the limit stored with the next job."""
         self.is_used, line = True, _parameters(number, queue)
         run_for_each(transaction, self._lock, [line])
-        heads = {int(place): job_id for place, job_id in transaction.rows(self._heads, line)}
+        rows = transaction.rows(self._heads, line)
+        heads = {int(place): job_id for place, job_id, _ in rows}
         taken = {place: job_id for place, job_id in heads.items() if job_id is not None and job_id not in released}
         if committed:
             taken |= self._confirm_heads(transaction, committed, taken)
         waiting = self._next_jobs(transaction, line, limit, len(taken))
+        if any(state == READY and job_id not in released for _, job_id, state in rows):
+            waiting = list(takewhile(lambda job: job[1] in transaction.new_in_line, waiting))
         promoted = {
             place: {**_parameters(place, queue), "row_seq": seq, "job_id": job_id, "not_before": _not_before(ties)}
             for place, (seq, job_id, ties) in zip(_free_places(number, taken), waiting, strict=False)
@@ -237,9 +244,9 @@ def _select_by_id(size: int) -> sa.Select[Any]:
     return sa.select(jobs.c.seq, jobs.c.id, jobs.c.state, jobs.c.ties).where(jobs.c.id.in_(ids))
 
 
-def _head_id() -> sa.ScalarSelect[Any]:
-    """Select the id of the head in a row of the partitions table, or NULL if that job has ended."""
-    found = sa.select(jobs.c.id).where(jobs.c.id == partitions.c.first).limit(constant(1)).offset(constant(0))
+def _of_head(column: sa.Column[Any]) -> sa.ScalarSelect[Any]:
+    """Select a column of the head in a row of the partitions table, or NULL if that job has ended."""
+    found = sa.select(column).where(jobs.c.id == partitions.c.first).limit(constant(1)).offset(constant(0))
     return found.correlate(partitions).scalar_subquery()
 
 
@@ -251,7 +258,7 @@ def _select_waiting(*columns: sa.Column[Any]) -> sa.Select[Any]:
 
 def _select_room() -> sa.Select[Any]:
     """Select a line's number of heads, and the ties of its next job."""
-    heads = sa.select(sa.func.count()).select_from(partitions).where(*_OF_LINE, _head_id().is_not(None))
+    heads = sa.select(sa.func.count()).select_from(partitions).where(*_OF_LINE, _of_head(jobs.c.id).is_not(None))
     next_job = _select_waiting(jobs.c.ties).limit(constant(1)).offset(constant(0))
     return sa.select(heads.scalar_subquery(), next_job.scalar_subquery())
 

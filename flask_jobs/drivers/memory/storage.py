@@ -140,18 +140,22 @@ class MemoryBase(KeepsLocks, RunsLines, RunsPartitions):
         first = self.first[partition.number]
         return PlaceInLine(first, before + 2, first in self.failures)
 
-    def join_line(self, job: JobRecord, line: WaitingLine, limit: int | None = None) -> None:
+    def join_line(self, job: JobRecord, line: WaitingLine, limit: int | None = None, *, is_new: bool = False) -> None:
         """Add the job to the line. It is queued immediately if the line has room."""
         job.envelope = replace(job.envelope, ties=replace(job.envelope.ties or Ties(), line=line))
         self.requeue(job, State.WAITING, line.number)
-        self.advance_line(line, limit, left=job.envelope.id)
+        self.advance_line(line, limit, left=job.envelope.id, pushed=job.envelope.id if is_new else "")
 
-    def advance_line(self, line: WaitingLine, limit: int | None = None, *, left: str = "") -> None:
-        """Enqueue waiting jobs until the line has `limit` heads. The job `left` is no longer a head."""
+    def advance_line(self, line: WaitingLine, limit: int | None = None, *, left: str = "", pushed: str = "") -> None:
+        """Enqueue waiting jobs until the line has `limit` heads. The job `left` is no longer a head.
+
+        While a head is still ready, only the job that was just `pushed` is enqueued, because any other could overtake it.
+        """
         heads = {head for head in self._heads.pop(line.number, ()) if head in self.table.jobs and head != left}
+        has_ready_head = any(self.table.jobs[head].state is State.READY for head in heads)
         while job := self.table.first_at(line.queue, State.WAITING, line.number):
             limit = limit or (job.envelope.line or line).limit
-            if len(heads) >= limit:
+            if len(heads) >= limit or (has_ready_head and job.envelope.id != pushed):
                 break
             heads.add(job.envelope.id)
             self.requeue(job, State.DELAYED, max(self.now(), job.due or 0.0))
@@ -207,7 +211,7 @@ class MemoryBase(KeepsLocks, RunsLines, RunsPartitions):
 
     def _push_to_line(self, job: JobRecord, line: WaitingLine) -> None:
         """Add a new job to the line. If the line has room, it is an ordinary ready job."""
-        self.join_line(job, line)
+        self.join_line(job, line, is_new=True)
         if job.state is not State.WAITING:
             self.requeue(job, State.READY, 0.0)
 

@@ -114,12 +114,13 @@ class LinesContract(Contract):
         skip_unless(lines, Inspectable)
         ids = push_in(lines, line(2), 5)
         states = [job.state for job in map(lines.find, ids) if job is not None]
+        running = pop_one(lines)
 
         cancelled = [lines.cancel(ids[2]), lines.cancel(ids[1])]
 
         assert states == [State.READY] * 2 + [State.WAITING] * 3
         assert cancelled == [True, True]
-        assert id_list(pop_all(lines)) == [ids[0], ids[3]]
+        assert id_list([running, *pop_all(lines)]) == [ids[0], ids[3]]
 
     def test_a_retried_job_goes_into_the_queue_and_joins_the_line_when_blocked(self, lines: StoresFailedJobs) -> None:
         skip_unless(lines, StoresFailedJobs)

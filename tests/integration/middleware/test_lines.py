@@ -201,12 +201,23 @@ def test_a_job_whose_key_needs_a_worker_joins_its_line_when_it_is_blocked(open_o
         assert [(one.line.key, one.waiting) for one in shop.driver().lines()] == [("concurrency/export/big/default", 2)]
 
 
+@pytest.mark.parametrize("limit", [1, 2, 5])
+def test_one_worker_runs_the_jobs_of_a_line_in_dispatch_order(shop, limit):
+    export = register(shop, limit_of(limit))
+    for number in range(9):
+        shop.jobs.dispatch(export("big", number))
+
+    list(iter(shop.jobs.work_one, None))
+
+    assert shop.noted == [f"big{number}" for number in range(9)]
+
+
 def test_a_backlog_under_one_key_does_not_delay_another_key(shop, releases):
     export = register(shop, limit_of(2))
     shop.jobs.dispatch_many(export("big", number) for number in range(1_200))
     shop.jobs.dispatch(export("small"))
 
-    for _ in range(5):  # the two ready heads alternate with their successors
+    for _ in range(4):  # the two ready heads, and one successor
         shop.jobs.work_one()
 
     assert "small0" in shop.noted
@@ -219,7 +230,7 @@ def test_a_backlog_of_100_000_jobs_does_not_delay_another_key(shop):
     shop.jobs.dispatch_many(export("big", number) for number in range(100_000))
     shop.jobs.dispatch(export("small"))
 
-    for _ in range(7):  # the three ready heads alternate with their successors
+    for _ in range(5):  # the three ready heads, and one successor
         shop.jobs.work_one()
 
     assert "small0" in shop.noted
@@ -296,16 +307,18 @@ def test_a_job_that_books_a_rate_limit_turn_leaves_the_line(shop):
     assert shop.noted == ["big0", "big2", "big3"]
 
 
-@pytest.mark.parametrize(("deployed", "ready"), [(limit_of(10), 10), (limit_of(1), 2), (lambda customer: [], 19)])
-def test_a_deploy_that_changes_the_limit_applies_to_queued_jobs(shop, deployed, ready):
+@pytest.mark.parametrize(("deployed", "heads"), [(limit_of(10), 10), (limit_of(1), 2), (lambda customer: [], 19)])
+def test_a_deploy_that_changes_the_limit_applies_to_queued_jobs(shop, deployed, heads):
     layers = [limit_of(3)]
     export = register(shop, lambda customer: layers[-1](customer))
     shop.jobs.dispatch_many(export("big", number) for number in range(20))
+    for number in range(2):
+        shop.driver().pop(["default"], f"worker{number}", Room())
 
     layers.append(deployed)
     shop.jobs.work_one()
 
-    assert size(shop) == Sizes(ready=ready, waiting=19 - ready)
+    assert size(shop) == Sizes(ready=heads - 2, reserved=2, waiting=19 - heads)
 
 
 @pytest.mark.parametrize(
@@ -437,9 +450,9 @@ def test_operators_see_the_line_and_its_latency(frozen, now):
     dispatched = [frozen.jobs.dispatch(export("big", number)) for number in range(7)]
     now.shift(3_600)
     driver = frozen.driver()
-    driver.settle([Ack(driver.pop(["default"], "worker", Room()).reservations[0])])
-    for _ in range(2):
-        driver.pop(["default"], "worker", Room())
+    first, _ = [driver.pop(["default"], "worker", Room()).reservations[0] for _ in range(2)]
+    driver.settle([Ack(first)])
+    driver.pop(["default"], "worker", Room())
     Marks(driver.store).add("default")
 
     (line,) = json.loads(run_command(frozen, "locks", "--json").stdout)["lines"]

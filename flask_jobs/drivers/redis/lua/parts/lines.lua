@@ -48,12 +48,33 @@ local function find_heads(number, left)
   end
 end
 
+-- Returns whether a head is still among the ready jobs. A job that has waited could overtake it, so it waits longer.
+local function has_ready_head(heads, queue)
+  if #heads == 0 or call('LLEN', key_prefix .. 'ready:' .. queue) == 0 then
+    return false
+  end
+  local is_reserved = {}
+  for _, member in ipairs(call('ZRANGE', key_prefix .. 'reserved:' .. queue, 0, -1)) do
+    is_reserved[sub(member, (string.find(member, SEP, 1, true) or 0) + 1)] = true
+  end
+  for _, id in ipairs(heads) do
+    if not is_reserved[id] and not call('ZSCORE', key_prefix .. 'delayed:' .. queue, id) then
+      return true
+    end
+  end
+  return false
+end
+
 -- Returns how many new jobs can become heads, after the jobs that are already waiting. `ties` are those of the first.
 local function room_for_new_jobs(number, line, ties)
   local waiting = key_prefix .. 'waiting:' .. line.queue
   local first = call('ZRANGEBYSCORE', waiting, number, number, 'LIMIT', 0, 1)[1]
   local room = first and stored_limit(first) - call('ZCOUNT', waiting, number, number) or lines.limit_in(ties)
-  return room > 0 and room - #select(2, find_heads(number, line.left)) or 0
+  if room <= 0 then
+    return 0
+  end
+  local _, heads = find_heads(number, line.left)
+  return first and has_ready_head(heads, line.queue) and 0 or room - #heads
 end
 
 -- Adds a new job to the line. Returns true if it becomes a head, which the caller must append to the ready jobs. `rest`
@@ -71,13 +92,14 @@ end
 
 local function advance(number, line)
   local stored, heads = find_heads(number, line.left)
+  local waiting = key_prefix .. 'waiting:' .. line.queue
+  local first = call('ZRANGEBYSCORE', waiting, number, number, 'LIMIT', 0, 1)[1]
+  local room = first and (line.limit or stored_limit(first)) - #heads - #line.admitted or 0
+  local may_enqueue = room > 0 and not has_ready_head(heads, line.queue)
   for _, id in ipairs(line.admitted) do
     heads[#heads + 1] = id
   end
-  local waiting = key_prefix .. 'waiting:' .. line.queue
-  local first = call('ZRANGEBYSCORE', waiting, number, number, 'LIMIT', 0, 1)[1]
-  local room = first and (line.limit or stored_limit(first)) - #heads or 0
-  if room > 0 then
+  if may_enqueue then
     local members = call('ZRANGEBYSCORE', waiting, number, number, 'LIMIT', 0, room)
     for _, member in ipairs(members) do
       local id = sub(member, 18)
