@@ -28,12 +28,12 @@ WITH_SQLITE = ["sqlite", "fake", "redis"]
 LOST_JOB = {"old": {"jobs": 0}, "new": {"jobs": 1}}
 UNWANTED_JOB = {"old": {"jobs": 1}, "new": {"jobs": 0}}
 
-LIMITS_OF_ONE = ["ConcurrencyLimit of 1", "several"]
-HIGHER_LIMITS = ["ConcurrencyLimit of 2", "ConcurrencyLimit of 10"]
+ONE, TWO, TEN = (f"ConcurrencyLimit of {limit}" for limit in (1, 2, 10))
+LIMITS = [ONE, TWO, TEN, "several"]
 WITHOUT_REDIS = [store for store in STORES if store != "redis"]
 
 
-def overtaken(workload, old, new, *, middleware=(*LIMITS_OF_ONE, *HIGHER_LIMITS), stores=STORES):
+def overtaken(workload, old, new, *, middleware=LIMITS, stores=STORES):
     return Correction(
         reason="A job under a ConcurrencyLimit with a free slot was overtaken by jobs that were dispatched later.",
         release="0.3.0",
@@ -42,6 +42,31 @@ def overtaken(workload, old, new, *, middleware=(*LIMITS_OF_ONE, *HIGHER_LIMITS)
         old={"order": old},
         new={"order": new},
     )
+
+
+def waited(workload, middleware, stores, *, in_0_2, in_0_3, now):
+    """List a workload with more jobs than the limit. Those that wait in line are requeued when their turn comes."""
+    backlog = Correction(
+        reason="A backlog under one key delayed all later jobs.",
+        release="0.2.0",
+        stores=stores,
+        programs={"middleware": middleware, "workload": [workload]},
+        old={"order": in_0_2},
+        new={"order": now},
+    )
+    heads = overtaken(workload, in_0_3, now, middleware=middleware, stores=stores)
+    return [each for each in (backlog, heads) if each.old != each.new]
+
+
+def in_one_push(workload):
+    """List a workload that dispatches "1 a 2 3 b" together."""
+    before = {"in_0_2": "1 a 2 3 b", "in_0_3": "a 1 b 2 3"}
+    return [
+        overtaken(workload, "a 1 b 2 3", "1 a 2 3 b", middleware=[TEN, "several"]),
+        overtaken(workload, "a 1 b 2 3", "1 a 2 3 b", middleware=[TWO], stores=WITHOUT_REDIS),
+        *waited(workload, [ONE], WITHOUT_REDIS, **before, now="1 2 a 3 b"),
+        *waited(workload, [ONE, TWO], ["redis"], **before, now="1 a 2 b 3"),
+    ]
 
 
 CORRECTIONS = [
@@ -55,6 +80,17 @@ CORRECTIONS = [
         reason="A program that took a lock and attempted no write has nothing to commit, but lost its job.",
         release="0.2.0",
         programs={"dispatch": BY_DEFAULT, "statement": LOCKS, "ending": CLOSING_ALSO_AFTER_A_SAVEPOINT},
+        **LOST_JOB,
+    ),
+    Correction(
+        reason="The same loss in a job that released itself, although a dispatch after a plain read was stored.",
+        release="0.2.0",
+        programs={
+            "context": ["job"],
+            "dispatch": BY_DEFAULT,
+            "statement": ["SELECT FOR UPDATE"],
+            "ending": ["release"],
+        },
         **LOST_JOB,
     ),
     Correction(
@@ -109,16 +145,24 @@ CORRECTIONS = [
         },
         **UNWANTED_JOB,
     ),
-    overtaken("before_a_plain_job", "a 1 2 3", "1 2 3 a"),
+    overtaken("before_a_plain_job", "a 1 2 3", "1 2 3 a", middleware=[TEN, "several"]),
+    *waited("before_a_plain_job", [TWO], STORES, in_0_2="1 2 3 a", in_0_3="a 1 2 3", now="1 2 a 3"),
+    *waited("before_a_plain_job", [ONE], WITHOUT_REDIS, in_0_2="1 2 3 a", in_0_3="a 1 2 3", now="1 2 a 3"),
+    *waited("before_a_plain_job", [ONE], ["redis"], in_0_2="1 2 3 a", in_0_3="a 1 2 3", now="1 a 2 3"),
     overtaken("with_a_key_each", "a 1 b 2 c 3", "1 a 2 b 3 c"),
     overtaken("one_after_the_other", "a 1 b 2 c 3", "1 a 2 b 3 c", stores=WITHOUT_REDIS),
     overtaken("one_after_the_other", "a 1 2 b c 3", "1 a 2 b 3 c", stores=["redis"]),
-    overtaken("in_bulk", "a 1 b 2 3", "1 a 2 3 b"),
-    overtaken("in_a_transaction", "a 1 b 2 3", "1 a 2 3 b"),
+    *in_one_push("in_bulk"),
+    *in_one_push("in_a_transaction"),
     overtaken("after_a_delayed_job", "a 2", "2 a"),
-    overtaken("after_a_cancelled_job", "a 2", "2 a"),
-    overtaken("after_a_failure", "a 1 b 2", "1 a 2 b"),
-    overtaken("while_the_first_is_running", "a 1 2", "1 a 2", middleware=LIMITS_OF_ONE),
-    overtaken("while_the_first_is_running", "a 1 2", "1 2 a", middleware=HIGHER_LIMITS),
-    overtaken("in_a_batch", "a 1 c 2 b", "1 a 2 c b"),
+    overtaken("after_a_cancelled_job", "a 2", "2 a", middleware=[TWO, TEN, "several"]),
+    *waited("after_a_cancelled_job", [ONE], STORES, in_0_2="2 a", in_0_3="a 2", now="a 2"),
+    overtaken("after_a_failure", "a 1 b 2", "1 a 2 b", middleware=[TWO, TEN, "several"]),
+    overtaken("after_a_failure", "a 1 b 2", "1 a 2 b", middleware=[ONE], stores=["redis"]),
+    *waited("after_a_failure", [ONE], WITHOUT_REDIS, in_0_2="1 a 2 b", in_0_3="a 1 b 2", now="1 2 a b"),
+    overtaken("while_the_first_is_running", "a 1 2", "1 a 2", middleware=[ONE, "several"]),
+    overtaken("while_the_first_is_running", "a 1 2", "1 2 a", middleware=[TWO, TEN]),
+    overtaken("in_a_batch", "a 1 c 2 b", "1 a 2 c b", middleware=[TWO, TEN, "several"]),
+    overtaken("in_a_batch", "a 1 c 2 b", "1 a 2 c b", middleware=[ONE], stores=["redis"]),
+    *waited("in_a_batch", [ONE], WITHOUT_REDIS, in_0_2="1 a 2 c b", in_0_3="a 1 c 2 b", now="1 2 a c b"),
 ]

@@ -149,7 +149,7 @@ class MemoryBase(KeepsLocks, RunsLines, RunsPartitions):
     def advance_line(self, line: WaitingLine, limit: int | None = None, *, left: str = "", pushed: str = "") -> None:
         """Enqueue waiting jobs until the line has `limit` heads. The job `left` is no longer a head.
 
-        While a head is still ready, only the job that was just `pushed` is enqueued, because any other could overtake it.
+        While a head is still ready, only the job that was just `pushed` is enqueued. Any other could overtake it.
         """
         heads = {head for head in self._heads.pop(line.number, ()) if head in self.table.jobs and head != left}
         has_ready_head = any(self.table.jobs[head].state is State.READY for head in heads)
