@@ -125,6 +125,7 @@ class ModelReferences:
                 session.refresh(known[reference])
                 rows[reference] = known[reference]
                 del missing[reference]
+        mark_loaded(session, [sa.inspect(row, raiseerr=True) for row in rows.values()])  # they have new values
         if not is_open and session.in_transaction():
             end_transaction(session)
         if missing:

@@ -9,7 +9,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, relationship
 from sqlalchemy.orm.attributes import flag_modified
 from sqlalchemy.orm.exc import StaleDataError
 
-from flask_jobs import Job, current_job
+from flask_jobs import Job, WithoutOverlapping, current_job
 from tests.integration.records.conftest import SERVERS, SQL, change_elsewhere, committed, drain, on
 from tests.support.apps import KINDS, Order
 from tests.support.prefetching import prefetching_worker
@@ -336,3 +336,20 @@ def test_a_json_value_that_the_job_holds_stays_attached_to_its_row(shop, invoice
     run(shop, body, invoice).assert_done()
 
     assert shop.session.execute(sa.select(Account.flags, Account.settings)).one() == ({"mine": 1}, {"tags": ["mine"]})
+
+
+def test_an_in_place_change_is_kept_after_middleware_has_reloaded_the_row(shop, jobs, invoice):
+    jobs.model("account")(Account)
+
+    @jobs.task("tag", middleware=[WithoutOverlapping()], max_attempts=1)
+    def tag(account):
+        account.settings["tags"].append("mine")
+        shop.session.scalars(sa.select(Order).with_for_update()).all()
+        flag_modified(account, "settings")
+        shop.session.commit()
+
+    jobs.dispatch(tag(invoice.account))
+    shop.session.rollback()
+    drain(jobs)[0].assert_done()
+
+    assert shop.session.scalar(sa.select(Account.settings)) == {"tags": ["mine"]}
