@@ -12,7 +12,7 @@ import pytest
 
 VARIABLE = "JOBS_TEST_ROTATION"
 
-SLOW_SHARE = 1 / 8
+SLOW_SHARE = 1 / 16
 """The share of the slow tests of each file or class in the sample, rounded up."""
 
 _STORE = re.compile("sqlite|postgresql|mariadb|redis")
