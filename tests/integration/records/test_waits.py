@@ -546,7 +546,7 @@ def test_a_waiting_job_keeps_its_partition_its_unique_key_and_its_chain(jobs, tr
 
 @on(*QUEUED)
 def test_a_waking_job_is_delayed_by_middleware_but_neither_skipped_nor_expired(jobs, travel, done):
-    jobs.limiter("daily", lambda job: Limit.per_day(1))
+    jobs.limiter("daily", lambda job: Limit.per_day(1).rolling())  # a fixed window could end during the nap
 
     @jobs.task("guarded", expires=60, middleware=lambda: [Skip.when(lambda job: done), RateLimited("daily", drop=True)])
     def guarded():
