@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+from collections import Counter
 
 import psutil
 import pytest
@@ -26,10 +27,12 @@ def test_dead_workers_are_replaced_and_workers_exit_when_the_supervisor_dies(sit
     site.connection["retry_after"] = 600
     worker = site.supervise("--processes", "3").started()
     flowing = [job_id for _ in range(kills) for job_id in site.dispatch(*(Brief("flow", 0.05) for _ in range(20)))]
+    killed = []
     for _ in range(kills):
         before = wait_until(lambda: len(worker.children) == 3 and worker.children)
         seen = len(site.ledger("begin"))
         os.kill(before[0], signal.SIGKILL)
+        killed.append(before[0])
         wait_until(lambda gone=before[0]: gone not in worker.children and len(worker.children) == 3)
         wait_until(lambda seen=seen: len(site.ledger("begin")) > seen or len(site.ledger("end")) >= len(flowing))
     exiting = site.dispatch(Misbehaving("sys.exit", tries=1), Misbehaving("os._exit", tries=1))
@@ -41,7 +44,11 @@ def test_dead_workers_are_replaced_and_workers_exit_when_the_supervisor_dies(sit
 
     errors = {failed.envelope.id: (failed.error.type, failed.error.message) for failed in site.failed()}
     assert {line["job"] for line in site.ledger("end", label="flow")} == set(flowing)
-    assert len(site.ledger("end", label="flow")) == len(flowing)
+    # A job runs again only if its worker was killed, which may be after the job's end and before its acknowledgement.
+    ends = site.ledger("end", label="flow")
+    last_ends = {line["job"]: line for line in ends}
+    repeated_by = [line["pid"] for line in ends if line is not last_ends[line["job"]]]
+    assert Counter(repeated_by) <= Counter(killed)
     assert errors[exiting[0]][0].endswith("SystemExit")
     assert errors[exiting[1]][0].endswith("WorkerDied")
     assert "exited with code 3" in errors[exiting[1]][1]
