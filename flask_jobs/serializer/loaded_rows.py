@@ -10,15 +10,16 @@ from __future__ import annotations
 
 import logging
 import sys
+import threading
 from collections.abc import Hashable, Iterable
 from contextlib import suppress
 from functools import cache, lru_cache
 from typing import TYPE_CHECKING, Any
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, WeakSet
 
 if TYPE_CHECKING:
     from sqlalchemy.engine.interfaces import ExecutionContext
-    from sqlalchemy.orm import InstanceState, Mapper, Session
+    from sqlalchemy.orm import AttributeEventToken, InstanceState, Mapper, Session
 
 logger = logging.getLogger(__name__)
 
@@ -27,7 +28,11 @@ _LOADED = "flask_jobs.loaded_rows"
 _EAGER = ("joined", False, "selectin", "subquery", "immediate")
 
 _Fingerprints = dict[str, tuple[object, int]]
-"""Each plain dict or list that a row was loaded with, and a hash of its content at that time, by attribute."""
+"""Each plain dict or list that a row was last loaded or flushed with, and a hash of its content then, by attribute."""
+
+_watched_mappers: WeakSet[Mapper[Any]] = WeakSet()
+
+_installing = threading.Lock()
 
 
 def mark_loaded(session: Session, states: Iterable[InstanceState[Any]]) -> None:
@@ -35,8 +40,9 @@ def mark_loaded(session: Session, states: Iterable[InstanceState[Any]]) -> None:
     if _LOADED not in session.info:
         session.info[_LOADED] = WeakKeyDictionary()
     for state in states:
-        values = state.dict.items()
-        session.info[_LOADED][state] = {name: (each, hash(repr(each))) for name, each in values if _is_json(each)}
+        session.info[_LOADED][state] = fingerprints = _fingerprint(state, state.dict)
+        if fingerprints:
+            _listen_to(state.mapper)
 
 
 class RowRefresher:
@@ -66,6 +72,7 @@ class RowRefresher:
             row = state.object
             if row is None or not state.persistent or state.session is not session:
                 continue
+            _listen_to(state.mapper)
             names = state.unmodified & _refreshable_names(state.mapper)
             names -= self._locked.get(state, set())
             names -= {name for name in names & state.dict.keys() if _is_in_use(state, name, fingerprints)}
@@ -94,6 +101,49 @@ class RowRefresher:
                     session.refresh(row, expired)
 
 
+def _listen_to(mapper: Mapper[Any]) -> None:
+    """Follow the values of this model's marked instances. Idempotent."""
+    if mapper in _watched_mappers:
+        return
+    from sqlalchemy import event  # an app without sessions never imports SQLAlchemy
+
+    with _installing:
+        if mapper in _watched_mappers:
+            return
+        event.listen(mapper, "refresh", _on_refresh, raw=True)
+        event.listen(mapper, "after_update", _on_update, raw=True)
+        for name in _refreshable_names(mapper):
+            event.listen(getattr(mapper.class_, name), "modified", _before_flag_modified, raw=True)
+        _watched_mappers.add(mapper)
+
+
+def _on_refresh(state: InstanceState[Any], context: object, names: Iterable[str] | None) -> None:
+    if (fingerprints := _fingerprints_of(state)) is not None:
+        fingerprints.update(_fingerprint(state, state.dict if names is None else names))
+
+
+def _on_update(mapper: Mapper[Any], connection: object, state: InstanceState[Any]) -> None:
+    if (fingerprints := _fingerprints_of(state)) is not None:
+        fingerprints.update(_fingerprint(state, state.dict.keys() - state.unmodified))
+
+
+def _before_flag_modified(state: InstanceState[Any], initiator: AttributeEventToken) -> None:
+    """Reload an expired value, which `flag_modified()` would refuse."""
+    if initiator.key in state.expired_attributes and _fingerprints_of(state) is not None:
+        getattr(state.object, initiator.key)
+
+
+def _fingerprints_of(state: InstanceState[Any]) -> _Fingerprints | None:
+    """Return the fingerprints of a marked instance, or None for any other."""
+    session = state.session
+    return None if session is None or _LOADED not in session.info else session.info[_LOADED].get(state)
+
+
+def _fingerprint(state: InstanceState[Any], names: Iterable[str]) -> _Fingerprints:
+    values = state.dict
+    return {name: (values[name], hash(repr(values[name]))) for name in names if _is_json(values.get(name))}
+
+
 @cache
 def _warn_once(model: str) -> None:
     logger.warning(
@@ -115,8 +165,10 @@ def _is_in_use(state: InstanceState[Any], name: str, fingerprints: _Fingerprints
     """
     if isinstance(state.dict[name], Hashable):
         return False
-    if name not in fingerprints or fingerprints[name][0] is not state.dict[name]:
+    if not _is_json(state.dict[name]):  # a collection or a `Mutable` reports its own changes
         return _is_referenced(state.dict, name, owners=1)
+    if name not in fingerprints or fingerprints[name][0] is not state.dict[name]:
+        return True  # nothing shows that it is unchanged
     return hash(repr(state.dict[name])) != fingerprints[name][1] or _is_referenced(state.dict, name, owners=2)
 
 

@@ -353,3 +353,61 @@ def test_an_in_place_change_is_kept_after_middleware_has_reloaded_the_row(shop, 
     drain(jobs)[0].assert_done()
 
     assert shop.session.scalar(sa.select(Account.settings)) == {"tags": ["mine"]}
+
+
+@pytest.mark.parametrize("locked", [Account, Order])
+@pytest.mark.parametrize("name", ["settings", "flags", "balance"])
+def test_a_value_can_be_flagged_as_modified_before_it_is_read(shop, invoice, locked, name):
+    theirs = {"settings": {"theirs": 1}, "flags": {"theirs": 1}, "balance": 10}
+
+    def body(invoice):
+        account = invoice.account
+        change_elsewhere(shop, sa.update(Account).values(theirs))
+        shop.session.scalars(sa.select(locked).with_for_update()).all()
+        flag_modified(account, name)
+        assert account in shop.session.dirty
+        shop.session.commit()
+
+    run(shop, body, invoice).assert_done()
+
+    assert shop.session.scalar(sa.select(getattr(Account, name))) == theirs[name]
+
+
+RELOADS = {
+    "commit": lambda session, account: session.commit(),
+    "refresh": lambda session, account: session.refresh(account),
+    "lock": lambda session, account: session.scalars(sa.select(Order).with_for_update()).all(),
+    "assignment": lambda session, account: (setattr(account, "settings", {"tags": [], "a": 1}), session.flush()),
+}
+
+
+@pytest.mark.parametrize("reload", RELOADS)
+def test_an_in_place_change_to_a_reloaded_value_is_kept(shop, invoice, reload):
+    def body(invoice):
+        account = invoice.account
+        RELOADS[reload](shop.session, account)
+        account.settings["tags"].append("mine")
+        shop.session.scalars(sa.select(Order).with_for_update()).all()
+        flag_modified(account, "settings")
+        shop.session.commit()
+
+    run(shop, body, invoice).assert_done()
+
+    assert shop.session.scalar(sa.select(Account.settings))["tags"] == ["mine"]
+
+
+@pytest.mark.parametrize("reload", RELOADS)
+def test_a_reloaded_json_value_is_refreshed(shop, invoice, reload):
+    seen = []
+
+    def body(invoice):
+        account = invoice.account
+        RELOADS[reload](shop.session, account)
+        assert account.settings["tags"] == []
+        shop.session.execute(sa.text("""UPDATE accounts SET settings = '{"tags": ["theirs"]}'"""))
+        shop.session.get(Account, account.id, with_for_update=True)
+        seen.append(account.settings)
+
+    run(shop, body, invoice).assert_done()
+
+    assert seen == [{"tags": ["theirs"]}]
