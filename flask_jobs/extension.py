@@ -503,7 +503,7 @@ class Jobs:
 
     def after_commit(self) -> AbstractContextManager[None]:
         """Defer every dispatch within the block until the next commit of the app's session."""
-        from .dispatch import transactions
+        from .sessions import transactions
 
         return transactions.deferring(self.state.dispatcher)
 

@@ -11,12 +11,12 @@ from flask import Flask, appcontext_pushed, current_app, request_finished, reque
 
 from .._internal import log
 from ..dispatch.missing_commit import check_response
-from ..dispatch.session_discovery import watch_from_first_context
-from ..dispatch.transactions import watch_request_errors
 from ..drivers import DriverFactory
 from ..errors import ConfigurationError
 from ..migrations import exclude_tables_from_autogenerate
 from ..registry.registry import Registry
+from ..sessions.discovery import watch_from_first_context
+from ..sessions.transactions import watch_request_errors
 from .bound import BoundConnection
 from .state import EXTENSION, AppState, apply_base_url
 from .surroundings import build_surroundings
@@ -58,7 +58,7 @@ def attach(app: Flask, *, registry: Registry, session: Any, factories: Mapping[s
 
 def _begin_before_savepoints(state: AppState) -> None:
     """Ensure that savepoints are nested in a transaction on each app engine that may store jobs."""
-    from ..dispatch import session_events  # imports SQLAlchemy, which an app without sessions may not need
+    from ..sessions import session_events  # imports SQLAlchemy, which an app without sessions may not need
 
     for settings in state.config.connections.values():
         if settings.driver != "database" or settings.options.get("url") is not None:

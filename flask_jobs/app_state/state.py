@@ -22,10 +22,7 @@ from ..dispatch.builder import NamedConnection
 from ..dispatch.dispatcher import Dispatcher
 from ..dispatch.duplicates import Duplicate
 from ..dispatch.results import Batch, Options
-from ..dispatch.session_discovery import sessions_of
-from ..dispatch.sessions import NoSessions, Sessions
 from ..dispatch.workflows import WorkflowDispatcher
-from ..dispatch.write_tracker import start_tracking
 from ..driver import Driver, KeepsSchedules
 from ..driver.envelope import Envelope, Reservation, Settled
 from ..driver.locks import Store
@@ -56,6 +53,9 @@ from ..serializer.late_references import LateReferences
 from ..serializer.metadata import JobTick
 from ..serializer.serializer import Serializer
 from ..serializer.signing import ENVELOPE_SALT, Signer, Unsigned
+from ..sessions.base import NoSessions, Sessions
+from ..sessions.discovery import sessions_of
+from ..sessions.write_tracker import start_tracking
 
 if TYPE_CHECKING:
     from ..dispatch.rollback_fixtures import RollbackFixture

@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING, TypeVar
 
 from ..config import ConnectionSettings
 from ..dispatch.results import Options
-from ..dispatch.transactions import open_connection
 from ..driver.pushes import Push
 from ..drivers import Consumer, Surroundings
 from ..errors import ConfigurationError
 from ..registry.consumers import Message
 from ..registry.options import read_or_default
+from ..sessions.transactions import open_connection
 from .state import AppState
 
 if TYPE_CHECKING:

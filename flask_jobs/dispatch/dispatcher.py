@@ -33,16 +33,17 @@ from ..errors import CapabilityMissing, InvalidArgument, StoreError, StoreRefuse
 from ..events import JobEvents
 from ..job import Job, Middleware, require_job
 from ..serializer.serializer import Serializer
-from . import cancellation, missing_commit, transactions
+from ..sessions import transactions
+from ..sessions.base import Sessions
+from ..sessions.commit_queue import Reason, Uncommitted
+from ..sessions.discovery import named_session
+from . import cancellation, missing_commit
 from .builder import EnvelopeBuilder, NamedConnection
 from .cancellation import Pending, PendingCancel, separate
-from .commit_queue import Reason, Uncommitted
 from .pusher import PendingPush, Pusher, as_deferred, id_of, leading_pushes, new_result, unique_key_of
 from .recovery import Failure, add_lost, combine_failures, is_only_logged, log_for_recovery
 from .resending import retry_once
 from .results import Cancellation, CancelStatus, Dispatched, Options, Status
-from .session_discovery import named_session
-from .sessions import Sessions
 
 if TYPE_CHECKING:
     import sqlalchemy as sa

@@ -13,8 +13,8 @@ from flask import Flask, has_request_context, request
 from ..config import OnMissingCommit
 from ..control import running
 from ..errors import MissingCommit
-from . import transactions
-from .commit_queue import Uncommitted
+from ..sessions import transactions
+from ..sessions.commit_queue import Uncommitted
 
 if TYPE_CHECKING:
     from sqlalchemy.orm import Session

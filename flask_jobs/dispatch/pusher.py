@@ -15,7 +15,7 @@ from ..driver.pushes import BatchPush, ChainPush, Package, Push, Pushed, pushes_
 from ..errors import CapabilityMissing, JobsError
 from ..events import JobEvents, has_dispatch_listeners
 from ..serializer.serializer import Serializer
-from . import transactions
+from ..sessions import transactions
 from .builder import NamedConnection
 from .duplicates import Duplicate, DuplicateWarnings
 from .resending import send

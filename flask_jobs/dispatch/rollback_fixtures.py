@@ -14,9 +14,9 @@ from ..driver.pushes import Package, Push, pushes_in
 from ..drivers.database import DatabaseDriver
 from ..drivers.database.schema import batches, ended, failed, jobs
 from ..errors import JobsError
-from . import transactions
-from .commit_queue import QUEUE, is_in_transaction
-from .statement_events import queues_on
+from ..sessions import transactions
+from ..sessions.commit_queue import QUEUE, is_in_transaction
+from ..sessions.statement_events import queues_on
 
 
 class RollbackFixture:

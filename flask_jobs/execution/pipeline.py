@@ -35,7 +35,7 @@ from .skipping import Resumer, SkipRules, missing_row_reason
 
 if TYPE_CHECKING:
     from ..dispatch.results import Batch
-    from ..dispatch.write_tracker import WriteTracker
+    from ..sessions.write_tracker import WriteTracker
 
 logger = logging.getLogger(__name__)
 

@@ -7,14 +7,14 @@ from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING
 
 from ..config import WITHOUT_STORE, ConnectionSettings
-from ..dispatch import transactions
-from ..dispatch.commit_queue import QUEUE, CommitQueue
-from ..dispatch.write_tracker import WriteTracker
 from ..driver import Driver, WritesRecordsWithin
 from ..errors import CheckpointError, ConfigurationError, InvalidArgument
 from ..job import Job
 from ..registry.options import read_or_default
 from ..serializer.annotations import annotated_classes
+from ..sessions import transactions
+from ..sessions.commit_queue import QUEUE, CommitQueue
+from ..sessions.write_tracker import WriteTracker
 from .context import RecordContext
 
 if TYPE_CHECKING:
@@ -65,7 +65,7 @@ class AtomicRequirements:
 
         Raises `CheckpointError` if the transaction cannot be committed through a single connection.
         """
-        from ..dispatch.statements import autocommits  # an app without sessions never imports SQLAlchemy
+        from ..sessions.statements import autocommits  # an app without sessions never imports SQLAlchemy
 
         queue: CommitQueue = session.info[QUEUE]
         connection = self._connection(session, driver) if isinstance(driver, WritesRecordsWithin) else None
@@ -146,7 +146,7 @@ class AtomicRequirements:
         if not connect:  # the caller may hold the pool's only connection
             default = getattr(engine.dialect, "_on_connect_isolation_level", None)
             return str(engine.get_execution_options().get("isolation_level", default)).upper() == "AUTOCOMMIT"
-        from ..dispatch.statements import autocommits  # an app without sessions never imports SQLAlchemy
+        from ..sessions.statements import autocommits  # an app without sessions never imports SQLAlchemy
 
         with engine.begin() as connection:
             if autocommits(connection):

@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 from .._internal import log
 from ..control import Cursor, DiscardJob, FailJob, JobInterrupted, JobStopped, ReleaseJob
-from ..dispatch import transactions
 from ..errors import (
     CheckpointError,
     ConfigurationError,
@@ -28,6 +27,7 @@ from ..execution.pipeline import JobRun
 from ..job import Job, Task, body_of
 from ..serializer.codec import JSON
 from ..serializer.records import RecordData, size_of
+from ..sessions import transactions
 from . import rules
 from .atomic import guard_commits
 from .claim import roll_back

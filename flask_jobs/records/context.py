@@ -8,12 +8,12 @@ from flask import Flask
 
 from ..config import Config
 from ..dispatch.dispatcher import Dispatcher
-from ..dispatch.sessions import Sessions
 from ..dispatch.workflows import WorkflowDispatcher
 from ..drivers.connections import Connections
 from ..registry.registry import Registry
 from ..serializer.serializer import Serializer
 from ..serializer.signing import Signing
+from ..sessions.base import Sessions
 
 
 class RecordContext(Protocol):

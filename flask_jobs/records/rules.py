@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from ..dispatch import transactions
-from ..dispatch.write_tracker import Loss, WriteTracker
+from ..sessions import transactions
+from ..sessions.write_tracker import Loss, WriteTracker
 
 if TYPE_CHECKING:
     from sqlalchemy.orm import Session

@@ -10,7 +10,6 @@ from functools import cached_property, partial
 
 from ..config import ConnectionSettings
 from ..dispatch.results import Batch
-from ..dispatch.write_tracker import current_tracker
 from ..driver import Driver, KeepsRecords
 from ..driver.envelope import Envelope
 from ..driver.stored import StoredRecord
@@ -23,6 +22,7 @@ from ..serializer import metadata
 from ..serializer.codec import JSON, LoadRows, Reference
 from ..serializer.records import RECORD_SALT, RecordData, ValueSerializer, dump_record, load_record
 from ..serializer.signing import Signing
+from ..sessions.write_tracker import current_tracker
 from .atomic import AtomicRequirements, keep_transaction_open
 from .context import RecordContext
 from .meta import dispatched_meta, tracks_status

@@ -9,7 +9,6 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, NoReturn
 
 from ..control import DiscardJob, FailJob, JobInterrupted, ReleaseJob
-from ..dispatch import transactions
 from ..driver import UNFINISHED_RECORD, history
 from ..errors import (
     CapabilityMissing,
@@ -25,6 +24,7 @@ from ..execution.pipeline import JobRun
 from ..registry.options import RecordOptions
 from ..serializer.codec import JSON
 from ..serializer.records import RecordData
+from ..sessions import transactions
 from . import claim as claims
 from .claim import Claim, RecordUnavailable, Sleep
 from .meta import STATUS_RETENTION, encode_meta

@@ -17,9 +17,9 @@ from sqlalchemy.types import TypeDecorator, TypeEngine
 from .._internal.snapshot_isolation import without_snapshot_isolation
 from ..errors import ModelNotFound, NotRegistered, UnrebuildableJob, UnserializableJob
 from ..registry.registry import Model, Registry, kebab
-from .autocommit import AUTOCOMMIT
+from ..sessions.autocommit import AUTOCOMMIT
+from ..sessions.loaded_rows import mark_loaded
 from .codec import SCALAR_CLASSES, ColumnValue, Reference, unfrozen
-from .loaded_rows import mark_loaded
 
 VALUES = 500
 """The maximum number of key values in one query. Every database accepts this many."""

@@ -14,7 +14,6 @@ from .._internal.ids import new_id
 from ..app_state import EXTENSION, AppState
 from ..config import ConnectionSettings
 from ..dispatch.pusher import PendingPush, leading_pushes
-from ..dispatch.transactions import queued_for
 from ..driver import Driver
 from ..driver.envelope import Room, instant
 from ..driver.pushes import BatchPush, ChainPush, Push
@@ -29,6 +28,7 @@ from ..execution.runner import HeldJob
 from ..job import Job, Task
 from ..registry.registry import Registry
 from ..scheduling.scheduler import KIND, ScheduleKeeper, report_tick
+from ..sessions.transactions import queued_for
 from .pushed import Condition, PushedBatch, PushedChain, PushedJob, batches_text, chains_text, nearest_text, pushed_text
 from .run import Result, run_attempt
 

@@ -22,18 +22,18 @@ from sqlalchemy.pool import ConnectionPoolEntry, Pool
 
 from .. import clock
 from ..app_state import AppState
-from ..dispatch.session_events import track_idle
-from ..dispatch.statements import effect_of, text_of
 from ..driver.envelope import Envelope, Reservation
 from ..errors import JobsError
 from ..job import Job
 from ..registry.options import record_options
-from ..serializer.autocommit import has_listeners
 from ..serializer.codec import InvalidValue, Reference
 from ..serializer.decoding import references_in
-from ..serializer.loaded_rows import mark_loaded
 from ..serializer.references import ModelReferences, end_transaction
 from ..serializer.serializer import Payload
+from ..sessions.autocommit import has_listeners
+from ..sessions.loaded_rows import mark_loaded
+from ..sessions.session_events import track_idle
+from ..sessions.statements import effect_of, text_of
 
 Rows = Mapping[Reference, object]
 

@@ -14,7 +14,6 @@ from ... import clock
 from ..._internal.ids import MAX_PART, part_id, split_part_id
 from ...app_state import current_state
 from ...control import running
-from ...dispatch import transactions
 from ...dispatch.pusher import PendingPush
 from ...dispatch.results import Dispatched, Status
 from ...driver import Driver, Inspectable, KeepsRecords, StoresFailedJobs, history, validation
@@ -30,6 +29,7 @@ from ...records.service import AppRecords, require_records, store_of
 from ...registry.options import read_or_default
 from ...serializer.codec import JSON
 from ...serializer.records import RecordData
+from ...sessions import transactions
 from ..notes.heartbeats import read_heartbeats
 from .lookup import find_record, find_workflow, read_ending, running_since
 

@@ -14,10 +14,10 @@ from flask_sqlalchemy import SQLAlchemy
 from flask_sqlalchemy_lite import SQLAlchemy as SQLAlchemyLite
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, scoped_session, sessionmaker
 
-from flask_jobs.dispatch import session_events, transactions
-from flask_jobs.dispatch.commit_queue import Reason, Uncommitted
-from flask_jobs.dispatch.session_discovery import sessions_of
-from flask_jobs.dispatch.sessions import Sessions
+from flask_jobs.sessions import session_events, transactions
+from flask_jobs.sessions.base import Sessions
+from flask_jobs.sessions.commit_queue import Reason, Uncommitted
+from flask_jobs.sessions.discovery import sessions_of
 
 KINDS = ("flask_sqlalchemy", "flask_sqlalchemy_lite", "scoped_session", "sessionmaker")
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sqlalchemy as sa
 from sqlalchemy.pool import StaticPool
 
-from flask_jobs.dispatch import session_events
+from flask_jobs.sessions import session_events
 
 
 def test_savepoint_begins_a_transaction_on_an_engine_with_a_reused_address() -> None:

@@ -4,11 +4,11 @@ import pytest
 import sqlalchemy as sa
 from sqlalchemy.exc import IntegrityError
 
-from flask_jobs.dispatch import transactions
-from flask_jobs.dispatch.commit_queue import Reason
 from flask_jobs.driver.envelope import Envelope
 from flask_jobs.driver.pushes import Push
 from flask_jobs.errors import PushFailed
+from flask_jobs.sessions import transactions
+from flask_jobs.sessions.commit_queue import Reason
 
 
 def not_stored(name):

@@ -13,9 +13,9 @@ from flask_sqlalchemy import SQLAlchemy
 from flask_sqlalchemy_lite import SQLAlchemy as SQLAlchemyLite
 from sqlalchemy.orm import Session, sessionmaker
 
-from flask_jobs.dispatch import session_events, transactions
-from flask_jobs.dispatch.commit_queue import QUEUE, Reason
-from flask_jobs.dispatch.session_discovery import sessions_of, watch_from_first_context
+from flask_jobs.sessions import session_events, transactions
+from flask_jobs.sessions.commit_queue import QUEUE, Reason
+from flask_jobs.sessions.discovery import sessions_of, watch_from_first_context
 
 
 class AppHandler:
@@ -300,7 +300,7 @@ for name in ("after_commit", "after_rollback", "after_transaction_end"):
     def fail(*arguments):
         raise ZeroDivisionError
 
-from flask_jobs.dispatch import session_events, transactions
+from flask_jobs.sessions import session_events, transactions
 
 class Printer:
     def store_after_commit(self, items): print("after", *items)

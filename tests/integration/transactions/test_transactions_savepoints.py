@@ -6,7 +6,7 @@ import pytest
 import sqlalchemy as sa
 from sqlalchemy.exc import IntegrityError
 
-from flask_jobs.dispatch.commit_queue import Reason
+from flask_jobs.sessions.commit_queue import Reason
 
 
 def dispatch_tree(shop):

@@ -4,8 +4,8 @@ import pytest
 import sqlalchemy as sa
 from sqlalchemy.exc import IllegalStateChangeError
 
-from flask_jobs.dispatch import session_events, transactions
-from flask_jobs.dispatch.commit_queue import Reason
+from flask_jobs.sessions import session_events, transactions
+from flask_jobs.sessions.commit_queue import Reason
 
 
 @pytest.fixture

@@ -9,15 +9,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
 from .commit_queue import QUEUE, CommitQueue, count_changes
 
 if TYPE_CHECKING:
     from sqlalchemy.orm import InstanceState, Session
-
-    from ..serializer.codec import Reference
-    from .sessions import Sessions
 
 current_tracker: ContextVar[WriteTracker | None] = ContextVar("flask_jobs.write_tracker", default=None)
 """The tracker of the running attempt."""
@@ -77,6 +74,16 @@ def rolled_back(error: BaseException | None, *, by_app: bool) -> Loss:
     return Loss(cause, _USE_A_SAVEPOINT, error, is_rollback=by_app)
 
 
+class AppSessions(Protocol):
+    """Identifies the sessions that a tracker follows. Implemented by `Sessions`."""
+
+    def existing(self) -> Session | None:
+        """Return the current context's session, or None if there is none."""
+
+    def owns(self, session: Session) -> bool:
+        """Whether this is the app's session in the current context."""
+
+
 class WriteTracker:
     """Collects the changes and jobs that one attempt has lost in the app's `sessions`.
 
@@ -85,7 +92,7 @@ class WriteTracker:
     - `is_strict`: a loss fails the job, so detecting it is worth a query.
     - `has_ended`: the job's code has returned or raised.
     - `reject_commit`: set while an atomic job runs, and raises unless the library is committing.
-    - `deleted_rows`: placeholders for the rows that no longer existed when the job resumed.
+    - `deleted_rows`: placeholders for the rows that no longer existed when the job resumed, by reference.
     - `updated_tables`: tables with an explicit UPDATE, which may have saved the job's changes to detached rows.
     """
 
@@ -95,7 +102,7 @@ class WriteTracker:
     has_committed = False
     reject_commit: Callable[[], None] | None = None
 
-    def __init__(self, sessions: Sessions) -> None:
+    def __init__(self, sessions: AppSessions) -> None:
         self.sessions = sessions
         self.open_sessions: dict[Session, CommitQueue] = {}
         self._losses: dict[tuple[str, bool], Loss] = {}
@@ -103,7 +110,7 @@ class WriteTracker:
         self._changed_rows: list[object] = []
         self.updated_tables: set[str] = set()
         self._prune_at = _MIN_DETACHED
-        self.deleted_rows: dict[Reference, object] = {}
+        self.deleted_rows: dict[object, object] = {}
 
     def adopt(self, session: Session) -> bool:
         """Track the session's new transaction. Sessions that do not belong to the app are ignored."""
@@ -198,7 +205,7 @@ class WriteTracker:
                 session.close()
 
 
-def start_tracking(sessions: Sessions) -> WriteTracker:
+def start_tracking(sessions: AppSessions) -> WriteTracker:
     """Start tracking writes to the app's sessions in the current `contextvars.Context`."""
     tracker = WriteTracker(sessions)
     current_tracker.set(tracker)

@@ -5,7 +5,7 @@ import sqlalchemy as sa
 from sqlalchemy.dialects import mysql, postgresql, sqlite
 from sqlalchemy.engine.default import DefaultExecutionContext
 
-from flask_jobs.dispatch.statements import effect_of
+from flask_jobs.sessions.statements import effect_of
 
 orders = sa.table("orders", sa.column("id"), sa.column("state"))
 

@@ -11,9 +11,9 @@ from flask_sqlalchemy_lite import SQLAlchemy as SQLAlchemyLite
 from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session, async_sessionmaker
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
-from flask_jobs.dispatch.session_discovery import named_session, sessions_of
-from flask_jobs.dispatch.sessions import NoSessions
 from flask_jobs.errors import ConfigurationError, InvalidArgument
+from flask_jobs.sessions.base import NoSessions
+from flask_jobs.sessions.discovery import named_session, sessions_of
 
 KINDS = ("flask_sqlalchemy", "scope of the thread", "flask_sqlalchemy_lite", "scoped_session", "sessionmaker")
 

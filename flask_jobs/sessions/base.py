@@ -1,4 +1,4 @@
-"""The interface to an app's SQLAlchemy sessions. `session_kinds` implements it."""
+"""The interface to an app's SQLAlchemy sessions. `adapters` implements it."""
 
 from __future__ import annotations
 

@@ -11,8 +11,8 @@ from flask import g, has_app_context
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from ..errors import ConfigurationError, InvalidArgument
+from .base import SESSION_SETUP_ADVICE, Sessions
 from .session_events import SessionSource, watch_extension
-from .sessions import SESSION_SETUP_ADVICE, Sessions
 
 
 class ScopedSessions(Sessions):

@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING
 from flask import Flask, appcontext_pushed
 
 from ..errors import InvalidArgument
-from .sessions import NoSessions, Sessions
+from .base import NoSessions, Sessions
 
 if TYPE_CHECKING:
     from sqlalchemy.orm import Session
 
-    from .session_kinds import SessionOption
+    from .adapters import SessionOption
 
 
 def sessions_of(app: Flask, session_option: SessionOption | None = None) -> Sessions:
@@ -22,9 +22,9 @@ def sessions_of(app: Flask, session_option: SessionOption | None = None) -> Sess
     if session_option is None and extension is None:
         return NoSessions()
     # Import lazily, because SQLAlchemy is slow to import and apps that use Redis may not need it.
-    from . import session_kinds
+    from . import adapters
 
-    return session_kinds.of_extension(extension) if session_option is None else session_kinds.of_option(session_option)
+    return adapters.of_extension(extension) if session_option is None else adapters.of_option(session_option)
 
 
 def named_session(session: object) -> Session:

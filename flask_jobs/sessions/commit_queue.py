@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from sqlalchemy.engine.interfaces import ExecutionContext
     from sqlalchemy.orm import Session, SessionTransaction
 
-    from ..serializer.loaded_rows import RowRefresher
+    from .loaded_rows import RowRefresher
     from .statements import Effect
     from .write_tracker import WriteTracker
 

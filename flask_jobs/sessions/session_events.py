@@ -19,8 +19,8 @@ from sqlalchemy import event
 from sqlalchemy.orm import Session, SessionTransaction, scoped_session, sessionmaker
 
 from ..errors import CheckpointError, StoreRefused
-from ..serializer.autocommit import execute_in_autocommit
 from . import statements
+from .autocommit import execute_in_autocommit
 from .commit_queue import QUEUE, CommitQueue, QueuedItem, count_changes, describe_changes, is_in_transaction
 from .statement_events import begin_on_sqlite, context_id, on_error, on_execute, queues_on
 from .write_tracker import CLOSED, current_tracker, rolled_back

@@ -11,9 +11,9 @@ import sqlalchemy as sa
 from flask import g, has_app_context
 from sqlalchemy.engine.interfaces import ExceptionContext, ExecutionContext
 
-from ..serializer.loaded_rows import RowRefresher
 from . import statements
 from .commit_queue import QUEUE, CommitQueue
+from .loaded_rows import RowRefresher
 from .write_tracker import rolled_back
 
 _UPDATED_TABLE = re.compile(r"""^\s*UPDATE\s+(?:\S+\.)?["`]?(\w+)""", re.IGNORECASE)

@@ -1,0 +1,1 @@
+"""Follows the app's SQLAlchemy sessions, for dispatching and for running jobs."""
