@@ -14,11 +14,11 @@ from sqlalchemy.orm import InstanceState, Mapper, Session, make_transient_to_det
 from sqlalchemy.orm.attributes import set_committed_value
 from sqlalchemy.types import TypeDecorator, TypeEngine
 
-from .._internal.snapshot_isolation import without_snapshot_isolation
 from ..errors import ModelNotFound, NotRegistered, UnrebuildableJob, UnserializableJob
 from ..registry.registry import Model, Registry, kebab
 from ..sessions.autocommit import AUTOCOMMIT
 from ..sessions.loaded_rows import mark_loaded
+from ..sessions.snapshot_isolation import without_snapshot_isolation
 from .codec import SCALAR_CLASSES, ColumnValue, Reference, unfrozen
 
 VALUES = 500

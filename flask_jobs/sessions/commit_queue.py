@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     from sqlalchemy.engine.interfaces import ExecutionContext
     from sqlalchemy.orm import Session, SessionTransaction
 
-    from .loaded_rows import RowRefresher
     from .statements import Effect
     from .write_tracker import WriteTracker
 
@@ -52,7 +51,6 @@ class CommitQueue:
     - `error`: the latest statement error.
     - `aborted_by`: the error that made the database roll back the jobs' data.
     - `last_write`: the execution context of a write that may turn out to match no rows.
-    - `refresher`: refreshes the rows that the library has loaded. None until the transaction takes a lock.
     - `tracker`: the write tracker of the job that uses the session.
     - `context`: the app context in which the session connected.
     - `hidden_writes`: connections found to have written at `close()`, although no statement looked like a write.
@@ -89,7 +87,6 @@ class CommitQueue:
         self.aborted_by: BaseException | None = None
         self.streams: list[ref[ExecutionContext]] = []
         self.last_write: tuple[sa.Engine, Any] | None = None
-        self.refresher: RowRefresher | None = None
         self._handled_error: BaseException | None = None
 
     @property
@@ -187,7 +184,6 @@ class CommitQueue:
         frame.changed.clear()
         frame.write_statements.clear()
         frame.expunged, self.last_write = 0, None
-        self.refresher = None  # the rollback may have released locks
         self.discarded += frame.queued
         frame.queued = []
 

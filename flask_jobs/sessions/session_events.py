@@ -102,7 +102,6 @@ def track(session: Session) -> None:
     """Report the session's open transaction to the running job, if there is one."""
     if (tracker := current_tracker.get()) is not None and tracker.adopt(session):
         watch_expunge(session)
-        _intercept(session, "expunge", _before_expunge, parameter="instance")
         _intercept(session, "merge", _before_merge, parameter="instance")
         _intercept(session, "merge_all", _before_merge_all, parameter="instances")  # from SQLAlchemy 2.1 on
         _intercept(session, "bulk_save_objects", _before_bulk_save, parameter="objects")
@@ -207,15 +206,8 @@ def _on_connection_begin(session: Session, transaction: SessionTransaction, conn
     connection.execution_options(**{QUEUE: (*others, queue)})
 
 
-def _before_expunge(session: Session, row: object) -> object:
-    _reload_expired_rows(session, row)
-    return row
-
-
 def _before_expunge_all(session: Session) -> None:
     queue: CommitQueue = session.info[QUEUE]
-    if queue.tracker is not None and not queue.tracker.has_ended:
-        _reload_expired_rows(session)
     if queue.is_open:
         queue.frames[0].expunged += count_changes(session)
         if queue.has_jobs:
@@ -283,14 +275,6 @@ def _before_commit(session: Session) -> None:
         )
     if tracker is not None and is_aborted(queue) and queue.writes:
         tracker.add(rolled_back(queue.error, by_app=False))
-    if not session.expire_on_commit:  # the app relies on its instances remaining readable
-        _reload_expired_rows(session)
-
-
-def _reload_expired_rows(session: Session, only: object = None) -> None:
-    queue: CommitQueue = session.info[QUEUE]
-    if queue.refresher is not None and queue.is_open and not is_aborted(queue):
-        queue.refresher.reload(session, only)
 
 
 def is_aborted(queue: CommitQueue) -> bool:

@@ -5,18 +5,24 @@ from __future__ import annotations
 import re
 import sqlite3
 import weakref
+from collections.abc import Sequence
 from typing import Any
 
 import sqlalchemy as sa
 from flask import g, has_app_context
+from sqlalchemy import event
 from sqlalchemy.engine.interfaces import ExceptionContext, ExecutionContext
 
 from . import statements
 from .commit_queue import QUEUE, CommitQueue
-from .loaded_rows import RowRefresher
+from .loaded_rows import marked_states
+from .row_refresh import refresh_loaded_rows
 from .write_tracker import rolled_back
 
 _UPDATED_TABLE = re.compile(r"""^\s*UPDATE\s+(?:\S+\.)?["`]?(\w+)""", re.IGNORECASE)
+
+# An attribute of a connection that has the listener `_after_execute`, and of a statement for which it has work.
+_AFTER_LOCK = "_flask_jobs_after_lock"
 
 
 def queues_on(connection: sa.Connection) -> tuple[CommitQueue, ...]:
@@ -44,11 +50,10 @@ def on_execute(cursor: object, sql: object, *arguments: Any) -> None:
         queues = [queue for queue in queues if queue.context == context_id()] or queues
     statement = statements.text_of(sql, context)
     effect, options = statements.effect_of(statement, context), context.execution_options
+    is_streamed = options.get("stream_results") or options.get("yield_per")
+    if not is_streamed and statements.takes_lock(statement, effect):  # a stream locks its rows as they are fetched
+        _refresh_after_lock(queues, context, statement)
     for queue in queues:
-        if queue.refresher is not None:
-            queue.refresher.before_statement()
-        if statements.takes_lock(statement, effect):
-            _refresh_loaded_rows(queue, context)
         if effect.defers:
             queue.frames[-1].written.add(connection.engine)
         # Ignore statements run while the session connects. They come from listeners that run for every transaction.
@@ -58,19 +63,36 @@ def on_execute(cursor: object, sql: object, *arguments: Any) -> None:
             if queue.tracker is not None and queue.tracker.reject_commit is not None:
                 begin_on_sqlite(cursor)  # sqlite3 would commit DDL and WITH … INSERT immediately
             _count_write(queue, context, statement)
-        elif options.get("stream_results") or options.get("yield_per"):
+        elif is_streamed:
             queue.streams = [*(stream for stream in queue.streams if stream()), weakref.ref(context)]
 
 
-def _refresh_loaded_rows(queue: CommitQueue, context: ExecutionContext) -> None:
-    session = queue.frames[0].transaction.session
-    if session._flushing:  # a flush reads the instances' values, and the library's own reads also set this flag
+def _refresh_after_lock(queues: Sequence[CommitQueue], context: ExecutionContext, statement: str) -> None:
+    """Arrange for the rows that the library has loaded to be refreshed as soon as this statement has its lock."""
+    # A session cannot run a query while it connects or flushes. The library's own reads also count as flushing.
+    transactions = [queue.frames[0].transaction for queue in queues]
+    sessions = [each.session for each in transactions if each.is_active and not each.session._flushing]
+    if not (sessions := list(filter(marked_states, sessions))):
         return
-    if queue.refresher is None:
-        queue.refresher = RowRefresher()
-    queue.refresher.before_lock(session)
-    if statements.READ in queue.statements and statements.locks_bypass_snapshot(context.root_connection):
-        queue.refresher.warn_of_old_snapshot(context)
+    element = context.compiled.statement if context.compiled is not None else None
+    loads_instances = any(isinstance(each["type"], type) for each in getattr(element, "column_descriptions", ()))
+    connection = context.root_connection
+    if _AFTER_LOCK not in vars(connection):  # any listener slows a connection down, so add it only when it is needed
+        event.listen(connection, "after_cursor_execute", _after_execute)
+        setattr(connection, _AFTER_LOCK, True)
+    setattr(context, _AFTER_LOCK, (sessions, statement, loads_instances))
+
+
+def _after_execute(
+    connection: sa.Connection, cursor: object, sql: object, parameters: object, context: object, executemany: bool
+) -> None:
+    sessions, statement, loads_instances = getattr(context, _AFTER_LOCK, ((), "", False))
+    for session in sessions:
+        before, session._flushing = session._flushing, True
+        try:
+            refresh_loaded_rows(session, statement, loads_instances=loads_instances)
+        finally:
+            session._flushing = before
 
 
 def _count_write(queue: CommitQueue, context: ExecutionContext, statement: str) -> None:

@@ -90,7 +90,6 @@ class WriteTracker:
     - `open_sessions`: the sessions with an open transaction. `is_used`: any session has had a transaction.
     - `has_committed`: the job has committed changes since `reset`.
     - `is_strict`: a loss fails the job, so detecting it is worth a query.
-    - `has_ended`: the job's code has returned or raised.
     - `reject_commit`: set while an atomic job runs, and raises unless the library is committing.
     - `deleted_rows`: placeholders for the rows that no longer existed when the job resumed, by reference.
     - `updated_tables`: tables with an explicit UPDATE, which may have saved the job's changes to detached rows.
@@ -98,7 +97,6 @@ class WriteTracker:
 
     is_used = False
     is_strict = False
-    has_ended = False
     has_committed = False
     reject_commit: Callable[[], None] | None = None
 
@@ -197,7 +195,7 @@ class WriteTracker:
 
     def end_transactions(self, *, has_failed: bool, is_released: bool) -> None:
         """Store or discard any jobs that are still deferred. Called before the attempt's outcome is finalized."""
-        self.is_strict, self.has_ended = False, True
+        self.is_strict = False
         for session, queue in list(self.open_sessions.items()):
             queue.has_failed |= has_failed
             queue.is_released = is_released

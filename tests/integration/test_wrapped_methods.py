@@ -31,7 +31,7 @@ def test_http_errors_keep_their_status_if_flask_passes_more_arguments(tmp_path):
 
 
 ROW = Order(id=1)
-CALLS = {"expunge": (ROW,), "expunge_all": (), "merge": (ROW,), "merge_all": ([ROW],), "bulk_save_objects": ([ROW],)}
+CALLS = {"expunge_all": (), "merge": (ROW,), "merge_all": ([ROW],), "bulk_save_objects": ([ROW],)}
 
 
 @pytest.mark.parametrize("method", CALLS)

@@ -12,7 +12,6 @@ from typing import NamedTuple
 import sqlalchemy as sa
 
 from ... import clock as clocks
-from ..._internal.snapshot_isolation import without_snapshot_isolation
 from ..._internal.threads import start_with_signals_blocked
 from ...driver import PORTION, CancelsWithin, KeepsLocks, KeepsTables
 from ...driver.envelope import Envelope, Exchange, Popped, Release, Room, Settled, Settlement, is_line_number
@@ -20,6 +19,7 @@ from ...driver.pushes import Package, Push, Pushed, pushes_in
 from ...driver.stored import StoredJob
 from ...driver.validation import checked_queues, seconds
 from ...errors import JobsError, StoreRefused
+from ...sessions.snapshot_isolation import without_snapshot_isolation
 from ..transitions import check_names
 from .admin import AdminQueries
 from .compiler import parameter

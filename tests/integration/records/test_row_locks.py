@@ -5,7 +5,7 @@ from contextlib import nullcontext
 import pytest
 import sqlalchemy as sa
 from sqlalchemy.ext.mutable import MutableDict
-from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, relationship
+from sqlalchemy.orm import DeclarativeBase, Mapped, make_transient, mapped_column, relationship
 from sqlalchemy.orm.attributes import flag_modified
 from sqlalchemy.orm.exc import StaleDataError
 
@@ -28,7 +28,6 @@ OTHER_LOCKS = [
     ("postgresql", "SELECT pg_advisory_xact_lock(7)"),
     ("postgresql", "select pg_try_advisory_lock(7)"),
     ("mariadb", "SELECT 1 FROM orders LOCK IN SHARE MODE"),
-    ("mariadb", "SELECT GET_LOCK(DATABASE(), 5)"),
     ("sqlite", "BEGIN IMMEDIATE"),
 ]
 
@@ -80,9 +79,10 @@ def test_each_of_two_rows_is_read_under_its_own_lock(open_store, store):
     def transfer(source, target):
         shop.session.scalar(sa.select(sa.func.count(Order.id)))  # on MariaDB, begins the snapshot
         change_elsewhere(shop, PAY.where(Order.id == source.id))
-        LOCKS["get"](shop.session, source.id)
-        seen.append(target.state)
-        change_elsewhere(shop, PAY.where(Order.id == target.id))
+        with shop.engine.begin() as other:  # the first lock must not wait for this transaction
+            other.execute(PAY.where(Order.id == target.id))
+            LOCKS["get"](shop.session, source.id)
+            seen.append(target.state)
         LOCKS["get"](shop.session, target.id)
         seen.extend((source.state, target.state))
 
@@ -162,24 +162,88 @@ def test_an_argument_that_was_not_locked_stays_readable_when_it_is_detached(shop
     assert seen == ["new"]
 
 
+@pytest.mark.parametrize("detach", WAYS_TO_DETACH)
+def test_an_assignment_after_the_lock_is_kept(shop, detach):
+    key, order = shop.add_order().id, shop.add_order()
+
+    def body(order):
+        shop.session().expire_on_commit = False
+        LOCKS["get"](shop.session, key)
+        order.state = "shipped"
+        WAYS_TO_DETACH[detach](shop.session, order)
+        shop.session.add(order)
+        shop.session.commit()
+
+    run(shop, body, order).assert_done()
+
+    assert order.state == "shipped"
+
+
+@on(*SQL)
+@pytest.mark.parametrize("has_changed", [False, True])
+def test_a_lock_on_another_row_leaves_no_value_missing(shop, has_changed):
+    key, seen = shop.add_order().id, []
+
+    def body(order):
+        names = set(vars(order))
+        if has_changed:
+            change_elsewhere(shop, PAY)
+        LOCKS["get"](shop.session, key)
+        seen.append(set(vars(order)) == names)
+        make_transient(order)
+        seen.append(order.state)
+
+    run(shop, body).assert_done()
+
+    assert seen == [True, "paid" if has_changed else "new"]
+
+
+@on(*SQL)
+def test_an_argument_that_was_deleted_before_the_lock_stays_readable(shop):
+    seen = []
+
+    def body(order):
+        change_elsewhere(shop, sa.delete(Order))
+        seen.extend((LOCKS["get"](shop.session, order.id), order.state))
+
+    run(shop, body).assert_done()
+
+    assert seen == [None, "new"]
+
+
 @on("mariadb")
-@pytest.mark.parametrize(
-    ("lock", "has_read", "warns"), [("column", True, True), ("column", False, False), ("get", True, False)]
-)
-def test_a_lock_that_leaves_the_argument_in_an_older_snapshot_is_reported(open_store, caplog, lock, has_read, warns):
-    shop = open_store(SQLALCHEMY_ENGINE_OPTIONS={"isolation_level": "REPEATABLE READ"})
-    name = f"Order_{lock}_{has_read}"  # the warning is logged once per model
+@pytest.mark.parametrize(("level", "is_refreshed"), [("REPEATABLE READ", False), ("READ COMMITTED", True)])
+def test_a_named_lock_refreshes_the_argument_or_reports_that_it_cannot(open_store, caplog, level, is_refreshed):
+    shop, seen = open_store(SQLALCHEMY_ENGINE_OPTIONS={"isolation_level": level}), []
+    name = f"Order{is_refreshed}"  # the warning is logged once per model
     model = shop.jobs.model("copy")(type(name, (Ledger,), {"__table__": Order.__table__}))
     shop.add_order()
 
     def body(order):
-        if has_read:
-            shop.session.scalar(sa.select(sa.func.count(Order.id)))
-        shop.session.execute(sa.select(model if lock == "get" else model.id).with_for_update()).all()
+        change_elsewhere(shop, PAY)
+        shop.session.execute(sa.text("SELECT GET_LOCK(DATABASE(), 5)"))
+        seen.append(order.state)
+        shop.session.execute(sa.text("SELECT RELEASE_LOCK(DATABASE())"))
 
     run(shop, body, shop.session.scalars(sa.select(model)).one()).assert_done()
 
-    assert (f"does not load its {name}" in caplog.text) is warns
+    assert seen == ["paid" if is_refreshed else "new"]
+    assert (f"does not read its {name}" in caplog.text) is not is_refreshed
+
+
+@on("mariadb")
+def test_a_lock_does_not_begin_the_snapshot(open_store):
+    shop, seen = open_store(SQLALCHEMY_ENGINE_OPTIONS={"isolation_level": "REPEATABLE READ"}), []
+    key = shop.add_order().id
+
+    def body(order):
+        LOCKS["get"](shop.session, order.id)
+        change_elsewhere(shop, PAY.where(Order.id == key))
+        seen.append(shop.session.scalar(sa.select(Order.state).filter_by(id=key)))
+
+    run(shop, body).assert_done()
+
+    assert seen == ["paid"]
 
 
 def test_a_prefetched_argument_is_refreshed(shop, jobs):
@@ -256,7 +320,14 @@ class Invoice(Ledger):
     version: Mapped[int] = mapped_column()
     account_id: Mapped[int] = mapped_column(sa.ForeignKey(Account.id))
     account: Mapped[Account] = relationship(lazy="joined")
+    payments: Mapped[list["Payment"]] = relationship(lazy="selectin")
     __mapper_args__ = {"version_id_col": version}  # noqa: RUF012
+
+
+class Payment(Ledger):
+    __tablename__ = "payments"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    invoice_id: Mapped[int] = mapped_column(sa.ForeignKey(Invoice.id))
 
 
 @pytest.fixture
@@ -282,6 +353,35 @@ def test_a_row_that_was_loaded_eagerly_with_the_argument_is_refreshed(shop, invo
     run(shop, body, invoice).assert_done()
 
     assert seen == [10]
+
+
+@on(*SQL)
+def test_an_eager_relationship_is_refreshed(shop, invoice):
+    seen = []
+
+    def body(invoice):
+        change_elsewhere(shop, sa.insert(Account).values(id=7))
+        change_elsewhere(shop, sa.insert(Payment).values(id=8, invoice_id=invoice.id))
+        change_elsewhere(shop, sa.update(Invoice).values(account_id=7))
+        shop.session.execute(sa.select(Invoice.id).with_for_update()).all()
+        seen.extend((invoice.account.id, [payment.id for payment in invoice.payments]))
+
+    run(shop, body, invoice).assert_done()
+
+    assert seen == [7, [8]]
+
+
+def test_a_collection_that_the_job_holds_stays_attached_to_its_row(shop, invoice):
+    def body(invoice):
+        payments = invoice.payments
+        shop.session.execute(sa.select(Invoice.id).with_for_update()).all()
+        payments.append(Payment(id=8))
+        assert invoice.payments is payments
+        shop.session.commit()
+
+    run(shop, body, invoice).assert_done()
+
+    assert shop.session.scalars(sa.select(Payment.id)).all() == [8]
 
 
 def test_a_version_counter_still_detects_a_concurrent_update(shop, invoice):
