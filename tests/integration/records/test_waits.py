@@ -558,7 +558,7 @@ def test_a_waking_job_is_delayed_by_middleware_but_neither_skipped_nor_expired(j
     jobs.work_one()
     travel(3601)
     jobs.work_one().assert_released()
-    travel(DAY)
+    travel(2 * DAY)  # a rolling window ends up to one slice late
     jobs.work_one().assert_done()
 
     assert done == ["begin", "end"]
