@@ -66,3 +66,8 @@ def cached_for(fetch: Callable[[], A], *, every: float) -> Callable[[], A]:
             return result
 
     return cached
+
+
+def utc_text(instant: float) -> str:
+    """Format the timestamp in UTC."""
+    return f"{as_datetime(instant):%Y-%m-%dT%H:%M:%SZ}"

@@ -1,4 +1,8 @@
-"""Tells from a job's history whether workers keep putting the job back without running it, and why."""
+"""Writes and parses the reasons for which the built-in middleware releases a job.
+
+The reasons are stored in the job's history, which therefore tells whether workers keep releasing the job without
+running it, and why. Other releases of the library parse them too, so their text must not change.
+"""
 
 from __future__ import annotations
 
@@ -9,10 +13,11 @@ from enum import Enum
 from itertools import takewhile
 
 from .._internal.redaction import HIDDEN
+from ..clock import utc_text
 from ..errors import MalformedEnvelope, SchemaMissing
 from .envelope import Entry, Event
+from .locks import Taken, Tally, Turn
 
-# The reasons that the built-in middleware stores. Every release has to keep to these patterns.
 _RATE_LIMIT = re.compile(r"the limit .* is exhausted", re.DOTALL)
 _LOCK = re.compile(r"(?:all \d+ slots of )?the key .* is held by job (?P<holder>\S+) until", re.DOTALL)
 _CIRCUIT = re.compile(r"the circuit .* is open until (?P<until>\d\S*Z)?", re.DOTALL)
@@ -29,6 +34,27 @@ class HoldCause(Enum):
     CIRCUIT = "its circuit breaker is open"
     INTERRUPTED = "its attempts keep being interrupted"
     MIDDLEWARE = "middleware keeps releasing it"
+
+
+def rate_limit_reason(limiter: str, limit: str, turn: Turn, *, is_booked: bool) -> str:
+    """Return the release reason for an exhausted rate limit. `is_booked` means that the job has reserved `turn`."""
+    exhausted = f"the limit {limiter!r} of {limit} is exhausted"
+    if is_booked:
+        return f"{exhausted}; the job is rescheduled for {utc_text(turn.at)}"
+    return f"{exhausted} until {utc_text(turn.at)}"
+
+
+def lock_reason(key: str, limit: int, taken: Taken) -> str:
+    """Return the release reason for a lock whose `limit` slots are all in use."""
+    held = f"held by job {taken.job_id} until it ends, or until {utc_text(taken.until)} if its worker dies"
+    if limit == 1:
+        return f"the key {key!r} is {held}"
+    return f"all {limit} slots of the key {key!r} are in use; one is {held}"
+
+
+def circuit_reason(key: str, errors: Tally) -> str:
+    """Return the release reason for an open circuit."""
+    return f"the circuit {key!r} is open until {utc_text(errors.ends)}, after {errors.count} errors"
 
 
 def hold_of(entry: Entry) -> HoldCause | None:

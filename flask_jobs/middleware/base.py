@@ -5,7 +5,6 @@ from __future__ import annotations
 import copy
 from typing import NoReturn, Self
 
-from .. import clock
 from ..control import DiscardJob, ReleaseJob, current_job
 from ..driver.envelope import WaitingLine
 from ..driver.validation import seconds as as_seconds
@@ -79,8 +78,3 @@ def key_text(value: object, *, what: str) -> str:
     if not text:
         raise InvalidArgument(f"{what} needs a non-empty key.")
     return text
-
-
-def utc_text(instant: float) -> str:
-    """Format the timestamp in UTC."""
-    return f"{clock.as_datetime(instant):%Y-%m-%dT%H:%M:%SZ}"

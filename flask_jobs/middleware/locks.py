@@ -12,6 +12,7 @@ from .._internal.redaction import redact
 from ..config import Config
 from ..control import Run, current_job
 from ..driver.envelope import LINE_NUMBERS, MAX_LINE_LIMIT, Envelope, WaitingLine
+from ..driver.holds import lock_reason
 from ..driver.locks import Holder, Store, Taken
 from ..driver.validation import count
 from ..driver.validation import seconds as as_seconds
@@ -20,7 +21,7 @@ from ..job import Duration, Middleware
 from ..registry.limits import MAX_AMOUNT
 from ..registry.options import shown_key
 from ..serializer.metadata import options_of
-from .base import ReleasingMiddleware, key_text, utc_text
+from .base import ReleasingMiddleware, key_text
 from .lock_holders import CONCURRENCY, OVERLAP, holders_by_key, is_mirror, is_semaphore
 
 
@@ -110,7 +111,7 @@ class ConcurrencyLimit(ReleasingMiddleware):
             taken_key, taken = blocked
             if is_head:
                 _ask_for_next_slot(envelope.id, backend.store, f"{NEXT}/{taken_key}")
-            self._release_or_drop(_RELEASE_AFTER, self._reason(taken), line)
+            self._release_or_drop(_RELEASE_AFTER, lock_reason(self._key, self._limit, taken), line)
         if is_head:
             run.line_limit = self._limit
             # Cleanups run in reverse order, so this one runs when the attempt's locks are free.
@@ -138,12 +139,6 @@ class ConcurrencyLimit(ReleasingMiddleware):
             elif not (is_mirror(holder.id) and is_semaphore(result.holder)):  # a semaphore is a separate lock
                 return acquired, (key, result)
         return acquired, None
-
-    def _reason(self, taken: Taken) -> str:
-        held = f"held by job {taken.job_id} until it ends, or until {utc_text(taken.until)} if its worker dies"
-        if self._limit == 1:
-            return f"the key {self._key!r} is {held}"
-        return f"all {self._limit} slots of the key {self._key!r} are in use; one is {held}"
 
 
 class WithoutOverlapping(ConcurrencyLimit):

@@ -6,11 +6,12 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from ..control import LockBackend, Run, current_job
+from ..driver.holds import rate_limit_reason
 from ..driver.locks import Granted, Turn
 from ..errors import InvalidArgument
 from ..job import Duration
 from ..registry.limits import Limit
-from .base import ReleasingMiddleware, utc_text
+from .base import ReleasingMiddleware
 
 # Added to the delay, in seconds, because a clock with millisecond resolution may wake the job early.
 _CLOCK_MARGIN = 0.002
@@ -48,13 +49,15 @@ class RateLimited(ReleasingMiddleware):
         backend = run.services.lock_backend(self._store)
         result = self._book(run, backend, limits)
         if isinstance(result, Turn):
-            self._release_or_drop(result.wait + _CLOCK_MARGIN, self._reason(result, limits))
+            limit = str(limits[result.blocker])
+            reason = rate_limit_reason(self.limiter, limit, result, is_booked=self._books_ahead())
+            self._release_or_drop(result.wait + _CLOCK_MARGIN, reason)
         places = result.places
         run.cleanups.append(lambda: run.has_started or backend.store.give_back(None, places))
         call_next()
 
     def _book(self, run: Run, backend: LockBackend, limits: Sequence[Limit]) -> Granted | Turn:
-        can_book = self._release_after is None and not self._may_drop()
+        can_book = self._books_ahead()
         owner = run.reservation.envelope.id
         quotas = [limit.quota(self.limiter) for limit in limits]
         result = backend.store.book(quotas, owner=owner, name=self.limiter, ahead=can_book)
@@ -62,8 +65,6 @@ class RateLimited(ReleasingMiddleware):
             run.undo.append(lambda: backend.store.give_back(owner))
         return result
 
-    def _reason(self, turn: Turn, limits: Sequence[Limit]) -> str:
-        used_up = f"the limit {self.limiter!r} of {limits[turn.blocker]} is exhausted"
-        if self._may_drop() or self._release_after is not None:
-            return f"{used_up} until {utc_text(turn.at)}"
-        return f"{used_up}; the job is rescheduled for {utc_text(turn.at)}"
+    def _books_ahead(self) -> bool:
+        """Whether a job that exceeds the limit reserves the next free slot."""
+        return self._release_after is None and not self._may_drop()

@@ -7,12 +7,12 @@ from collections.abc import Callable
 from typing import Any, Self
 
 from ..control import JobStopped, JobTimeout, LockBackend, current_job
-from ..driver.locks import Tally
+from ..driver.holds import circuit_reason
 from ..driver.validation import count
 from ..driver.validation import seconds as as_seconds
 from ..errors import InvalidArgument
 from ..job import Duration
-from .base import ReleasingMiddleware, key_text, utc_text
+from .base import ReleasingMiddleware, key_text
 
 When = Callable[[BaseException], bool]
 Report = Callable[[BaseException], object]
@@ -84,7 +84,7 @@ class ThrottlesExceptions(ReleasingMiddleware):
         key = f"errors/{name}"
         before = backend.store.tally(key, 0, seconds=self._decay)
         if before.count >= self._max_exceptions:
-            self._release_or_drop(before.left, self._reason(name, before))
+            self._release_or_drop(before.left, circuit_reason(name, before))
         try:
             call_next()
         except JobStopped:  # being stopped by an operator does not count as an error
@@ -102,6 +102,3 @@ class ThrottlesExceptions(ReleasingMiddleware):
         tally = backend.store.tally(key, seconds=self._decay)
         if tally.count == self._max_exceptions and self._report is not None:
             self._report(error)
-
-    def _reason(self, name: str, tally: Tally) -> str:
-        return f"the circuit {name!r} is open until {utc_text(tally.ends)}, after {tally.count} errors"

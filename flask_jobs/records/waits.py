@@ -17,12 +17,12 @@ from typing import Any
 
 from .._internal import log
 from .._internal.redaction import redact
+from ..clock import utc_text
 from ..control import ReleaseJob
 from ..driver import validation
 from ..driver.envelope import instant
 from ..errors import InvalidArgument
 from ..execution.outcome import Yielded
-from ..middleware.base import utc_text
 from ..serializer.records import WAIT_PREFIX, RecordData, StoredWait
 from .checkpoints import Checkpoints
 
