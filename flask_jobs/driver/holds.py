@@ -10,7 +10,6 @@ import re
 from collections.abc import Sequence
 from datetime import datetime
 from enum import Enum
-from itertools import takewhile
 
 from .._internal.redaction import HIDDEN
 from ..clock import utc_text
@@ -18,9 +17,18 @@ from ..errors import MalformedEnvelope, SchemaMissing
 from .envelope import Entry, Event
 from .locks import Taken, Tally, Turn
 
-_RATE_LIMIT = re.compile(r"the limit .* is exhausted", re.DOTALL)
-_LOCK = re.compile(r"(?:all \d+ slots of )?the key .* is held by job (?P<holder>\S+) until", re.DOTALL)
-_CIRCUIT = re.compile(r"the circuit .* is open until (?P<until>\d\S*Z)?", re.DOTALL)
+# A key may look like any reason, so the patterns skip it greedily and read the last match. If `history.storable` has
+# truncated the reason, that match would be part of the key, so they test for truncation first.
+_TRUNCATED_KEY = r"""['"].* … \[\d+ more characters\]\Z"""
+
+# The key of a limit is not escaped, so `history.load` ends the reason there if the key contains its separator.
+_LIMIT_WITH_KEY = r"""['"].* of \d+ (?:per \w+|in \S+ s) for """
+
+_RATE_LIMIT = re.compile(rf"the limit (?:{_TRUNCATED_KEY}|{_LIMIT_WITH_KEY}|.* is exhausted)", re.DOTALL)
+_LOCK = re.compile(
+    rf"(?:all \d+ slots of )?the key (?:{_TRUNCATED_KEY}|.* is held by job (?P<holder>\S+) until)", re.DOTALL
+)
+_CIRCUIT = re.compile(rf"the circuit (?:{_TRUNCATED_KEY}|.* is open until (?P<until>\d\S*Z)?)", re.DOTALL)
 
 
 class HoldCause(Enum):
@@ -68,13 +76,20 @@ def hold_of(entry: Entry) -> HoldCause | None:
             return HoldCause.UNKNOWN_JOB
         case Event.INTERRUPTED:
             return HoldCause.INTERRUPTED
-        case Event.RELEASED if entry.seconds is None and not _RATE_LIMIT.match(entry.reason):
-            is_open = _CIRCUIT.match(entry.reason)
-            return (
-                HoldCause.CIRCUIT if is_open else HoldCause.LOCK if _LOCK.match(entry.reason) else HoldCause.MIDDLEWARE
-            )
+        case Event.RELEASED if entry.seconds is None:
+            return _hold_of_release(entry.reason)
         case _:
             return None
+
+
+def _hold_of_release(reason: str) -> HoldCause | None:
+    if _RATE_LIMIT.match(reason):
+        return None
+    if _CIRCUIT.match(reason):
+        return HoldCause.CIRCUIT
+    if _LOCK.match(reason):
+        return HoldCause.LOCK
+    return HoldCause.MIDDLEWARE
 
 
 def held_entries(history: Sequence[Entry]) -> Sequence[Entry]:
@@ -82,27 +97,41 @@ def held_entries(history: Sequence[Entry]) -> Sequence[Entry]:
 
     A single interruption is routine, and a single release by the app's middleware is a deliberate delay.
     """
-    held = history[len(history) - sum(1 for _ in takewhile(hold_of, reversed(history))) :]
+    start = len(history)
+    while start > 0 and hold_of(history[start - 1]) is not None:
+        start -= 1
+    held = history[start:]
     causes = [hold_of(entry) for entry in held]
-    singles = (cause for cause in (HoldCause.MIDDLEWARE, HoldCause.INTERRUPTED) if causes.count(cause) == 1)
-    return held[max(map(causes.index, singles), default=-1) + 1 :]
+    skipped = 0
+    for cause in (HoldCause.MIDDLEWARE, HoldCause.INTERRUPTED):
+        if causes.count(cause) == 1:
+            skipped = max(skipped, causes.index(cause) + 1)
+    return held[skipped:]
 
 
 def lock_holder(entry: Entry) -> str | None:
     """Return the id of the job whose lock blocked this attempt, or None."""
-    return (found := _LOCK.match(entry.reason)) and found["holder"]
+    found = _LOCK.match(entry.reason)
+    return None if found is None else found["holder"]
 
 
 def circuit_closes_at(entry: Entry) -> float | None:
     """Return when the circuit that blocked this attempt was due to close, or None."""
     found = _CIRCUIT.match(entry.reason)
-    return datetime.fromisoformat(found["until"]).timestamp() if found and found["until"] else None
+    if found is None or found["until"] is None:
+        return None
+    try:
+        return datetime.fromisoformat(found["until"]).timestamp()
+    except ValueError:  # part of the time matched a sensitive value, and was redacted
+        return None
 
 
 def without_key(reason: str) -> str:
     """Return a release reason with the same cause but no key. Reasons that the app wrote are hidden entirely."""
     if found := _LOCK.match(reason):
-        return f"the key {HIDDEN} is held by job {found['holder']} until it ends"
+        return f"the key {HIDDEN} is held by job {found['holder'] or HIDDEN} until it ends"
     if _CIRCUIT.match(reason):
         return f"the circuit {HIDDEN} is open until it resets"
-    return f"the limit {HIDDEN} is exhausted" if _RATE_LIMIT.match(reason) else HIDDEN
+    if _RATE_LIMIT.match(reason):
+        return f"the limit {HIDDEN} is exhausted"
+    return HIDDEN
