@@ -13,11 +13,11 @@ from ...driver.operator_capabilities import FindsStoppedPartitions, GroupsFailed
 from ...driver.stored import FailedJob, FailureCause, State, StoppedPartition
 from ...driver.validation import queue_name
 from ..transitions import key_held, moved_deadline, retried
+from .records import Records
 from .storage import FailedRecord, JobRecord
-from .workflows import Workflows
 
 
-class FailedJobs(Workflows, GroupsFailedJobs, RetriesInPlace, SpreadsRetries, FindsStoppedPartitions):
+class FailedJobs(Records, GroupsFailedJobs, RetriesInPlace, SpreadsRetries, FindsStoppedPartitions):
     """Stores failed jobs, oldest first, until they are retried or deleted."""
 
     def failed(

@@ -23,10 +23,11 @@ from .admin import RedisAdminQueries
 from .client import Server
 from .failed import RedisFailedJobs
 from .notes import RedisNotes
+from .records import RedisRecords
 from .scripts import SEPARATOR, KeyNames, Scripts, member
 from .store import RedisStore
 from .values import decoded, followed, pop_arguments, push_one_arguments, reclaimed, reservation, settle_arguments
-from .workflows import RedisRecords, RedisWorkflows, push_all, pushed_as
+from .workflows import RedisWorkflows, push_all, pushed_as
 
 logger = logging.getLogger(__name__)
 
