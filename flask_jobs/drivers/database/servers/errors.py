@@ -1,4 +1,4 @@
-"""Classifies database errors, and retries transactions that a conflict has rolled back."""
+"""Classifies and translates database errors, and retries transactions that a conflict has rolled back."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import random
 import time
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
-from typing import Generic, ParamSpec, TypeVar
+from typing import Generic, ParamSpec, Self, TypeVar
 
 import sqlalchemy as sa
 
@@ -167,3 +167,26 @@ def retry_on_conflict(step: Callable[P, R]) -> Callable[P, R]:
         return step(*args, **kwargs)
 
     return wrapper
+
+
+class Translation:
+    """A context manager that translates database errors into library errors. No other code does so.
+
+    `stored` indicates whether the changes would be committed if the connection were lost now.
+    """
+
+    __slots__ = ("_translate", "stored")
+
+    def __init__(self, translated: Callable[[Exception, Stored], JobsError | None]) -> None:
+        self._translate = translated
+        self.stored = Stored.NO
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        if error is not None and isinstance(error, sa.exc.StatementError):
+            error.hide_parameters = True  # the parameters contain job arguments
+        # Only the dialect knows the DBAPI's exception classes.
+        if isinstance(error, Exception) and (translated := self._translate(error, self.stored)) is not None:
+            raise translated from error
