@@ -120,14 +120,14 @@ def earliest(now: float, lines: Sequence[Line]) -> Found:
     at, blocker = now, None
     for _ in range(HOPS):
         before = at
-        for index, line in enumerate(lines):
-            room = line.next_room(at)
+        for index, usage in enumerate(lines):
+            room = usage.next_room(at)
             if room > at:
                 at, blocker = room, index
         if at == before:
             return Found(at, blocker)
-    for index, line in enumerate(lines):
-        room = line.quota.begin(line.behind_all(line.quota.slice_at(at)))
+    for index, usage in enumerate(lines):
+        room = usage.quota.begin(usage.behind_all(usage.quota.slice_at(at)))
         if room > at:
             at, blocker = room, index
     return Found(at, blocker)

@@ -883,7 +883,7 @@ FROM flask_jobs
 WHERE flask_jobs.id IN (:job_id0, :job_id1);
 
 -- find: tells which job is the first of the partition, and how many jobs are in between.
--- [Partitions._line]
+-- [Partitions._position]
 --   :job_id  id of the job
 SELECT flask_jobs_partitions.first, (
     SELECT count(*) AS count_1

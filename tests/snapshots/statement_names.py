@@ -112,7 +112,7 @@ STATEMENTS: Mapping[str, str] = {
     "_DiagnosticStatements.stopped": "stopped_partitions: finds failed jobs that block waiting jobs.",
     "_DiagnosticStatements.behind": "waiting_behind: counts the jobs behind the first job of a partition.",
     "_DiagnosticStatements.states": "job_states: tells which jobs are waiting (0), running (1) or failed (2).",
-    "Partitions._line": "find: tells which job is the first of the partition, and how many jobs are in between.",
+    "Partitions._position": "find: tells which job is the first of the partition, and how many jobs are in between.",
     "Partitions._next_queue": "pop, every 5 seconds: gives the next queue in which a job waits for its partition.",
     "Partitions._next_rows": "pop, every 5 seconds, if there have been partitions: reads whether each has a first job.",
     "Partitions._stopped": "pop, every 5 seconds, if such a job waits: reads whether each partition has a first job.",

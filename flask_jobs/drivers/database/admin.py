@@ -122,7 +122,7 @@ class AdminQueries(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promota
                 return None
             job = job_row(rows[0]).stored_job(self.current_time(transaction))
             if job.state is State.WAITING and job.envelope.line is None:
-                return replace(job, line=self.partitions.line(transaction, job_id))
+                return replace(job, line=self.partitions.position(transaction, job_id))
             return job
 
     @retry_on_conflict

@@ -75,9 +75,9 @@ def _states(compile_: Compiler, size: int) -> sa.CompoundSelect[Any]:
 
 def _stopped() -> sa.Select[Any]:
     counts = sa.select(jobs.c.queue, jobs.c.at, sa.func.count().label("waiting")).where(_IS_WAITING)
-    lines = counts.group_by(jobs.c.queue, jobs.c.at).subquery("counted")
+    counted = counts.group_by(jobs.c.queue, jobs.c.at).subquery("counted")
     # A subquery rather than a join, so that the planner starts from the waiting jobs instead of the failed jobs.
-    first = sa.select(partitions.c.first).where(partitions.c.number == lines.c.at, partitions.c.stops)
-    is_first = failed.c.id == first.correlate(lines).scalar_subquery()
-    columns = (failed.c.id, failed.c.name, lines.c.queue, failed.c.failed_at, lines.c.waiting)
-    return sa.select(*columns).select_from(lines.join(failed, is_first))
+    first = sa.select(partitions.c.first).where(partitions.c.number == counted.c.at, partitions.c.stops)
+    is_first = failed.c.id == first.correlate(counted).scalar_subquery()
+    columns = (failed.c.id, failed.c.name, counted.c.queue, failed.c.failed_at, counted.c.waiting)
+    return sa.select(*columns).select_from(counted.join(failed, is_first))

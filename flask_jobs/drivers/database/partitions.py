@@ -53,7 +53,7 @@ class Partitions:
         is_first = partitions.c.first == parameter("job_id", sa.String)
         self._replace_first = compile_(update_columns(partitions, "first").where(_NUMBER, is_first))
         self._wait = compile_(start_waiting())
-        self._line = compile_(_line())
+        self._position = compile_(_select_position())
         is_later = jobs.c.queue > parameter("after", sa.String)
         self._next_queue = compile_(sa.select(lowest(jobs.c.queue, jobs.c.state == constant(WAITING), is_later)))
         self._stopped = compile_(_stopped(compile_))
@@ -87,9 +87,9 @@ class Partitions:
             transaction.run(self._wait, waiting)
             transaction.partitions[partition.number] = partition.queue
 
-    def line(self, transaction: Transaction, job_id: str) -> PlaceInLine | None:
+    def position(self, transaction: Transaction, job_id: str) -> PlaceInLine | None:
         """Return the waiting job's position in its partition."""
-        rows = transaction.rows(self._line, {"job_id": job_id})
+        rows = transaction.rows(self._position, {"job_id": job_id})
         return PlaceInLine(str(rows[0][0]), int(rows[0][1]) + 2, bool(rows[0][2])) if rows else None
 
     def find_stopped(self, transaction: OwnTransaction) -> tuple[dict[int, str], bool]:
@@ -169,7 +169,7 @@ def _vacant(size: int) -> sa.Select[Any]:
     return sa.select(partitions.c.number, *next_job).where(partitions.c.number.in_(numbers), ~_has_first())
 
 
-def _line() -> sa.Select[Any]:
+def _select_position() -> sa.Select[Any]:
     before = jobs.alias("before")
     of_same = (before.c.state == constant(WAITING), before.c.queue == jobs.c.queue, before.c.at == jobs.c.at)
     size = sa.select(sa.func.count()).select_from(before).where(*of_same, before.c.seq < jobs.c.seq)

@@ -92,8 +92,8 @@ class RateLimits:
         if own:
             self._release(transaction, own)
             held = self._lock_limits(transaction, quotas)
-        lines = [self._line(transaction, quota, held[quota.key], now) for quota in quotas]
-        return self._book_new(transaction, lines, now, owner=owner, name=name, ahead=ahead)
+        usages = [self._load_usage(transaction, quota, held[quota.key], now) for quota in quotas]
+        return self._book_new(transaction, usages, now, owner=owner, name=name, ahead=ahead)
 
     def release(self, transaction: Transaction, *owners: str) -> bool:
         """Cancel these owners' reserved slots. Return whether there were any."""
@@ -126,13 +126,13 @@ class RateLimits:
         return float(transaction.rows(self.select_now, {"now": clock.now()})[0][0])
 
     def _book_new(
-        self, transaction: OwnTransaction, lines: Sequence[Line], now: float, *, owner: str, name: str, ahead: bool
+        self, transaction: OwnTransaction, usages: Sequence[Line], now: float, *, owner: str, name: str, ahead: bool
     ) -> Granted | Turn:
-        found = earliest(now, lines)
+        found = earliest(now, usages)
         places: list[Place] = []
         if found.blocker is None or ahead:
-            places = [Place(line.quota, line.take(found.at)) for line in lines]
-        self._store_limits(transaction, lines, places, now)
+            places = [Place(usage.quota, usage.take(found.at)) for usage in usages]
+        self._store_limits(transaction, usages, places, now)
         if found.blocker is None:
             return Granted(tuple(places))
         for place in places:
@@ -153,7 +153,7 @@ class RateLimits:
             held[quota.key] = found[0]
         return held
 
-    def _line(self, transaction: OwnTransaction, quota: Quota, locked: Row, now: float) -> Line:
+    def _load_usage(self, transaction: OwnTransaction, quota: Quota, locked: Row, now: float) -> Line:
         def read(first: int, last: int) -> Mapping[int, int]:
             return dict(transaction.rows(self._taken, {"quota_key": quota.key, "first": first, "end": last + 1}))
 
@@ -162,17 +162,17 @@ class RateLimits:
         return Line(quota, now, read, frontier=frontier if amount == quota.amount else None, last=last)
 
     def _store_limits(
-        self, transaction: OwnTransaction, lines: Sequence[Line], places: Sequence[Place], now: float
+        self, transaction: OwnTransaction, usages: Sequence[Line], places: Sequence[Place], now: float
     ) -> None:
         """Store each quota's first time slice with free capacity, and charge the slices in `places`."""
-        for line in sorted(lines, key=lambda line: line.quota.key):
-            quota = line.quota
+        for usage in sorted(usages, key=lambda usage: usage.quota.key):
+            quota = usage.quota
             row = {
                 "quota_key": quota.key,
                 "amount_now": quota.amount,
-                "frontier_now": line.frontier,
-                "last_now": line.last,
-                "until_now": max(now, quota.end(line.last)),
+                "frontier_now": usage.frontier,
+                "last_now": usage.last,
+                "until_now": max(now, quota.end(usage.last)),
             }
             transaction.run(self._update_limit, row)
         for place in sorted(places, key=lambda place: place.quota.key):

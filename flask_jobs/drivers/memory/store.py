@@ -158,16 +158,16 @@ class MemoryStore(locks.InspectableStore):
     def _book_new_turn(
         self, quotas: Sequence[Quota], now: float, *, owner: str, name: str, ahead: bool
     ) -> locks.Granted | locks.Turn:
-        lines = [self._limits.setdefault(quota.key, _RateLimit()).line(quota, now) for quota in quotas]
-        found = earliest(now, lines)
+        usages = [self._limits.setdefault(quota.key, _RateLimit()).usage(quota, now) for quota in quotas]
+        found = earliest(now, usages)
         if found.blocker is None or ahead:
-            places = tuple(locks.Place(line.quota, line.take(found.at)) for line in lines)
+            places = tuple(locks.Place(usage.quota, usage.take(found.at)) for usage in usages)
             for place in places:
                 taken = self._limits[place.quota.key].taken
                 taken[place.number] = taken.get(place.number, 0) + 1
-        for line in lines:
-            limit = self._limits[line.quota.key]
-            limit.quota, limit.frontier, limit.last = line.quota, line.frontier, line.last
+        for usage in usages:
+            limit = self._limits[usage.quota.key]
+            limit.quota, limit.frontier, limit.last = usage.quota, usage.frontier, usage.last
         if found.blocker is None:
             return locks.Granted(places)
         if ahead:
@@ -215,7 +215,7 @@ class _RateLimit:
     last: int | None = None
     taken: dict[int, int] = field(default_factory=dict)
 
-    def line(self, quota: Quota, now: float) -> Line:
+    def usage(self, quota: Quota, now: float) -> Line:
         # The cached `frontier` is only valid for the quota it was computed for, and the application may change the
         # quota.
         frontier = self.frontier if self.quota == quota else None

@@ -51,18 +51,18 @@ local function charge(quota, number)
   call('ZADD', slices, integer_text(number), string.format('%s:%d', integer_text(number), taken + 1))
 end
 
-local function save_line(line)
-  local quota, key = line.quota, key_prefix .. 'limit:' .. line.quota.key
-  call('HSET', key, 'amount', integer_text(quota.amount), 'frontier', integer_text(line.frontier), 'last', integer_text(line.last))
-  local ends = (line.last + quota.span) * quota.length
+local function save_usage(usage)
+  local quota, key = usage.quota, key_prefix .. 'limit:' .. usage.quota.key
+  call('HSET', key, 'amount', integer_text(quota.amount), 'frontier', integer_text(usage.frontier), 'last', integer_text(usage.last))
+  local ends = (usage.last + quota.span) * quota.length
   expire(key, ends)
   expire(key_prefix .. 'slices:' .. quota.key, ends)
 end
 
-local function store_booking(lines, numbers)
+local function store_booking(usages, numbers)
   local text, latest = call('HGET', BOOKINGS, owner) or '', 0
-  for i, line in ipairs(lines) do
-    local quota, number = line.quota, numbers[i]
+  for i, usage in ipairs(usages) do
+    local quota, number = usage.quota, numbers[i]
     local expires_at = (number + 1) * quota.length
     latest = math.max(latest, expires_at)
     local entry = {name, quota.key, integer_text(number), integer_text(number - quota.span + 1), to_text(expires_at)}
@@ -110,26 +110,26 @@ local function granted_reply(numbers)
 end
 
 local function book_new_turn()
-  local lines, numbers = {}, {}
+  local usages, numbers = {}, {}
   for i, quota in ipairs(quotas) do
-    lines[i] = new_line(quota)
+    usages[i] = load_usage(quota)
   end
-  local at, blocker = earliest(lines)
+  local at, blocker = earliest(usages)
   if ahead or not blocker then
-    for i, line in ipairs(lines) do
-      numbers[i] = slice_at(line.quota, at)
-      line.last = math.max(line.last, numbers[i])
-      charge(line.quota, numbers[i])
+    for i, usage in ipairs(usages) do
+      numbers[i] = slice_at(usage.quota, at)
+      usage.last = math.max(usage.last, numbers[i])
+      charge(usage.quota, numbers[i])
     end
   end
-  for _, line in ipairs(lines) do
-    save_line(line)
+  for _, usage in ipairs(usages) do
+    save_usage(usage)
   end
   if not blocker then
     return granted_reply(numbers)
   end
   if ahead then
-    store_booking(lines, numbers)
+    store_booking(usages, numbers)
   end
   return turn_reply(at, blocker)
 end

@@ -16,7 +16,7 @@ local function slice_at(quota, at)
   return number
 end
 
-local function new_line(quota)
+local function load_usage(quota)
   local current = slice_at(quota, now)
   local amount, frontier, last = unpack(call('HMGET', key_prefix .. 'limit:' .. quota.key, 'amount', 'frontier', 'last'))
   -- The stored frontier is valid for one amount only, and the application may change the amount at any time.
@@ -31,57 +31,57 @@ local function new_line(quota)
   }
 end
 
-local function read_slices(line, first, last)
-  line.from, line.to, line.taken = first, last, {}
-  local slices = key_prefix .. 'slices:' .. line.quota.key
+local function read_slices(usage, first, last)
+  usage.from, usage.to, usage.taken = first, last, {}
+  local slices = key_prefix .. 'slices:' .. usage.quota.key
   for _, member in ipairs(call('ZRANGEBYSCORE', slices, integer_text(first), integer_text(last))) do
     local number, taken = string.match(member, '^(-?%d+):(%d+)$')
-    line.taken[tonumber(number)] = tonumber(taken)
+    usage.taken[tonumber(number)] = tonumber(taken)
   end
 end
 
-local function has_room(line, number)
-  local span = line.quota.span
+local function has_room(usage, number)
+  local span = usage.quota.span
   local first, last = number - span + 1, number + span - 1
-  if first < line.from or last > line.to then
-    read_slices(line, first, last + SCAN_CHUNK_SIZE - 1)
+  if first < usage.from or last > usage.to then
+    read_slices(usage, first, last + SCAN_CHUNK_SIZE - 1)
   end
   for from = first, number do
     local sum = 0
     for index = from, from + span - 1 do
-      sum = sum + (line.taken[index] or 0)
+      sum = sum + (usage.taken[index] or 0)
     end
-    if sum >= line.quota.amount then
+    if sum >= usage.quota.amount then
       return false
     end
   end
   return true
 end
 
-local function after_last(line, number)
-  return math.max(number, line.last + line.quota.span)
+local function after_last(usage, number)
+  return math.max(number, usage.last + usage.quota.span)
 end
 
-local function next_room(line, at)
-  local quota = line.quota
+local function next_room(usage, at)
+  local quota = usage.quota
   local requested = slice_at(quota, at)
-  local first = math.max(requested, line.frontier)
-  local is_at_frontier = first == line.frontier
+  local first = math.max(requested, usage.frontier)
+  local is_at_frontier = first == usage.frontier
   for number = first, first + SCAN_CHUNK_SIZE - 1 do
-    if has_room(line, number) then
+    if has_room(usage, number) then
       if is_at_frontier then
-        line.frontier = number
+        usage.frontier = number
       end
       return number == requested and at or number * quota.length
     end
   end
   if is_at_frontier then
-    line.frontier = first + SCAN_CHUNK_SIZE
+    usage.frontier = first + SCAN_CHUNK_SIZE
   end
-  return after_last(line, requested) * quota.length
+  return after_last(usage, requested) * quota.length
 end
 
-local function earliest(lines)
+local function earliest(usages)
   local at, blocker = now, nil
   local function move(index, room)
     if room > at then
@@ -90,15 +90,15 @@ local function earliest(lines)
   end
   for _ = 1, HOPS do
     local before = at
-    for index, line in ipairs(lines) do
-      move(index, next_room(line, at))
+    for index, usage in ipairs(usages) do
+      move(index, next_room(usage, at))
     end
     if at == before then
       return at, blocker
     end
   end
-  for index, line in ipairs(lines) do
-    move(index, after_last(line, slice_at(line.quota, at)) * line.quota.length)
+  for index, usage in ipairs(usages) do
+    move(index, after_last(usage, slice_at(usage.quota, at)) * usage.quota.length)
   end
   return at, blocker
 end
