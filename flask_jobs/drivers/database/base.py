@@ -121,10 +121,10 @@ class DatabaseBase(SchemaChecks):
 
     def read_each(self, steps: Sequence[tuple[Statement, Parameters]]) -> list[Sequence[Row]]:
         """Run read-only statements in as few round trips as possible, and return the rows of each."""
-        now, module = clocks.now(), self.engine.dialect.loaded_dbapi
+        now = clocks.now()
         reads = [SingleStatement(statement, statement.bind(row, now), (), durable=True) for statement, row in steps]
         with self.translating(), self.checkout() as connection:
-            return self.dialect.read_each(connection, reads, module)
+            return self.dialect.read_each(connection, reads, self.engine.dialect.loaded_dbapi)
 
     def read_autocommit(self, statement: Statement, parameters: Parameters) -> Sequence[Row]:
         """Run one read-only statement, and return its rows."""

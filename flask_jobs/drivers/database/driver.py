@@ -65,10 +65,11 @@ class TableDriver(Leases, WorkflowOperations, AdminQueries, FailedJobs, Notes, K
 
     Unlike `DatabaseDriver`, it cannot push or cancel jobs in the app's transactions.
 
-    - `app_engine` is the app's engine for the same database, if any. It allows pushing in the app's transactions. -
-      `retry_after` is the lease duration. - `remember_ids` is the deduplication window for job ids, measured from the
-      push. - `keep_failed` is how long failed jobs are retained. None means forever. - `clock` is "store" for server
-      time or "local" for this process's time.
+    - `app_engine` is the app's engine for the same database, if any. It allows pushing in the app's transactions.
+    - `retry_after` is the lease duration.
+    - `remember_ids` is the deduplication window for job ids, measured from the push.
+    - `keep_failed` is how long failed jobs are retained. None means forever.
+    - `clock` is "store" for server time or "local" for this process's time.
     """
 
     def __init__(

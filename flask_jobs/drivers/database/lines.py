@@ -80,7 +80,8 @@ class Lines:
                     limits[line.number] = settlement.line_limit
             if isinstance(settlement, Release) and (line := settlement.line) is not None:
                 self._add(transaction, settlement, line)
-                changed[line.number], limits[line.number] = line.queue, line.limit
+                changed[line.number] = line.queue
+                limits[line.number] = line.limit
         released = {one.reservation.envelope.id for one in settlements if isinstance(one, Release)}
         for number, queue in sorted(changed.items()):
             transaction.partitions.pop(number, None)
@@ -101,8 +102,12 @@ class Lines:
 
     def with_room(self, transaction: Transaction, numbers: Iterable[int], queue: str) -> list[int]:
         """Return the lines that have waiting jobs and fewer heads than their limit."""
-        found = [(number, transaction.rows(self._room, _parameters(number, queue))[0]) for number in numbers]
-        return [number for number, (heads, ties) in found if ties is not None and heads < _stored_limit(ties)]
+        found = []
+        for number in numbers:
+            heads, next_ties = transaction.rows(self._room, _parameters(number, queue))[0]
+            if next_ties is not None and heads < _stored_limit(next_ties):
+                found.append(number)
+        return found
 
     def oldest(self, transaction: Transaction, limit: int) -> list[StoredLine]:
         """Return each queue's oldest lines that have waiting jobs."""
@@ -128,7 +133,8 @@ class Lines:
         committed: Sequence[Envelope] = (),
     ) -> None:
         """Enqueue waiting jobs until the line has `limit` heads. The default is the limit stored with the next job."""
-        self.is_used, line = True, _parameters(number, queue)
+        self.is_used = True
+        line = _parameters(number, queue)
         run_for_each(transaction, self._lock, [line])
         rows = transaction.rows(self._heads, line)
         heads = {int(place): job_id for place, job_id, _ in rows}
@@ -178,9 +184,8 @@ class Lines:
             run_for_each(transaction, self._set_head, places)
             self._notifier.wake_after_commit(transaction, {line.queue})
         excess = rows_in_chunks(transaction, self._lock_jobs, "id", queued[room:])
-        if ready := [
-            {"row_seq": seq, "partition": float(line.number)} for seq, _, state, _ in excess if state == READY
-        ]:
+        ready = [{"row_seq": seq, "partition": float(line.number)} for seq, _, state, _ in excess if state == READY]
+        if ready:
             run_for_each(transaction, self._dequeue, ready)
         return confirmed
 

@@ -90,11 +90,16 @@ class Partitions:
     def position(self, transaction: Transaction, job_id: str) -> PlaceInLine | None:
         """Return the waiting job's position in its partition."""
         rows = transaction.rows(self._position, {"job_id": job_id})
-        return PlaceInLine(str(rows[0][0]), int(rows[0][1]) + 2, bool(rows[0][2])) if rows else None
+        if not rows:
+            return None
+        first, waiting_ahead, has_failed = rows[0]
+        return PlaceInLine(str(first), int(waiting_ahead) + 2, bool(has_failed))  # the first job is at position 1
 
     def find_stopped(self, transaction: OwnTransaction) -> tuple[dict[int, str], bool]:
         """Scan the next chunk of partitions. Return the stalled partitions and lines, and whether more remain."""
-        after, self._scan_cursor, queue = self._scan_cursor, 0.0, ""
+        after = self._scan_cursor
+        self._scan_cursor = 0.0
+        queue = ""
         stopped: dict[int, str] = {}
         while (queue := transaction.rows(self._next_queue, {"after": queue})[0][0]) is not None:
             rows = transaction.rows(self._stopped, {"queue": queue, "number_after": after, "limit": _SCAN_CHUNK_SIZE})

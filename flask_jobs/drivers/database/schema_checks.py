@@ -128,9 +128,11 @@ class SchemaChecks(Driver):
 
     def check_lines(self, connection: sa.Connection | None = None, schema_name: str | None = None) -> None:
         """Set `has_lines` if the partitions table exists. An app that has never used partitions may lack it."""
-        if not self.has_lines:
-            with self.translating(), self._connecting() if connection is None else nullcontext(connection) as found:
-                self.has_lines = sa.inspect(found).has_table(schema.partitions.name, schema_name)
+        if self.has_lines:
+            return
+        connecting = self._connecting() if connection is None else nullcontext(connection)
+        with self.translating(), connecting as connected:
+            self.has_lines = sa.inspect(connected).has_table(schema.partitions.name, schema_name)
 
     def has_tables(self) -> bool:
         """Whether the tables exist. Never creates them, because the app may have a transaction open."""
@@ -196,12 +198,13 @@ class SchemaChecks(Driver):
         if self._schema is not None or not self.dialect.has_schemas:
             return self._schema
         # A `direct_url` may use a different user, and therefore a different search path.
-        if self.direct_url is None and (
-            known := self.dialect.schema_within(app_side.connection, is_pooled=self.shares_pooler(app_side))
-        ):
-            self._check_version(known[1])
-            self._schema = known[0]
-            return self._schema
+        if self.direct_url is None:
+            known = self.dialect.schema_within(app_side.connection, is_pooled=self.shares_pooler(app_side))
+            if known is not None:
+                schema_name, version = known
+                self._check_version(version)
+                self._schema = schema_name
+                return schema_name
         # The app's transaction may have a different search path, and may hold the only connection in its pool.
         engine = self.engine if self._owns_engine else engine_beside(self.engine)
         with engine.connect() as connection, self.dialect.on_checkout(connection.connection):
@@ -236,7 +239,8 @@ class SchemaChecks(Driver):
         self._create_tables(connection)
 
     def _create_tables(self, connection: sa.Connection) -> None:
-        where, found = mask_password(self.engine.url), self._tables_exist(connection)
+        where = mask_password(self.engine.url)
+        found = self._tables_exist(connection)
         missing = self._missing_sql(connection)
         try:
             schema.create_tables(connection, missing)

@@ -30,7 +30,9 @@ class Records(Workflows, KeepsRecords):
                 self.move_record(envelope.retried_from, envelope.id)
             if envelope.id in self._records:
                 return self._restamp(*self._records[envelope.id])
-            return self._restamp(StoredRecord.new(envelope, ""), self.now() + UNFINISHED_RECORD) if create else None
+            if not create:
+                return None
+            return self._restamp(StoredRecord.new(envelope, ""), self.now() + UNFINISHED_RECORD)
 
     def write_record(self, record: StoredRecord, text: str, seconds: float) -> StoredRecord | None:
         """Replace the record's text, unless its fencing token has changed."""
@@ -44,7 +46,10 @@ class Records(Workflows, KeepsRecords):
         with self.lock:
             if job_id in self._records:
                 return self._records[job_id][0]
-            return next((record for record, _ in reversed(self._records.values()) if record.first_id == job_id), None)
+            for record, _ in reversed(self._records.values()):
+                if record.first_id == job_id:
+                    return record
+            return None
 
     def records(self, owner: str, *, after: str | None = None, limit: int = 50) -> list[StoredRecord]:
         """Return a page of the records that belong to a chain or batch."""
@@ -63,7 +68,8 @@ class Records(Workflows, KeepsRecords):
         """Delete expired records, but renew any that are still in use. Returns the number deleted or renewed."""
         with self.lock:
             now = self.now()
-            due = [record for record, until in self._records.values() if until <= now][: min(limit, PORTION)]
+            expired = [record for record, until in self._records.values() if until <= now]
+            due = expired[: min(limit, PORTION)]
             for record in due:
                 if self._is_in_use(record) or self._awaits_retry(record):
                     self._records[record.job_id] = record, now + POSTPONE_RECORD

@@ -202,7 +202,8 @@ class Workflows(MemoryBase, HoldsKeys, RunsChains, RunsBatches):
         # Remember the ids of skipped members, so that each is counted once.
         for result in results:
             if result.holder is not None:
-                self.ended[result.id], self.end_times[result.id] = self.now() + self.remember_ids, self.now()
+                self.ended[result.id] = self.now() + self.remember_ids
+                self.end_times[result.id] = self.now()
         batch = self._batches[batch_id]
         batch.stored = with_members(batch.stored, results)
         return results

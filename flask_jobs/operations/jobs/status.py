@@ -7,7 +7,6 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
-from itertools import takewhile
 from typing import Any, Self, cast
 
 from ... import clock
@@ -210,9 +209,10 @@ class JobLookup:
         workflow_id, number = split_part_id(job_id)
         match find_workflow(driver, workflow_id) if number else None:
             case StoredChain() as chain:
-                envelope = next((one for one in (*chain.waiting, chain.catch) if one and one.id == job_id), None)
-                info = None if envelope is None else self._describe_envelope(envelope)
-                return info and replace(info, dispatched_at=_time(chain.created_at))
+                for envelope in (*chain.waiting, chain.catch):
+                    if envelope is not None and envelope.id == job_id:
+                        return replace(self._describe_envelope(envelope), dispatched_at=_time(chain.created_at))
+                return None
             case StoredBatch() as batch:
                 if number not in BATCH_PARTS.values():
                     return None
@@ -226,12 +226,19 @@ class JobLookup:
         first_id = part_id(chain_id, 1)
         if number < 2 or (first := self._read(driver, first_id)) is None or not first.has_ended:
             return None
-        links = (self._read(driver, part_id(chain_id, link)) for link in range(2, min(number, _SEARCHED_LINKS)))
-        last = [first, *takewhile(bool, links)][-1] or first
+        last = first
+        for link in range(2, min(number, _SEARCHED_LINKS)):
+            following = self._read(driver, part_id(chain_id, link))
+            if following is None:
+                break
+            last = following
+        info = replace(self._describe_unqueued(driver, job_id, first_id), state=JobState.ENDED)
+        if last.reason in ("cancelled", "forgotten"):
+            return replace(info, reason=last.reason, ended_at=last.ended_at)
         # A catch job is skipped if its chain succeeds. Of any other job, only the end of the chain is known.
-        reason = last.reason if last.reason in ("cancelled", "forgotten") else "skipped" if number == MAX_PART else None
-        info = self._describe_unqueued(driver, job_id, first_id)
-        return replace(info, state=JobState.ENDED, reason=reason, ended_at=reason and last.ended_at)
+        if number == MAX_PART:
+            return replace(info, reason="skipped", ended_at=last.ended_at)
+        return info
 
     def _describe_unqueued(self, driver: Inspectable, job_id: str, sibling_id: str) -> JobInfo[Any]:
         """Describe a job that cannot be read, with the dispatch metadata of another job of its workflow."""
