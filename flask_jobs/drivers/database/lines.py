@@ -12,6 +12,29 @@ An app transaction on a server cannot lock a line, so it cannot know whether the
 of each line as ready jobs, so that the jobs after them cannot overtake them. After the commit, these
 *provisional heads* become heads or start waiting. If the process dies first, they stay in the queue, and their lock
 enforces the limit.
+
+A job is in one of these states with respect to its line. Redis and memory have the same, except for provisional heads.
+
+- waiting: its state is `WAITING`, so no pop sees it.
+- head: it is ready, delayed or reserved, and has a row in the partitions table.
+- provisional head: it is ready or reserved, and has no such row yet.
+- outside: it is an ordinary job, although its ties may still name the line that it joined last.
+
+Transitions:
+
+- new to waiting: a push with a line, which `line_at_dispatch` chooses. The line then advances.
+- new to provisional head: `push_within` on a server. `advance_committed` makes it a head or lets it wait, unless the
+  line is full and a worker has already reserved it.
+- outside or head to waiting: `settled`, for a release with a line, which means that a lock has blocked the job.
+- waiting to head: `_advance`, after a push, settlement or cancellation, or when the scan finds a line with room.
+- head to outside: `settled`, for any other release, such as a retry or a yield. An expired lease changes nothing.
+- A job that is acknowledged, failed or cancelled leaves the line.
+
+Invariants:
+
+- A waiting job becomes a head only while its line is locked and has fewer heads than its limit.
+- Waiting jobs become heads in push order, so a blocked head keeps its place. A job whose row is locked is skipped.
+- A line only decides which jobs are fetched. The lock enforces the limit, so a line that is wrong only costs time.
 """
 
 from __future__ import annotations
