@@ -12,6 +12,29 @@ An app transaction on a server cannot lock a line, so it cannot know whether the
 of each line as ready jobs, so that the jobs after them cannot overtake them. After the commit, these
 *provisional heads* become heads or start waiting. If the process dies first, they stay in the queue, and their lock
 enforces the limit.
+
+A job is in one of these states with respect to its line. Redis and memory have the same, except for provisional heads.
+
+- waiting: its state is `WAITING`, so no pop sees it.
+- head: it is ready, delayed or reserved, and has a row in the partitions table.
+- provisional head: it is ready or reserved, and has no such row yet.
+- outside: it is an ordinary job, although its ties may still name the line that it joined last.
+
+Transitions:
+
+- new to waiting: a push with a line, which `line_at_dispatch` chooses. The line then advances.
+- new to provisional head: `push_within` on a server. `advance_committed` makes it a head or lets it wait, unless the
+  line is full and a worker has already reserved it.
+- outside or head to waiting: `settled`, for a release with a line, which means that a lock has blocked the job.
+- waiting to head: `_advance`, after a push, settlement or cancellation, or when the scan finds a line with room.
+- head to outside: `settled`, for any other release, such as a retry or a yield. An expired lease changes nothing.
+- A job that is acknowledged, failed or cancelled leaves the line.
+
+Invariants:
+
+- A waiting job becomes a head only while its line is locked and has fewer heads than its limit.
+- Waiting jobs become heads in push order, so a blocked head keeps its place. A job whose row is locked is skipped.
+- A line only decides which jobs are fetched. The lock enforces the limit, so a line that is wrong only costs time.
 """
 
 from __future__ import annotations
@@ -80,7 +103,8 @@ class Lines:
                     limits[line.number] = settlement.line_limit
             if isinstance(settlement, Release) and (line := settlement.line) is not None:
                 self._add(transaction, settlement, line)
-                changed[line.number], limits[line.number] = line.queue, line.limit
+                changed[line.number] = line.queue
+                limits[line.number] = line.limit
         released = {one.reservation.envelope.id for one in settlements if isinstance(one, Release)}
         for number, queue in sorted(changed.items()):
             transaction.partitions.pop(number, None)
@@ -101,8 +125,12 @@ class Lines:
 
     def with_room(self, transaction: Transaction, numbers: Iterable[int], queue: str) -> list[int]:
         """Return the lines that have waiting jobs and fewer heads than their limit."""
-        found = [(number, transaction.rows(self._room, _parameters(number, queue))[0]) for number in numbers]
-        return [number for number, (heads, ties) in found if ties is not None and heads < _stored_limit(ties)]
+        found = []
+        for number in numbers:
+            heads, next_ties = transaction.rows(self._room, _parameters(number, queue))[0]
+            if next_ties is not None and heads < _stored_limit(next_ties):
+                found.append(number)
+        return found
 
     def oldest(self, transaction: Transaction, limit: int) -> list[StoredLine]:
         """Return each queue's oldest lines that have waiting jobs."""
@@ -128,7 +156,8 @@ class Lines:
         committed: Sequence[Envelope] = (),
     ) -> None:
         """Enqueue waiting jobs until the line has `limit` heads. The default is the limit stored with the next job."""
-        self.is_used, line = True, _parameters(number, queue)
+        self.is_used = True
+        line = _parameters(number, queue)
         run_for_each(transaction, self._lock, [line])
         rows = transaction.rows(self._heads, line)
         heads = {int(place): job_id for place, job_id, _ in rows}
@@ -178,9 +207,8 @@ class Lines:
             run_for_each(transaction, self._set_head, places)
             self._notifier.wake_after_commit(transaction, {line.queue})
         excess = rows_in_chunks(transaction, self._lock_jobs, "id", queued[room:])
-        if ready := [
-            {"row_seq": seq, "partition": float(line.number)} for seq, _, state, _ in excess if state == READY
-        ]:
+        ready = [{"row_seq": seq, "partition": float(line.number)} for seq, _, state, _ in excess if state == READY]
+        if ready:
             run_for_each(transaction, self._dequeue, ready)
         return confirmed
 

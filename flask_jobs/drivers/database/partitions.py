@@ -53,7 +53,7 @@ class Partitions:
         is_first = partitions.c.first == parameter("job_id", sa.String)
         self._replace_first = compile_(update_columns(partitions, "first").where(_NUMBER, is_first))
         self._wait = compile_(start_waiting())
-        self._line = compile_(_line())
+        self._position = compile_(_select_position())
         is_later = jobs.c.queue > parameter("after", sa.String)
         self._next_queue = compile_(sa.select(lowest(jobs.c.queue, jobs.c.state == constant(WAITING), is_later)))
         self._stopped = compile_(_stopped(compile_))
@@ -87,14 +87,19 @@ class Partitions:
             transaction.run(self._wait, waiting)
             transaction.partitions[partition.number] = partition.queue
 
-    def line(self, transaction: Transaction, job_id: str) -> PlaceInLine | None:
+    def position(self, transaction: Transaction, job_id: str) -> PlaceInLine | None:
         """Return the waiting job's position in its partition."""
-        rows = transaction.rows(self._line, {"job_id": job_id})
-        return PlaceInLine(str(rows[0][0]), int(rows[0][1]) + 2, bool(rows[0][2])) if rows else None
+        rows = transaction.rows(self._position, {"job_id": job_id})
+        if not rows:
+            return None
+        first, waiting_ahead, has_failed = rows[0]
+        return PlaceInLine(str(first), int(waiting_ahead) + 2, bool(has_failed))  # the first job is at position 1
 
     def find_stopped(self, transaction: OwnTransaction) -> tuple[dict[int, str], bool]:
         """Scan the next chunk of partitions. Return the stalled partitions and lines, and whether more remain."""
-        after, self._scan_cursor, queue = self._scan_cursor, 0.0, ""
+        after = self._scan_cursor
+        self._scan_cursor = 0.0
+        queue = ""
         stopped: dict[int, str] = {}
         while (queue := transaction.rows(self._next_queue, {"after": queue})[0][0]) is not None:
             rows = transaction.rows(self._stopped, {"queue": queue, "number_after": after, "limit": _SCAN_CHUNK_SIZE})
@@ -169,7 +174,7 @@ def _vacant(size: int) -> sa.Select[Any]:
     return sa.select(partitions.c.number, *next_job).where(partitions.c.number.in_(numbers), ~_has_first())
 
 
-def _line() -> sa.Select[Any]:
+def _select_position() -> sa.Select[Any]:
     before = jobs.alias("before")
     of_same = (before.c.state == constant(WAITING), before.c.queue == jobs.c.queue, before.c.at == jobs.c.at)
     size = sa.select(sa.func.count()).select_from(before).where(*of_same, before.c.seq < jobs.c.seq)
