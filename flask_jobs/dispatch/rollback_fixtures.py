@@ -15,7 +15,8 @@ from ..drivers.database import DatabaseDriver
 from ..drivers.database.schema import batches, ended, failed, jobs
 from ..errors import JobsError
 from ..sessions import transactions
-from ..sessions.commit_queue import QUEUE, is_in_transaction
+from ..sessions.commit_queue import QUEUE
+from ..sessions.connections import is_in_transaction
 from ..sessions.statement_events import queues_on
 
 

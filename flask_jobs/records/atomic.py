@@ -13,7 +13,7 @@ from ..job import Job
 from ..registry.options import read_or_default
 from ..serializer.annotations import annotated_classes
 from ..sessions import transactions
-from ..sessions.commit_queue import QUEUE, CommitQueue
+from ..sessions.connections import autocommits
 from ..sessions.write_tracker import WriteTracker
 from .context import RecordContext
 
@@ -65,20 +65,17 @@ class AtomicRequirements:
 
         Raises `CheckpointError` if the transaction cannot be committed through a single connection.
         """
-        from ..sessions.statements import autocommits  # an app without sessions never imports SQLAlchemy
-
-        queue: CommitQueue = session.info[QUEUE]
+        state = transactions.state_of(session)
         connection = self._connection(session, driver) if isinstance(driver, WritesRecordsWithin) else None
         allowed = self._faked_engines(settings) if connection is None else [connection.engine]
-        engine = next((each for each in allowed if each in queue.changed), next(iter(allowed), None))
-        if len(queue.changed if engine is None else queue.changed | {engine}) > 1:
+        changed = state.changed_engines
+        engine = next((each for each in allowed if each in changed), next(iter(allowed), None))
+        if len(changed if engine is None else changed | {engine}) > 1:
             raise CheckpointError(
                 "An atomic job wrote through a second engine, which its commit cannot cover. Move that write to "
                 "another job."
             )
-        if any(autocommits(queue.connections[each]) for each in queue.changed) or (
-            connection and autocommits(connection)
-        ):
+        if any(autocommits(state.connections[each]) for each in changed) or (connection and autocommits(connection)):
             raise CheckpointError(
                 "The job is atomic, but its connection is in autocommit mode, so its writes may have been committed. "
                 "Turn autocommit off, or remove atomic=True."
@@ -102,10 +99,10 @@ class AtomicRequirements:
                 )
 
     def _connection(self, session: Session, driver: WritesRecordsWithin) -> sa.Connection:
-        queue: CommitQueue = session.info[QUEUE]
-        for engine in (*queue.written, *queue.connections):
+        state = transactions.state_of(session)
+        for engine in (*state.deferring_engines, *state.connections):
             if driver.shares(engine):
-                return queue.connections[engine]
+                return state.connections[engine]
         # The session may be bound to a connection, as in a test that rolls everything back.
         binds = (*self._context.sessions.bound_connections(), session.bind)
         bind = next((each for each in binds if each is not None and driver.shares(each.engine)), None)
@@ -146,8 +143,6 @@ class AtomicRequirements:
         if not connect:  # the caller may hold the pool's only connection
             default = getattr(engine.dialect, "_on_connect_isolation_level", None)
             return str(engine.get_execution_options().get("isolation_level", default)).upper() == "AUTOCOMMIT"
-        from ..sessions.statements import autocommits  # an app without sessions never imports SQLAlchemy
-
         with engine.begin() as connection:
             if autocommits(connection):
                 return True
@@ -183,7 +178,7 @@ def guard_commits(session: Session, tracker: WriteTracker, before_commit: Callab
     with ExitStack() as listeners:
         listen(session, "before_commit", on_session_commit)
         listen(session, "after_begin", on_begin)
-        for connection in session.info[QUEUE].connections.values():
+        for connection in transactions.state_of(session).connections.values():
             on_begin(session, None, connection)
         session.info[_GUARDED] = True
         listeners.callback(session.info.pop, _GUARDED)

@@ -21,9 +21,9 @@ from typing import Any
 import sqlalchemy as sa
 from sqlalchemy.orm import MANYTOONE, InstanceState, Mapper, RelationshipProperty, Session, aliased
 
+from .connections import locks_bypass_snapshot
 from .loaded_rows import is_changed_in_place, marked_states
 from .snapshot_isolation import without_snapshot_isolation
-from .statements import locks_bypass_snapshot
 
 logger = logging.getLogger(__name__)
 

@@ -19,11 +19,12 @@ from sqlalchemy import event
 from sqlalchemy.orm import Session, SessionTransaction, scoped_session, sessionmaker
 
 from ..errors import CheckpointError, StoreRefused
-from . import statements
 from .autocommit import execute_in_autocommit
-from .commit_queue import QUEUE, CommitQueue, QueuedItem, count_changes, describe_changes, is_in_transaction
-from .statement_events import begin_on_sqlite, context_id, on_error, on_execute, queues_on
-from .write_tracker import CLOSED, current_tracker, rolled_back
+from .commit_queue import QUEUE, CommitQueue, QueuedItem
+from .connections import begin_on_sqlite
+from .statement_events import context_id, on_error, on_execute, queues_on
+from .unflushed import count_changes, describe_changes
+from .write_tracker import current_tracker, rolled_back, tracker_of
 
 SessionSource = Session | type[Session] | sessionmaker[Session] | scoped_session[Session]
 
@@ -31,8 +32,6 @@ SessionSource = Session | type[Session] | sessionmaker[Session] | scoped_session
 _WATCHED = "_flask_jobs_watched"
 
 _BEGINS = "_flask_jobs_begins"
-
-HIDDEN_WRITE = "a write by an SQL function or a DBAPI cursor"
 
 _installing = threading.Lock()
 
@@ -174,7 +173,7 @@ def _on_transaction_create(session: Session, transaction: SessionTransaction) ->
         if not hasattr(type(session), _WATCHED) and not _is_app_session(session):
             return
         queue = session.info[QUEUE] = CommitQueue()
-    if queue.frames or transaction.parent is None:
+    if queue.state.frames or transaction.parent is None:
         queue.begin(transaction)
         track(session)
 
@@ -191,46 +190,36 @@ def _is_app_session(session: Session) -> bool:
 
 
 def _on_connection_begin(session: Session, transaction: SessionTransaction, connection: sa.Connection) -> None:
-    queue: CommitQueue | None = session.info.get(QUEUE)
-    engine = connection.engine
-    if queue is None or not queue.frames or engine in queue.connections:
+    queue, engine = _queue_in_transaction(session), connection.engine
+    if queue is None or engine in queue.state.connections:
         return
     if _WATCHED not in vars(engine.dialect):
         watch_engine(engine)
-    queue.connections[engine] = connection
+    queue.state.record_connection(connection, context_id())
     if queue.has_jobs:
         listen_to_commit(connection, queue.queued())
-    queue.context = context_id()
     if others := queues_on(connection):
-        others = tuple(other for other in others if other.frames and other is not queue)
+        others = tuple(other for other in others if other.state.frames and other is not queue)
     connection.execution_options(**{QUEUE: (*others, queue)})
 
 
 def _before_expunge_all(session: Session) -> None:
     queue: CommitQueue = session.info[QUEUE]
-    if queue.is_open:
-        queue.frames[0].expunged += count_changes(session)
-        if queue.has_jobs:
-            queue.unflushed += describe_changes(session)
-    if queue.tracker is not None:
-        queue.tracker.on_expunge(session)
-    if queue.has_jobs or (queue.tracker is not None and queue.tracker.is_strict):
-        queue.hidden_writes = find_hidden_writes(queue)
-
-
-def find_hidden_writes(queue: CommitQueue) -> list[sa.Connection]:
-    """Return the connections that have written, although no statement looked like a write."""
-    # A row lock, or a write that was rolled back to a savepoint, would look like a hidden write.
-    if not queue.is_open or any(effect.locks for effect in queue.statements):
-        return []
-    return list(filter(statements.has_hidden_write, queue.connections.values()))
+    tracker = tracker_of(session)
+    if queue.state.is_open:
+        queue.state.record_expunge(count_changes(session), describe_changes(session) if queue.has_jobs else ())
+    if tracker is not None:
+        tracker.on_expunge(session)
+    if queue.has_jobs or (tracker is not None and tracker.is_strict):
+        queue.state.remember_hidden_writes()
 
 
 def _before_merge(session: Session, row: object) -> object:
-    queue: CommitQueue = session.info[QUEUE]
-    if queue.tracker is not None:
-        queue.tracker.on_merge(row)
-        queue.has_merged_deleted_row |= queue.tracker.merges_deleted_row(row)
+    if (tracker := tracker_of(session)) is not None:
+        tracker.on_merge(row)
+        if tracker.merges_deleted_row(row):
+            queue: CommitQueue = session.info[QUEUE]
+            queue.state.record_merge_of_deleted_row()
     return row
 
 
@@ -240,7 +229,7 @@ def _before_merge_all(session: Session, rows: Iterable[object]) -> list[object]:
 
 def _before_bulk_save(session: Session, rows: Iterable[object]) -> list[object]:
     rows = list(rows)  # an iterator can be read only once
-    if (tracker := session.info[QUEUE].tracker) is not None:
+    if (tracker := tracker_of(session)) is not None:
         tracker.on_save(rows)
     return rows
 
@@ -252,73 +241,65 @@ def _before_flush(session: Session, *_: object) -> None:
 
 
 def _before_commit(session: Session) -> None:
-    queue: CommitQueue | None = session.info.get(QUEUE)
-    if queue is None or len(queue.frames) != 1:
+    queue = _queue_in_transaction(session)
+    if queue is None or len(queue.state.frames) > 1:  # releasing a savepoint commits nothing
         return
-    root, tracker = queue.frames[0], queue.tracker
-    queue.is_committing = True
+    state, tracker = queue.state, tracker_of(session)
+    state.record_commit_call()
     if tracker is not None:
-        tracker.has_committed |= bool(queue.changed or session.new or session.deleted or session.dirty)
-        if tracker.reject_commit is not None and (queue.needs_commit or count_changes(session)):
-            tracker.reject_commit()
-    if queue.has_merged_deleted_row:
+        tracker.on_commit(session, queue)
+    if state.has_merged_deleted_row:
         raise CheckpointError(
             "The job merged a row that has been deleted, so this commit would recreate it with empty columns. Nothing "
             "was committed. Check that the row exists before you merge it."
         )
-    if is_aborted(queue) and root.queued:
-        queue.aborted_by = queue.error
+    is_aborted = state.is_aborted
+    if is_aborted:
+        queue.record_abort(state.error)
     if queue.aborted_by is not None:
         raise StoreRefused(
             f"The database rolled back this transaction after {type(queue.aborted_by).__name__}, and jobs are waiting "
             "for its data. Nothing was committed. Call rollback() after the error, or use a savepoint."
         )
-    if tracker is not None and is_aborted(queue) and queue.writes:
-        tracker.add(rolled_back(queue.error, by_app=False))
-
-
-def is_aborted(queue: CommitQueue) -> bool:
-    """Whether the transaction can only be rolled back, because of a database error that the app caught."""
-    has_error = queue.is_open and queue.error is not None
-    return has_error and any(map(statements.is_aborted, queue.connections.values()))
+    if tracker is not None and is_aborted and state.has_changes_to_lose:
+        tracker.add(rolled_back(state.error, by_app=False))
 
 
 def _on_commit(session: Session) -> None:
-    queue: CommitQueue | None = session.info.get(QUEUE)
-    if queue is not None and queue.frames:
-        queue.frames[-1].is_committed = True
+    if (queue := _queue_in_transaction(session)) is not None:
+        queue.state.record_commit()
 
 
 def _on_rollback(session: Session) -> None:
-    queue: CommitQueue | None = session.info.get(QUEUE)
-    if queue is None or not queue.frames:
+    if (queue := _queue_in_transaction(session)) is None:
         return
-    if queue.tracker is not None and len(queue.frames) == 1:
+    state, tracker = queue.state, tracker_of(session)
+    if tracker is not None and len(state.frames) == 1:
         # If a flush is failing, leave out the object that caused the failure, because the job already sees that error.
-        unwritten = max(0, count_changes(session) - session._flushing)
-        if unwritten or queue.writes or queue.queued():
-            error = queue.error or (sys.exception() if session._flushing else None)
-            queue.tracker.add(rolled_back(error, by_app=True))
+        has_unflushed_changes = count_changes(session) > (1 if session._flushing else 0)
+        if has_unflushed_changes or state.has_changes_to_lose or queue.queued():
+            error = state.error or (sys.exception() if session._flushing else None)
+            tracker.add(rolled_back(error, by_app=True))
     queue.roll_back()
 
 
 def _on_transaction_end(session: Session, transaction: SessionTransaction) -> None:
-    queue: CommitQueue | None = session.info.get(QUEUE)
-    if queue is None or not queue.frames or queue.frames[-1].transaction is not transaction:
+    queue = _queue_in_transaction(session)
+    if queue is None or queue.state.frames[-1].transaction is not transaction:
         return
     if transaction.nested:
         queue.end_savepoint()
         return
-    for connection in queue.hidden_writes:
-        if not is_in_transaction(connection):  # otherwise the write may belong to the outer transaction
-            queue.frames[0].changed[connection.engine] += 1
-            queue.frames[0].write_statements.add((connection.engine, HIDDEN_WRITE))
-    if queue.tracker is not None:
-        queue.tracker.open_sessions.pop(session, None)
-        is_closed = queue.is_open and not queue.frames[0].is_committed
-        if is_closed and (queue.executed_writes or (queue.queued() and queue.reason_to_discard())):
-            queue.tracker.add(CLOSED)
+    queue.state.count_hidden_writes()
+    if (tracker := tracker_of(session)) is not None:
+        tracker.on_transaction_end(session, queue)
     queue.end()
+
+
+def _queue_in_transaction(session: Session) -> CommitQueue | None:
+    """Return the session's queue, unless the session is not watched or its transaction has no frame."""
+    queue: CommitQueue | None = session.info.get(QUEUE)
+    return queue if queue is not None and queue.state.frames else None
 
 
 def listen_to_commit(connection: sa.Connection, jobs: Sequence[QueuedItem]) -> None:
@@ -343,7 +324,7 @@ def _on_connection_commit(connection: sa.Connection) -> None:
     for queue in queues_on(connection):
         # A session's transaction is inactive during its own commit. If it is still active, other code is committing a
         # connection that the session has joined, so the session's jobs must keep waiting.
-        if queue.frames and not queue.frames[0].transaction.is_active:
+        if queue.state.frames and not queue.state.is_active:
             try:
                 queue.store_within(connection)
             except BaseException:

@@ -2,24 +2,21 @@
 
 from __future__ import annotations
 
-import re
-import sqlite3
-import weakref
 from collections.abc import Sequence
 from typing import Any
 
 import sqlalchemy as sa
 from flask import g, has_app_context
 from sqlalchemy import event
+from sqlalchemy.engine.default import DefaultExecutionContext
 from sqlalchemy.engine.interfaces import ExceptionContext, ExecutionContext
 
 from . import statements
 from .commit_queue import QUEUE, CommitQueue
+from .connections import begin_on_sqlite, has_rolled_back
 from .loaded_rows import marked_states
 from .row_refresh import refresh_loaded_rows
-from .write_tracker import rolled_back
-
-_UPDATED_TABLE = re.compile(r"""^\s*UPDATE\s+(?:\S+\.)?["`]?(\w+)""", re.IGNORECASE)
+from .write_tracker import rolled_back, tracker_of
 
 # An attribute of a connection that has the listener `_after_execute`, and of a statement for which it has work.
 _AFTER_LOCK = "_flask_jobs_after_lock"
@@ -38,41 +35,35 @@ def context_id() -> int | None:
 
 def on_execute(cursor: object, sql: object, *arguments: Any) -> None:
     """Classify a statement that is about to run."""
-    context: ExecutionContext | None = arguments[-1]  # a statement may have no parameters before it
+    context: DefaultExecutionContext | None = arguments[-1]  # a statement may have no parameters before it
     if context is None:
         return
     connection = context.root_connection
-    queues = [queue for queue in queues_on(connection) if queue.frames]
+    queues = [queue for queue in queues_on(connection) if queue.state.frames]
     if not queues:
         return
     if len(queues) > 1:
         # The originating session is unknown, so count the statement for every session joined in this context.
-        queues = [queue for queue in queues if queue.context == context_id()] or queues
+        queues = [queue for queue in queues if queue.state.app_context == context_id()] or queues
     statement = statements.text_of(sql, context)
     effect, options = statements.effect_of(statement, context), context.execution_options
     is_streamed = options.get("stream_results") or options.get("yield_per")
     if not is_streamed and statements.takes_lock(statement, effect):  # a stream locks its rows as they are fetched
         _refresh_after_lock(queues, context, statement)
     for queue in queues:
-        if effect.defers:
-            queue.frames[-1].written.add(connection.engine)
-        # Ignore statements run while the session connects. They come from listeners that run for every transaction.
-        if queue.frames[0].transaction.is_active:
-            queue.statements.add(effect)
+        queue.state.record_statement(connection.engine, effect)
         if effect.writes:
-            if queue.tracker is not None and queue.tracker.reject_commit is not None:
-                begin_on_sqlite(cursor)  # sqlite3 would commit DDL and WITH … INSERT immediately
-            _count_write(queue, context, statement)
+            _on_write(queue, cursor, statement, context)
         elif is_streamed:
-            queue.streams = [*(stream for stream in queue.streams if stream()), weakref.ref(context)]
+            queue.state.record_stream(context)
 
 
 def _refresh_after_lock(queues: Sequence[CommitQueue], context: ExecutionContext, statement: str) -> None:
     """Arrange for the rows that the library has loaded to be refreshed as soon as this statement has its lock."""
     # A session cannot run a query while it connects or flushes. The library's own reads also count as flushing.
-    transactions = [queue.frames[0].transaction for queue in queues]
-    sessions = [each.session for each in transactions if each.is_active and not each.session._flushing]
-    if not (sessions := list(filter(marked_states, sessions))):
+    sessions = [queue.state.session for queue in queues if queue.state.is_active]
+    sessions = [session for session in sessions if not session._flushing and marked_states(session)]
+    if not sessions:
         return
     element = context.compiled.statement if context.compiled is not None else None
     loads_instances = any(isinstance(each["type"], type) for each in getattr(element, "column_descriptions", ()))
@@ -95,62 +86,47 @@ def _after_execute(
             session._flushing = before
 
 
-def _count_write(queue: CommitQueue, context: ExecutionContext, statement: str) -> None:
-    connection, root = context.root_connection, queue.frames[0]
-    queue.check_last_write()
+def _on_write(queue: CommitQueue, cursor: object, statement: str, context: DefaultExecutionContext) -> None:
+    state, connection = queue.state, context.root_connection
+    tracker = tracker_of(state.session)
+    if tracker is not None and tracker.reject_commit is not None:
+        begin_on_sqlite(cursor)  # sqlite3 would commit DDL and WITH … INSERT immediately
     if statements.first_word(statement) == "ROLLBACK":
-        _lose_writes(queue, connection, None)
+        _on_implicit_rollback(queue, connection, None)
         return
-    if queue.tracker is not None and queue.tracker.has_detached_rows and not root.transaction.session._flushing:
-        queue.tracker.updated_tables.update(_UPDATED_TABLE.findall(statement[:200]))
-    queue.frames[-1].changed[connection.engine] += 1
-    queue.frames[-1].write_statements.add((connection.engine, statements.describe_write(statement[:200])))
+    if tracker is not None and not state.session._flushing:
+        tracker.on_write(statement)
+    state.record_write(connection.engine, statements.describe_write(statement[:200]))
     if statements.commits_itself(statement, connection):
-        for frame in queue.frames:
-            frame.changed[connection.engine] = 0
-            frame.write_statements = {each for each in frame.write_statements if each[0] is not connection.engine}
+        state.record_implicit_commit(connection.engine)
     elif not context.executemany and statements.reports_row_count(statement):
-        queue.last_write = connection.engine, context
+        state.await_row_count(connection.engine, context)
 
 
 def on_error(failure: ExceptionContext) -> None:
-    """Remove a failed write from the write count, and detect whether the database rolled back earlier writes too."""
+    """Record a failed statement, and detect whether the database rolled back earlier writes too."""
     connection, context = failure.connection, failure.execution_context
     if connection is None:
         return
+    error = failure.sqlalchemy_exception or failure.original_exception
     for queue in queues_on(connection):
-        if not queue.frames:
+        state = queue.state
+        if not state.frames:
             continue
-        frame = queue.frames[-1]
-        queue.error = error = failure.sqlalchemy_exception or failure.original_exception
+        state.record_error(error)
         if context is None or failure.is_disconnect or not isinstance(error, sa.exc.DBAPIError):
             continue
-        if queue.last_write is not None and queue.last_write[1] is context:
-            queue.last_write = None
-        # Keep counting a failed bulk write: the job sees the error, but may not realise that the other rows were lost.
         statement = statements.text_of(failure.statement, context)
         is_single = statements.effect_of(statement, context).writes and not statements.is_bulk(statement, context)
-        if is_single and frame.changed[connection.engine]:
-            frame.changed[connection.engine] -= 1
-        if queue.writes and statements.has_rolled_back(connection, failure.original_exception):
-            _lose_writes(queue, connection, error)
+        state.record_refused_statement(context, connection.engine, is_single_write=is_single)
+        if state.has_changes_to_lose and has_rolled_back(connection, failure.original_exception):
+            _on_implicit_rollback(queue, connection, error)
 
 
-def _lose_writes(queue: CommitQueue, connection: sa.Connection, error: BaseException | None) -> None:
-    """Record a rollback that SQLAlchemy is unaware of."""
-    if not sum(frame.changed.pop(connection.engine, 0) for frame in queue.frames):
+def _on_implicit_rollback(queue: CommitQueue, connection: sa.Connection, error: BaseException | None) -> None:
+    """Handle a rollback that SQLAlchemy is unaware of: by a ROLLBACK statement, or by the database after `error`."""
+    if not queue.state.record_implicit_rollback(connection.engine):
         return
-    if queue.queued():
-        queue.aborted_by = error
-    if queue.tracker is not None:
-        queue.tracker.add(rolled_back(error, by_app=error is None))
-
-
-def begin_on_sqlite(cursor: object) -> None:
-    """Send the BEGIN that sqlite3 postpones until the first INSERT, UPDATE or DELETE."""
-    if not isinstance(cursor, sqlite3.Cursor):
-        return
-    connection = cursor.connection
-    legacy = getattr(connection, "autocommit", -1) == -1  # sqlite3.LEGACY_TRANSACTION_CONTROL, from Python 3.12 on
-    if legacy and connection.isolation_level is not None and not connection.in_transaction:
-        connection.execute(f"BEGIN {connection.isolation_level}")
+    queue.record_abort(error)
+    if (tracker := tracker_of(queue.state.session)) is not None:
+        tracker.add(rolled_back(error, by_app=error is None))

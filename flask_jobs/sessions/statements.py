@@ -1,9 +1,8 @@
-"""Determines how an app's SQL statements and their failures affect the transaction."""
+"""Determines how an app's SQL statements affect the transaction."""
 
 from __future__ import annotations
 
 import re
-import sqlite3
 from contextlib import suppress
 from functools import lru_cache
 from typing import Any, NamedTuple
@@ -12,6 +11,8 @@ import sqlalchemy as sa
 from sqlalchemy.engine.interfaces import ExecutionContext
 from sqlalchemy.sql.expression import GenerativeSelect, UpdateBase
 from sqlalchemy.sql.visitors import iterate
+
+from .connections import autocommits
 
 
 class Effect(NamedTuple):
@@ -70,11 +71,6 @@ _RETURNING = re.compile("RETURNING", re.IGNORECASE)
 _SEVERAL_ROWS = re.compile(r"\)\s*,\s*\(|\bSELECT\b", re.IGNORECASE)
 
 _MYSQL_DDL = frozenset({"CREATE", "ALTER", "DROP", "RENAME", "TRUNCATE", "ANALYZE", "OPTIMIZE"})
-
-# Errors on which InnoDB rolls back the transaction: a snapshot conflict, a full lock table, a deadlock.
-_MYSQL_ROLLBACKS, _MYSQL_LOCK_TIMEOUT = (1020, 1206, 1213), 1205
-
-_POSTGRESQL_IN_ERROR = 3
 
 
 def text_of(statement: object, context: ExecutionContext) -> str:
@@ -135,14 +131,6 @@ def takes_lock(statement: str, effect: Effect) -> bool:
     return is_candidate and _OTHER_LOCK.search(statement) is not None
 
 
-def locks_bypass_snapshot(connection: sa.Connection) -> bool:
-    """Whether a locking query sees later commits than a plain one, as it does on MySQL under REPEATABLE READ."""
-    if connection.dialect.name not in ("mysql", "mariadb"):
-        return False
-    level = connection.get_execution_options().get("isolation_level", connection.default_isolation_level)
-    return str(level).upper().replace("_", " ") == "REPEATABLE READ"
-
-
 def first_word(statement: str) -> str:
     """Return the statement's first keyword, in upper case."""
     found = _FIRST_WORD.match(statement)
@@ -178,52 +166,3 @@ def commits_itself(statement: str, connection: sa.Connection) -> bool:
         raw: Any = connection.connection.dbapi_connection
         return word not in ("INSERT", "UPDATE", "DELETE", "REPLACE") and not getattr(raw, "in_transaction", True)
     return word in _MYSQL_DDL and dialect in ("mysql", "mariadb")
-
-
-def autocommits(connection: sa.Connection) -> bool:
-    """Whether the DBAPI connection is in autocommit mode, which `connect_args` or a listener may have enabled."""
-    raw: Any = connection.connection.dbapi_connection
-    is_on = raw.get_autocommit() if hasattr(raw, "get_autocommit") else getattr(raw, "autocommit", None) is True
-    if connection.dialect.name == "sqlite":  # many apps turn off sqlite3's own BEGIN and emit it in a listener
-        return bool(is_on or raw.isolation_level is None) and not raw.in_transaction
-    return bool(is_on)
-
-
-def has_rolled_back(connection: sa.Connection, error: BaseException) -> bool:
-    """Whether this error made the database roll back, so that the next statement begins a new transaction."""
-    raw: Any = connection.connection.dbapi_connection
-    if connection.dialect.name == "sqlite":
-        return not getattr(raw, "in_transaction", True)
-    code = error.args[0] if error.args and connection.dialect.name in ("mysql", "mariadb") else None
-    if code != _MYSQL_LOCK_TIMEOUT:
-        return code in _MYSQL_ROLLBACKS
-    with raw.cursor() as cursor:
-        return bool(cursor.execute("SELECT 1 FROM DUAL WHERE @@innodb_rollback_on_timeout"))
-
-
-def has_hidden_write(connection: sa.Connection) -> bool:
-    """Ask PostgreSQL whether an apparently read-only transaction has written through a function call."""
-    if connection.dialect.name != "postgresql" or connection.closed or connection.invalidated or is_aborted(connection):
-        return False
-    with suppress(sa.exc.DBAPIError):  # the connection is lost, or the server lacks the function
-        return connection.exec_driver_sql("SELECT txid_current_if_assigned()").scalar() is not None
-    return False
-
-
-def is_aborted(connection: sa.Connection) -> bool:
-    """Whether PostgreSQL has aborted the transaction. A COMMIT would then roll back without raising an error."""
-    if connection.closed or connection.invalidated:
-        return False
-    info = getattr(connection.connection.dbapi_connection, "info", None)
-    return getattr(info, "transaction_status", None) == _POSTGRESQL_IN_ERROR
-
-
-def is_open(context: ExecutionContext | None) -> bool:
-    """Whether the cursor of a streamed query is open. On SQLite, this check consumes one of its rows."""
-    cursor: Any = None if context is None else context.cursor
-    if isinstance(cursor, sqlite3.Cursor):
-        try:
-            cursor.fetchone()
-        except sqlite3.ProgrammingError:
-            return False
-    return cursor is not None and not getattr(cursor, "closed", False) and bool(getattr(cursor, "connection", True))

@@ -25,8 +25,10 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from flask import Flask, after_this_request, got_request_exception, has_request_context
 
-from .commit_queue import QUEUE, CommitHandler, CommitQueue, QueuedItem, Uncommitted, count_changes, describe_changes
-from .write_tracker import rolled_back
+from .commit_queue import QUEUE, CommitHandler, CommitQueue, QueuedItem, Uncommitted
+from .transaction_state import HIDDEN_WRITE, TransactionState
+from .unflushed import count_changes, describe_changes
+from .write_tracker import rolled_back, tracker_of
 
 if TYPE_CHECKING:
     import sqlalchemy as sa
@@ -55,7 +57,7 @@ def must_wait(session: Session | None, handler: CommitHandler[Item], *, call: bo
         return True
     if session is None or not session.in_transaction():
         return False
-    return _queue_of(session).is_open if call else default and has_written(session)
+    return _queue_of(session).state.is_open if call else default and has_written(session)
 
 
 def defer(
@@ -79,12 +81,13 @@ def defer(
     needs_commit = bool(call) or handler in _deferring.get()
     added = [QueuedItem(untyped_handler, item, needs_commit, origin) for item in items]
     queue.add(added)
-    for connection in queue.connections.values():
+    for connection in queue.state.connections.values():
         session_events.listen_to_commit(connection, added)
 
 
 def _check_response(queue: CommitQueue, response: Response) -> Response:
-    queue.has_failed |= queue.has_jobs and response.status_code >= 400
+    if queue.has_jobs and response.status_code >= 400:
+        queue.record_failure()
     return response
 
 
@@ -107,20 +110,18 @@ def watch_request_errors(app: Flask, find_session: Callable[[], Session | None])
 def mark_failed(session: Session | None) -> None:
     """Record that the request has failed, so that only a commit can still store the session's deferred jobs."""
     queue: CommitQueue | None = None if session is None else session.info.get(QUEUE)
-    if queue is not None:
-        queue.has_failed |= queue.has_jobs
+    if queue is not None and queue.has_jobs:
+        queue.record_failure()
 
 
 def find_missing_commit(session: Session) -> Uncommitted | None:
     """Describe what would be lost if the session were closed now, or return None if that would lose no job."""
-    from . import session_events
-
     queue: CommitQueue = session.info[QUEUE]
-    if queue.has_failed or not (queue.queued() or queue.stored):
+    if queue.has_failed or not queue.has_jobs_to_lose:
         return None
     changes = describe_changes(session)
-    if session_events.find_hidden_writes(queue):
-        changes.append(session_events.HIDDEN_WRITE)
+    if queue.state.find_hidden_writes():
+        changes.append(HIDDEN_WRITE)
     return queue.describe_uncommitted(changes) if changes or queue.is_missing_commit else None
 
 
@@ -146,8 +147,8 @@ def has_written(session: Session) -> bool:
     """Whether the session's open transaction has written, or will write on the next flush."""
     if not session.in_transaction():
         return False
-    queue = _queue_of(session)
-    return queue.has_written or (queue.is_open and _has_changes(session))
+    state = _queue_of(session).state
+    return state.defers_jobs or (state.is_open and _has_changes(session))
 
 
 def has_uncommitted_work(session: Session) -> bool:
@@ -155,17 +156,17 @@ def has_uncommitted_work(session: Session) -> bool:
     if not session.in_transaction():
         return False
     queue = _queue_of(session)
-    return bool(queue.changed) or any(job.needs_commit for job in queue.queued()) or _has_changes(session)
+    if queue.state.changed_engines or any(job.needs_commit for job in queue.queued()):
+        return True
+    return _has_changes(session)
 
 
 def close_streams(session: Session) -> bool:
     """Close the streamed results that the app is still iterating over, and return whether there were any."""
-    from .statements import is_open
-
     queue: CommitQueue | None = session.info.get(QUEUE)
-    if queue is None or not queue.streams:
+    if queue is None or not queue.state.streams:
         return False
-    streams, queue.streams = [stream for stream in queue.streams if is_open(stream())], []
+    streams = queue.state.take_open_streams()
     for cursor in [context.cursor for context in (stream() for stream in streams) if context is not None]:
         cursor.close()
     if streams:
@@ -180,35 +181,37 @@ def is_pinned(session: Session) -> bool:
     transaction = session.get_transaction()
     if transaction is None:
         return False
-    queue = _queue_of(session)
-    is_atomic = queue.tracker is not None and queue.tracker.reject_commit is not None
+    state, tracker = _queue_of(session).state, tracker_of(session)
+    is_atomic = tracker is not None and tracker.reject_commit is not None
     is_explicit = transaction.origin is not SessionTransactionOrigin.AUTOBEGIN or session.in_nested_transaction()
-    return is_atomic or is_explicit or queue.began_unwatched or bool(queue.streams) or _holds_state(session, queue)
+    return is_atomic or is_explicit or state.began_unwatched or bool(state.streams) or _holds_state(session, state)
 
 
-def _holds_state(session: Session, queue: CommitQueue) -> bool:
+def _holds_state(session: Session, state: TransactionState) -> bool:
     """Whether the transaction holds a lock or setting. Assumed if the app has accessed the session's connection."""
-    for engine, connection in queue.connections.items():
+    for engine, connection in state.connections.items():
         defaults = {QUEUE, *engine.get_execution_options(), *getattr(session, "execution_options", ())}
-        if not queue.statements or not defaults.issuperset(connection.get_execution_options()):
+        if not state.effects or not defaults.issuperset(connection.get_execution_options()):
             return True
-    return queue.is_pinned
+    return state.is_pinned
 
 
 def holds_server_state(session: Session) -> bool:
     """Whether a commit would release the app's row locks or reset its settings. Always false on SQLite."""
-    queue = _queue_of(session)
-    return _holds_state(session, queue) and any(engine.dialect.name != "sqlite" for engine in queue.connections)
+    state = _queue_of(session).state
+    return _holds_state(session, state) and any(engine.dialect.name != "sqlite" for engine in state.connections)
 
 
 def roll_back_if_aborted(session: Session) -> None:
     """Roll back the transaction if PostgreSQL aborted it because of an error that the app caught."""
-    from . import session_events
-
-    if session.in_transaction() and session_events.is_aborted(queue := _queue_of(session)):
-        if queue.tracker is not None and (queue.writes or queue.queued() or count_changes(session)):
-            queue.tracker.add(rolled_back(queue.error, by_app=False))
-        session.rollback()
+    if not session.in_transaction():
+        return
+    queue, tracker = _queue_of(session), tracker_of(session)
+    if not queue.state.is_aborted:
+        return
+    if tracker is not None and (queue.state.has_changes_to_lose or queue.queued() or count_changes(session)):
+        tracker.add(rolled_back(queue.state.error, by_app=False))
+    session.rollback()
 
 
 def has_only_read(session: Session) -> bool:
@@ -255,15 +258,17 @@ def holds_write_lock(session: Session, is_shared: Callable[[sa.Engine], bool]) -
     queue: CommitQueue | None = session.info.get(QUEUE)
     if queue is None:
         return False
-    return any(is_shared(engine) and _has_begun(queue.connections.get(engine)) for engine in queue.written)
+    state = queue.state
+    return any(is_shared(engine) and _has_begun(state.connections.get(engine)) for engine in state.deferring_engines)
 
 
 def open_connection(session: Session | None, is_shared: Callable[[sa.Engine], bool]) -> sa.Connection | None:
     """Return the open transaction's connection to an engine that matches `is_shared`, if it is usable."""
     queue: CommitQueue | None = None if session is None else session.info.get(QUEUE)
-    if queue is None or not queue.is_open or queue.error is not None:
+    if queue is None or not queue.state.is_open or queue.state.error is not None:
         return None
-    return next((each for engine, each in queue.connections.items() if is_shared(engine) and not each.closed), None)
+    connections = queue.state.connections
+    return next((each for engine, each in connections.items() if is_shared(engine) and not each.closed), None)
 
 
 def _has_begun(connection: sa.Connection | None) -> bool:
@@ -273,10 +278,16 @@ def _has_begun(connection: sa.Connection | None) -> bool:
     return bool(getattr(connection.connection.driver_connection, "in_transaction", True))
 
 
+def state_of(session: Session) -> TransactionState:
+    """Return the state of a watched session's transaction."""
+    queue: CommitQueue = session.info[QUEUE]
+    return queue.state
+
+
 def _queue_of(session: Session) -> CommitQueue:
     """Return the session's up-to-date commit queue, and start watching the session if necessary."""
     queue: CommitQueue | None = session.info.get(QUEUE)
-    if queue is not None and queue.frames:
+    if queue is not None and queue.state.frames:
         return queue
     from . import session_events
 

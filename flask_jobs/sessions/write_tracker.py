@@ -6,18 +6,25 @@ every transaction that ends without a commit, whatever the cause.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable
 from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Protocol
 
-from .commit_queue import QUEUE, CommitQueue, count_changes
+from .commit_queue import QUEUE, CommitQueue
+from .unflushed import count_changes
 
 if TYPE_CHECKING:
     from sqlalchemy.orm import InstanceState, Session
 
 current_tracker: ContextVar[WriteTracker | None] = ContextVar("flask_jobs.write_tracker", default=None)
 """The tracker of the running attempt."""
+
+_TRACKER = "flask_jobs.write_tracker"
+"""The key in `Session.info` of the tracker that follows the session."""
+
+_UPDATED_TABLE = re.compile(r"""^\s*UPDATE\s+(?:\S+\.)?["`]?(\w+)""", re.IGNORECASE)
 
 # A job may detach millions of instances to save memory. Above this count, garbage-collected entries are pruned.
 _MIN_DETACHED = 1_000
@@ -92,7 +99,6 @@ class WriteTracker:
     - `is_strict`: a loss fails the job, so detecting it is worth a query.
     - `reject_commit`: set while an atomic job runs, and raises unless the library is committing.
     - `deleted_rows`: placeholders for the rows that no longer existed when the job resumed, by reference.
-    - `updated_tables`: tables with an explicit UPDATE, which may have saved the job's changes to detached rows.
     """
 
     is_used = False
@@ -106,17 +112,38 @@ class WriteTracker:
         self._losses: dict[tuple[str, bool], Loss] = {}
         self._detached: dict[object, InstanceState[Any]] = {}
         self._changed_rows: list[object] = []
-        self.updated_tables: set[str] = set()
+        self._updated_tables: set[str] = set()
         self._prune_at = _MIN_DETACHED
         self.deleted_rows: dict[object, object] = {}
 
     def adopt(self, session: Session) -> bool:
         """Track the session's new transaction. Sessions that do not belong to the app are ignored."""
-        queue: CommitQueue = session.info[QUEUE]
-        if queue.tracker is not self and not self.sessions.owns(session):
+        if tracker_of(session) is not self and not self.sessions.owns(session):
             return False
-        queue.tracker, self.open_sessions[session], self.is_used = self, queue, True
+        session.info[_TRACKER] = self
+        self.open_sessions[session] = session.info[QUEUE]
+        self.is_used = True
         return True
+
+    def on_commit(self, session: Session, queue: CommitQueue) -> None:
+        """Record that the session is about to commit. Raises if the job is atomic and the commit is its own."""
+        if queue.state.changed_engines or session.new or session.deleted or session.dirty:
+            self.has_committed = True
+        if self.reject_commit is not None and (queue.needs_commit or count_changes(session)):
+            self.reject_commit()
+
+    def on_transaction_end(self, session: Session, queue: CommitQueue) -> None:
+        """Record a loss if the session was closed with changes or jobs that needed a commit."""
+        self.open_sessions.pop(session, None)
+        state = queue.state
+        is_closed = state.is_open and not state.frames[0].is_committed
+        if is_closed and (state.has_changed_data or (queue.queued() and queue.reason_to_discard())):
+            self.add(CLOSED)
+
+    def on_write(self, statement: str) -> None:
+        """Note the table of an explicit UPDATE, which may save the job's changes to detached rows."""
+        if self._detached:
+            self._updated_tables.update(_UPDATED_TABLE.findall(statement[:200]))
 
     def add(self, loss: Loss) -> None:
         """Record a loss, unless one of the same kind is already recorded."""
@@ -168,7 +195,7 @@ class WriteTracker:
             losses.append(_OTHER_SESSION)
         unsaved = filter(_is_unsaved, self._detached.values())
         if any(
-            state.key is None or self.updated_tables.isdisjoint(table.name for table in state.mapper.tables)
+            state.key is None or self._updated_tables.isdisjoint(table.name for table in state.mapper.tables)
             for state in unsaved
         ):
             losses.append(_DETACHED)
@@ -180,15 +207,15 @@ class WriteTracker:
         """Detect changes that the finished job has lost, other than by calling `rollback()` itself."""
         session = self.sessions.existing()
         if session in self.open_sessions:
-            queue = self.open_sessions[session]
-            is_open = any(connection.in_transaction() for connection in queue.connections.values())
-            if count_changes(session) or (is_open and queue.executed_writes):
+            state = self.open_sessions[session].state
+            is_open = any(connection.in_transaction() for connection in state.connections.values())
+            if count_changes(session) or (is_open and state.has_changed_data):
                 return _UNCOMMITTED
         return next((loss for loss in self.find_losses(session) if not loss.is_rollback), None)
 
     def reset(self) -> None:
         """Clear the tracked state after a checkpoint, or after a rollback to the last checkpoint."""
-        self._losses, self._changed_rows, self.updated_tables, self.has_committed = {}, [], set(), False
+        self._losses, self._changed_rows, self._updated_tables, self.has_committed = {}, [], set(), False
         self._detached = {
             key: state for key, state in self._detached.items() if _is_alive(state) and not _is_unsaved(state)
         }
@@ -197,10 +224,17 @@ class WriteTracker:
         """Store or discard any jobs that are still deferred. Called before the attempt's outcome is finalized."""
         self.is_strict = False
         for session, queue in list(self.open_sessions.items()):
-            queue.has_failed |= has_failed
-            queue.is_released = is_released
+            if has_failed:
+                queue.record_failure()
+            if is_released:
+                queue.record_release()
             if queue.has_jobs and not has_failed:
                 session.close()
+
+
+def tracker_of(session: Session) -> WriteTracker | None:
+    """Return the tracker of the job that uses this session, if there is one."""
+    return session.info.get(_TRACKER)
 
 
 def start_tracking(sessions: AppSessions) -> WriteTracker:
