@@ -49,7 +49,7 @@ LIBRARY_TESTS = [
     "tests/testing",
 ]
 PRIVATE_API_TESTS = "tests/integration/test_private_apis.py"
-FRAMEWORK_TESTS = ["tests/unit/dispatch", "tests/integration/transactions", "tests/integration/test_apps.py"]
+FRAMEWORK_TESTS = ["tests/unit/sessions", "tests/integration/transactions", "tests/integration/test_apps.py"]
 PLAN_TESTS = ["tests/faults/on_databases/test_plans.py", "tests/faults/on_databases/test_open_transactions.py"]
 FENCING_TESTS = ["tests/integration/records/test_atomic.py", "tests/faults/with_records/test_kills.py"]
 

@@ -16,18 +16,16 @@ from ..driver.envelope import Envelope
 from ..drivers.sync import SyncDriver
 from ..errors import ConfigurationError
 from ..serializer.serializer import Serializer
+from ..sessions.transactions import call_after_transaction
 
 if TYPE_CHECKING:
     import sqlalchemy as sa
-    from sqlalchemy.orm import Session, SessionTransaction
+    from sqlalchemy.orm import Session
 
 logger = logging.getLogger(__name__)
 
 # For each job name, a process reads at most this many holders from the store in one interval of so many seconds.
 _MAX_LOOKUPS, _LOOKUP_INTERVAL = 10, 60.0
-
-# The key in `Session.info` of the comparisons that wait for the end of the session's transaction.
-_POSTPONED = "flask_jobs.duplicates"
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,7 +83,7 @@ class DuplicateWarnings:
             self._compare(duplicate, holder)
         elif session is not None:
             # If the session has joined an outer transaction, the connection will still be open.
-            _call_after_transaction(session, partial(self.check, duplicate, connection=connection))
+            call_after_transaction(session, partial(self.check, duplicate, connection=connection))
 
     def _warn_of_successor(self, duplicate: Duplicate) -> None:
         name, ties = duplicate.envelope.name, duplicate.envelope.ties
@@ -151,19 +149,3 @@ def _find_holder(duplicate: Duplicate) -> Envelope | None:
     store = duplicate.driver.inline_store if isinstance(duplicate.driver, SyncDriver) else duplicate.driver
     found = store.find_in_store(duplicate.holder) if isinstance(store, Inspectable) else None
     return None if found is None else found.envelope
-
-
-def _call_after_transaction(session: Session, call: Callable[[], None]) -> None:
-    """Call a function once the session's transaction has ended in any way and has released its connections."""
-    import sqlalchemy as sa  # an optional dependency
-
-    if _POSTPONED not in session.info:
-        sa.event.listen(session, "after_transaction_end", _call_postponed)
-    session.info.setdefault(_POSTPONED, []).append(call)
-
-
-def _call_postponed(session: Session, transaction: SessionTransaction) -> None:
-    if transaction.parent is None:
-        calls, session.info[_POSTPONED] = session.info.get(_POSTPONED, ()), []
-        for call in calls:
-            call()

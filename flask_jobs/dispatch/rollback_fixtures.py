@@ -17,6 +17,7 @@ from ..errors import JobsError
 from ..sessions import transactions
 from ..sessions.commit_queue import QUEUE
 from ..sessions.connections import is_in_transaction
+from ..sessions.internals import begin_implicitly, has_begun_transaction_of
 from ..sessions.statement_events import queues_on
 
 
@@ -25,7 +26,7 @@ class RollbackFixture:
 
     def __init__(self, session: Session | None, bound: Sequence[sa.Connection]) -> None:
         self._session = session
-        self._connections = [each for each in bound if is_in_transaction(each) and not _has_begun(session, each)]
+        self._connections = [each for each in bound if _has_outer_transaction(each, session)]
 
     def find_connection(self, driver: Driver) -> sa.Connection | None:
         """Return the test's connection to the driver's database, or None."""
@@ -37,7 +38,7 @@ class RollbackFixture:
         """End a read-only session transaction, so that closing the session does not undo later writes."""
         if self._connections and self._session is not None and transactions.has_only_read(self._session):
             transactions.end_snapshot(self._session)
-            self._session._autobegin_t()  # ensures that the next commit() or rollback() still expires instances
+            begin_implicitly(self._session)  # so that the next commit() or rollback() still expires instances
 
     def store(self, driver: Driver, packages: Sequence[Package], within: Callable[[sa.Connection], object]) -> bool:
         """Ensure that the jobs are removed when the test ends. Return True if `within` was called to store them.
@@ -82,10 +83,6 @@ def _remove(driver: DatabaseDriver, ids: Sequence[str], connection: sa.Connectio
                 own.execute(sa.delete(table).where(table.c.id.in_(ids)))
 
 
-def _has_begun(session: Session | None, connection: sa.Connection) -> bool:
-    """Whether the session itself began the connection's transaction."""
-    transaction = None if session is None else session.get_transaction()
-    if transaction is None or connection not in transaction._connections:
-        return False
-    _, joined, will_commit, _ = transaction._connections[connection]
-    return will_commit and joined is connection.get_transaction()
+def _has_outer_transaction(connection: sa.Connection, session: Session | None) -> bool:
+    """Whether the connection is in a transaction that the session did not begin."""
+    return is_in_transaction(connection) and (session is None or not has_begun_transaction_of(session, connection))

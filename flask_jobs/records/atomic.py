@@ -14,6 +14,7 @@ from ..registry.options import read_or_default
 from ..serializer.annotations import annotated_classes
 from ..sessions import transactions
 from ..sessions.connections import autocommits
+from ..sessions.internals import configured_isolation_level
 from ..sessions.write_tracker import WriteTracker
 from .context import RecordContext
 
@@ -141,8 +142,7 @@ class AtomicRequirements:
         if engine in self._verified:
             return False
         if not connect:  # the caller may hold the pool's only connection
-            default = getattr(engine.dialect, "_on_connect_isolation_level", None)
-            return str(engine.get_execution_options().get("isolation_level", default)).upper() == "AUTOCOMMIT"
+            return str(configured_isolation_level(engine)).upper() == "AUTOCOMMIT"
         with engine.begin() as connection:
             if autocommits(connection):
                 return True

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
 from enum import Enum
 from functools import lru_cache
 from typing import Any
@@ -17,8 +17,10 @@ from sqlalchemy.types import TypeDecorator, TypeEngine
 from ..errors import ModelNotFound, NotRegistered, UnrebuildableJob, UnserializableJob
 from ..registry.registry import Model, Registry, kebab
 from ..sessions.autocommit import AUTOCOMMIT
+from ..sessions.internals import is_flushing, marked_as_flushing
 from ..sessions.loaded_rows import mark_loaded
 from ..sessions.snapshot_isolation import without_snapshot_isolation
+from ..sessions.transactions import end_loading
 from .codec import SCALAR_CLASSES, ColumnValue, Reference, unfrozen
 
 VALUES = 500
@@ -121,13 +123,13 @@ class ModelReferences:
         known |= stale
         # A newly enabled filter, such as for soft deletion, can hide a row from queries, but `refresh` bypasses it.
         for reference in [reference for reference in missing if reference in known]:
-            with suppress(exc.InvalidRequestError), _reading_from_the_primary(session):
+            with suppress(exc.InvalidRequestError), marked_as_flushing(session):
                 session.refresh(known[reference])
                 rows[reference] = known[reference]
                 del missing[reference]
         mark_loaded(session, [sa.inspect(row, raiseerr=True) for row in rows.values()])  # they have new values
         if not is_open and session.in_transaction():
-            end_transaction(session)
+            end_loading(session)
         if missing:
             raise _not_found(missing)
         return rows
@@ -160,7 +162,8 @@ class ModelReferences:
         session = self._session()
         is_ours = not session.in_transaction()
         held = set(session.identity_map.all_states())
-        with _reading_from_the_primary(session):
+        # Read from the primary. A replica may lack the rows, or have versions from before the dispatch.
+        with marked_as_flushing(session):
             for name in sorted({reference.model for reference in references}):
                 model = self._registry.model_named(name)
                 keys = {reference: self._key_of(reference) for reference in references if reference.model == name}
@@ -172,7 +175,7 @@ class ModelReferences:
         # New instances include the related rows that were loaded eagerly.
         mark_loaded(session, set(session.identity_map.all_states()) - held)
         if is_ours:
-            end_transaction(session)
+            end_loading(session)
         return rows, missing
 
     def _model_of(self, cls: type, mapper: Mapper[Any]) -> Model:
@@ -190,34 +193,6 @@ class ModelReferences:
         return model
 
 
-@contextmanager
-def _reading_from_the_primary(session: Session) -> Iterator[None]:
-    """Within the block, make a session that uses replicas read from the primary server.
-
-    A replica may lack the rows, or have stale versions from before the dispatch. Sessions that follow the recipe in
-    SQLAlchemy's documentation use the primary while flushing, so the block marks the session as flushing.
-    """
-    before, session._flushing = session._flushing, True
-    try:
-        yield
-    finally:
-        session._flushing = before
-
-
-def end_transaction(session: Session) -> None:
-    """End the read-only transaction that loaded the rows, without expiring their attributes.
-
-    Otherwise it would stay open for the whole job, blocking migrations and risking the server's idle timeout.
-    """
-    if session.new or session.dirty or session.deleted:
-        return  # an application event listener has changed rows, so the transaction belongs to the application
-    before, session.expire_on_commit = session.expire_on_commit, False
-    try:
-        session.commit()
-    finally:
-        session.expire_on_commit = before
-
-
 def _mapper(cls: type) -> Mapper[Any] | None:
     # Inspect the class rather than the instance, because `inspect` also accepts objects such as engines and sessions.
     mapper: object = sa.inspect(cls, raiseerr=False)
@@ -233,7 +208,7 @@ def _mapper_of(model: Model) -> Mapper[Any]:
 
 def _current_identity(state: InstanceState[Any]) -> _Key | None:
     """Return the primary key, even during a flush. `state.identity` is only updated after the flush events."""
-    if state.session is None or not state.session._flushing:
+    if state.session is None or not is_flushing(state.session):
         return state.identity
     names = [state.mapper.get_property_by_column(column).key for column in state.mapper.primary_key]
     key = tuple(map(state.dict.get, names, state.identity or [None] * len(names)))

@@ -12,6 +12,7 @@ from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from ..errors import ConfigurationError, InvalidArgument
 from .base import SESSION_SETUP_ADVICE, Sessions
+from .internals import LITE_ASYNC_SESSIONS, LITE_SESSIONS
 from .session_events import SessionSource, watch_extension
 
 
@@ -143,10 +144,6 @@ class FlaskSQLAlchemySessions(ScopedSessions):
         return True
 
 
-# The attributes of `g` in which Flask-SQLAlchemy-Lite stores an app context's sessions, by name.
-_LITE_SESSIONS, _LITE_ASYNC_SESSIONS = "_sqlalchemy_sessions", "_sqlalchemy_async_sessions"
-
-
 class _Lite(Protocol):
     @property
     def session(self) -> Session: ...
@@ -176,17 +173,17 @@ class LiteSessions(Sessions):
 
     def existing(self) -> Session | None:
         """Return the default session of the app context, or None if there is none."""
-        sessions: Mapping[str, Session] = g.get(_LITE_SESSIONS, {}) if has_app_context() else {}
+        sessions: Mapping[str, Session] = g.get(LITE_SESSIONS, {}) if has_app_context() else {}
         return sessions.get("default")
 
     def owns(self, session: Session) -> bool:
         """Whether this is `db.session`, or the session behind `db.async_session`."""
-        async_session = g.get(_LITE_ASYNC_SESSIONS, {}).get("default") if has_app_context() else None
+        async_session = g.get(LITE_ASYNC_SESSIONS, {}).get("default") if has_app_context() else None
         return self.existing() is session or (async_session is not None and async_session.sync_session is session)
 
     def remove(self) -> None:
         """Close all sessions of the app context, including named ones."""
-        sessions: Mapping[str, Session] = g.pop(_LITE_SESSIONS, {}) if has_app_context() else {}
+        sessions: Mapping[str, Session] = g.pop(LITE_SESSIONS, {}) if has_app_context() else {}
         with ExitStack() as closing:
             for session in sessions.values():
                 closing.callback(session.close)
@@ -194,7 +191,7 @@ class LiteSessions(Sessions):
     @contextmanager
     def set_aside(self) -> Iterator[None]:
         """Hide the app context's sessions within the block. Sessions created in the block are closed on exit."""
-        previous = g.pop(_LITE_SESSIONS, None) if has_app_context() else None
+        previous = g.pop(LITE_SESSIONS, None) if has_app_context() else None
         try:
             yield
         finally:
@@ -202,7 +199,7 @@ class LiteSessions(Sessions):
                 self.remove()
             finally:
                 if previous is not None:
-                    setattr(g, _LITE_SESSIONS, previous)
+                    setattr(g, LITE_SESSIONS, previous)
 
     def engine(self) -> sa.Engine | None:
         """Return the current app's "default" engine. Needs an app context."""

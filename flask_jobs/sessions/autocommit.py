@@ -11,6 +11,8 @@ from typing import Any
 import sqlalchemy as sa
 from sqlalchemy.engine.default import DefaultExecutionContext
 
+from .internals import has_listeners
+
 AUTOCOMMIT = "flask_jobs_autocommit"
 """The execution option of a query that needs no transaction."""
 
@@ -47,12 +49,3 @@ def _can_autocommit(context: DefaultExecutionContext) -> bool:
         return False
     needs_transaction = not {"isolation_level", "stream_results", "yield_per"}.isdisjoint(context.execution_options)
     return not (needs_transaction or has_listeners(context.dialect, "do_execute"))  # SQLAlchemy would skip them
-
-
-def has_listeners(target: Any, event: str) -> bool:
-    """Whether the app may be listening for this SQLAlchemy event."""
-    try:
-        modules = [getattr(listener, "__module__", "") for listener in getattr(target.dispatch, event)]
-    except (AttributeError, TypeError):  # `dispatch` is not a public API
-        return True
-    return any(not module.startswith(("flask_jobs.", "sqlalchemy.ext.mutable")) for module in modules)

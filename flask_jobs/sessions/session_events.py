@@ -22,6 +22,7 @@ from ..errors import CheckpointError, StoreRefused
 from .autocommit import execute_in_autocommit
 from .commit_queue import QUEUE, CommitQueue, QueuedItem
 from .connections import begin_on_sqlite
+from .internals import intercept_session_method, is_flushing, listen_for_disposal
 from .statement_events import context_id, on_error, on_execute, queues_on
 from .unflushed import count_changes, describe_changes
 from .write_tracker import current_tracker, rolled_back, tracker_of
@@ -85,53 +86,27 @@ def on_dispose(engine: sa.Engine, method: Callable[[], None]) -> None:
         if (alive := reference()) is not None:
             alive()
 
-    # Listening sets `_has_events`, which slows down every operation. `engine_disposed` fires without it, so unset it.
-    had_events = "_has_events" in vars(engine)
-    event.listen(engine, "engine_disposed", call)
-    if not had_events:
-        vars(engine).pop("_has_events", None)
+    listen_for_disposal(engine, call)
 
 
 def watch_expunge(session: Session) -> None:
     """Count the unflushed changes that are discarded when the session is closed. Idempotent."""
-    _intercept(session, "expunge_all", _before_expunge_all)  # called at the start of close()
+    intercept_session_method(session, "expunge_all", _before_expunge_all)  # called at the start of close()
 
 
 def track(session: Session) -> None:
     """Report the session's open transaction to the running job, if there is one."""
     if (tracker := current_tracker.get()) is not None and tracker.adopt(session):
         watch_expunge(session)
-        _intercept(session, "merge", _before_merge, parameter="instance")
-        _intercept(session, "merge_all", _before_merge_all, parameter="instances")  # from SQLAlchemy 2.1 on
-        _intercept(session, "bulk_save_objects", _before_bulk_save, parameter="objects")
+        intercept_session_method(session, "merge", _before_merge, parameter="instance")
+        intercept_session_method(session, "merge_all", _before_merge_all, parameter="instances")  # SQLAlchemy 2.1
+        intercept_session_method(session, "bulk_save_objects", _before_bulk_save, parameter="objects")
 
 
 def track_idle(session: Session) -> None:
     """Report a session that holds rows but has not begun a transaction to the running job, if there is one."""
     session.info.setdefault(QUEUE, CommitQueue())
     track(session)
-
-
-def _intercept(session: Session, method: str, before: Callable[..., object], *, parameter: str | None = None) -> None:
-    """Call `before` with the session ahead of a method that has no event. All arguments are forwarded.
-
-    If the method's first `parameter` is named, `before` also receives that argument, and returns its replacement.
-    """
-    if method in vars(session) or not hasattr(session, method):
-        return
-    reference = weakref.ref(session)
-
-    def call(*args: Any, **kwargs: Any) -> Any:
-        session = reference()
-        if parameter is None:
-            before(session)
-        elif args:
-            args = before(session, args[0]), *args[1:]
-        elif parameter in kwargs:
-            kwargs[parameter] = before(session, kwargs[parameter])
-        return getattr(type(session), method)(session, *args, **kwargs)
-
-    vars(session)[method] = call
 
 
 def begin_before_savepoint(engine: object) -> None:
@@ -276,9 +251,9 @@ def _on_rollback(session: Session) -> None:
     state, tracker = queue.state, tracker_of(session)
     if tracker is not None and len(state.frames) == 1:
         # If a flush is failing, leave out the object that caused the failure, because the job already sees that error.
-        has_unflushed_changes = count_changes(session) > (1 if session._flushing else 0)
+        has_unflushed_changes = count_changes(session) > (1 if is_flushing(session) else 0)
         if has_unflushed_changes or state.has_changes_to_lose or queue.queued():
-            error = state.error or (sys.exception() if session._flushing else None)
+            error = state.error or (sys.exception() if is_flushing(session) else None)
             tracker.add(rolled_back(error, by_app=True))
     queue.roll_back()
 

@@ -11,7 +11,7 @@ from sqlalchemy import event
 from sqlalchemy.engine.default import DefaultExecutionContext
 from sqlalchemy.engine.interfaces import ExceptionContext, ExecutionContext
 
-from . import statements
+from . import internals, statements
 from .commit_queue import QUEUE, CommitQueue
 from .connections import begin_on_sqlite, has_rolled_back
 from .loaded_rows import marked_states
@@ -62,7 +62,7 @@ def _refresh_after_lock(queues: Sequence[CommitQueue], context: ExecutionContext
     """Arrange for the rows that the library has loaded to be refreshed as soon as this statement has its lock."""
     # A session cannot run a query while it connects or flushes. The library's own reads also count as flushing.
     sessions = [queue.state.session for queue in queues if queue.state.is_active]
-    sessions = [session for session in sessions if not session._flushing and marked_states(session)]
+    sessions = [session for session in sessions if not internals.is_flushing(session) and marked_states(session)]
     if not sessions:
         return
     element = context.compiled.statement if context.compiled is not None else None
@@ -79,11 +79,8 @@ def _after_execute(
 ) -> None:
     sessions, statement, loads_instances = getattr(context, _AFTER_LOCK, ((), "", False))
     for session in sessions:
-        before, session._flushing = session._flushing, True
-        try:
+        with internals.marked_as_flushing(session):
             refresh_loaded_rows(session, statement, loads_instances=loads_instances)
-        finally:
-            session._flushing = before
 
 
 def _on_write(queue: CommitQueue, cursor: object, statement: str, context: DefaultExecutionContext) -> None:
@@ -94,7 +91,7 @@ def _on_write(queue: CommitQueue, cursor: object, statement: str, context: Defau
     if statements.first_word(statement) == "ROLLBACK":
         _on_implicit_rollback(queue, connection, None)
         return
-    if tracker is not None and not state.session._flushing:
+    if tracker is not None and not internals.is_flushing(state.session):
         tracker.on_write(statement)
     state.record_write(connection.engine, statements.describe_write(statement[:200]))
     if statements.commits_itself(statement, connection):

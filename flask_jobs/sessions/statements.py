@@ -12,6 +12,7 @@ from sqlalchemy.engine.interfaces import ExecutionContext
 from sqlalchemy.sql.expression import GenerativeSelect, UpdateBase
 from sqlalchemy.sql.visitors import iterate
 
+from . import internals
 from .connections import autocommits
 
 
@@ -109,7 +110,7 @@ def _effect_of_select(select: GenerativeSelect, statement: str) -> Effect:
     if statement.startswith(("WITH", "(WITH")) and any(isinstance(part, UpdateBase) for part in iterate(select)):
         return WRITE
     # SQLite compiles FOR UPDATE to nothing, but code that uses it is about to write.
-    is_locking = select._for_update_arg is not None or (" FOR " in statement and _LOCKING.search(statement))
+    is_locking = internals.is_locking(select) or (" FOR " in statement and _LOCKING.search(statement))
     return LOCK if is_locking else READ
 
 

@@ -1,15 +1,4 @@
-"""Defers jobs until the app's transaction commits, by inspecting and adding to the session's commit queue.
-
-Each watched session has a `CommitQueue` in its ``info``, which `session_events` keeps up to date. When the transaction
-ends, its jobs
-
-- are stored within the transaction, just before its COMMIT, if their driver can use the transaction's connection;
-- are otherwise stored after the COMMIT, when the session is free again;
-- or are discarded, if the transaction was rolled back, or ended without the commit that its changes needed.
-
-Jobs wait for the session's own outermost transaction. If the session has joined an external transaction, as in a
-typical test fixture, the session's commit still stores its jobs. They are stored in the external transaction if the
-driver can use its connection, and separately otherwise. A two-phase transaction stores the jobs before it is prepared.
+"""What the rest of the library asks of the app's session: defer a job, inspect the transaction, or end it.
 
 This module does not import SQLAlchemy, because it is slow to import and apps that use Redis may not need it.
 """
@@ -21,23 +10,27 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, TypeVar, cast
 
 from flask import Flask, after_this_request, got_request_exception, has_request_context
 
 from .commit_queue import QUEUE, CommitHandler, CommitQueue, QueuedItem, Uncommitted
+from .internals import intercept_request_errors
 from .transaction_state import HIDDEN_WRITE, TransactionState
 from .unflushed import count_changes, describe_changes
 from .write_tracker import rolled_back, tracker_of
 
 if TYPE_CHECKING:
     import sqlalchemy as sa
-    from sqlalchemy.orm import Session
+    from sqlalchemy.orm import Session, SessionTransaction
     from werkzeug import Response
 
 Item = TypeVar("Item")
 
 _deferring: ContextVar[tuple[object, ...]] = ContextVar("flask_jobs.deferring", default=())
+
+_POSTPONED = "flask_jobs.postponed_calls"
+"""The key in `Session.info` of the functions that wait for the end of the session's transaction."""
 
 
 def is_commit_ahead(session: Session | None, handler: CommitHandler[Item]) -> bool:
@@ -93,17 +86,13 @@ def _check_response(queue: CommitQueue, response: Response) -> Response:
 
 def watch_request_errors(app: Flask, find_session: Callable[[], Session | None]) -> None:
     """Discard a request's deferred jobs if the request raises an exception without committing."""
-    handle_user_exception = app.handle_user_exception
 
     def on_error(*_: object, **__: object) -> None:
         mark_failed(find_session())
 
-    def handle(*args: Any, **kwargs: Any) -> object:
-        on_error()
-        return handle_user_exception(*args, **kwargs)
-
-    # Flask sends no signal for an exception that has a handler, and the handler may respond with a redirect.
-    vars(app)["handle_user_exception"] = handle
+    # An exception that has a handler is a failure too, because the handler may respond with a redirect. The replaced
+    # method also keeps `on_error` alive, to which the signal only has a weak reference.
+    intercept_request_errors(app, on_error)
     got_request_exception.connect(on_error, app)
 
 
@@ -236,8 +225,21 @@ def commit(session: Session) -> None:
 
 def end_snapshot(session: Session) -> None:
     """End the transaction if it is read-only, without expiring any instances."""
-    if not has_only_read(session):
-        return
+    if has_only_read(session):
+        _commit_without_expiring(session)
+
+
+def end_loading(session: Session) -> None:
+    """End the read-only transaction in which the library has loaded rows, without expiring them.
+
+    Otherwise it would stay open for the whole job, blocking migrations and risking the server's idle timeout.
+    """
+    # If a listener of the app's has changed rows, the transaction belongs to the app.
+    if not (session.new or session.dirty or session.deleted):
+        _commit_without_expiring(session)
+
+
+def _commit_without_expiring(session: Session) -> None:
     before, session.expire_on_commit = session.expire_on_commit, False
     try:
         session.commit()
@@ -251,6 +253,22 @@ def watch(session: Session) -> None:
         from . import session_events
 
         session_events.watch(session)
+
+
+def call_after_transaction(session: Session, call: Callable[[], None]) -> None:
+    """Call a function once the session's transaction has ended in any way and has released its connections."""
+    from sqlalchemy import event
+
+    if _POSTPONED not in session.info:
+        event.listen(session, "after_transaction_end", _call_postponed)
+    session.info.setdefault(_POSTPONED, []).append(call)
+
+
+def _call_postponed(session: Session, transaction: SessionTransaction) -> None:
+    if transaction.parent is None:
+        calls, session.info[_POSTPONED] = session.info.get(_POSTPONED, ()), []
+        for call in calls:
+            call()
 
 
 def holds_write_lock(session: Session, is_shared: Callable[[sa.Engine], bool]) -> bool:

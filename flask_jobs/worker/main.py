@@ -7,7 +7,6 @@ import logging
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import Any
 
 from .. import clock
 from .._internal import log
@@ -16,6 +15,7 @@ from ..app_state import BoundConnection
 from ..driver import KeepsSchedules
 from ..errors import ConfigurationError
 from ..scheduling.scheduler import Scheduler
+from ..sessions.internals import keep_more_connections
 from .context import JobBudget, WorkerContext
 from .fetcher import Fetcher
 from .memory import over_fair_share, over_memory_limit
@@ -80,15 +80,9 @@ def create_statement_canceller(bound: BoundConnection) -> StatementCanceller:
 def _keep_connections_open(bound: BoundConnection, threads: int) -> None:
     """Stop the app's pools from closing their overflow connections after each job. Their upper limits stay the same."""
     with bound.state.job_context():
-        pools: set[Any] = {engine.pool for engine in bound.state.sessions.engines()}
+        pools = {engine.pool for engine in bound.state.sessions.engines()}
     for pool in pools:
-        # A pool has no public way to change its size. A different kind of pool is left as it is.
-        with contextlib.suppress(AttributeError):
-            size, overflow, in_use = pool._pool.maxsize, pool._max_overflow, pool._overflow
-            more = threads - size if overflow < 0 else min(threads - size, overflow)
-            if size and more > 0:
-                pool._pool.maxsize, pool._overflow = size + more, in_use - more
-                pool._max_overflow = overflow if overflow < 0 else overflow - more
+        keep_more_connections(pool, threads)
 
 
 @contextlib.contextmanager

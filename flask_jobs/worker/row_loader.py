@@ -28,12 +28,13 @@ from ..job import Job
 from ..registry.options import record_options
 from ..serializer.codec import InvalidValue, Reference
 from ..serializer.decoding import references_in
-from ..serializer.references import ModelReferences, end_transaction
+from ..serializer.references import ModelReferences
 from ..serializer.serializer import Payload
-from ..sessions.autocommit import has_listeners
+from ..sessions.internals import attach, can_attach, has_listeners
 from ..sessions.loaded_rows import mark_loaded
 from ..sessions.session_events import track_idle
 from ..sessions.statements import effect_of, text_of
+from ..sessions.transactions import end_loading
 
 Rows = Mapping[Reference, object]
 
@@ -159,15 +160,12 @@ class RowLoader:
             return None
         states = {sa.inspect(row, raiseerr=True) for row in job.rows.values()}
         mark_loaded(session, states)
-        # `add` begins a transaction, and ending that costs a twentieth of a short job. `_after_attach` is private.
-        if has_listeners(session, "before_attach") or not hasattr(session, "_after_attach"):
+        if can_attach(session):
+            track_idle(session)
+            attach(session, states)
+        else:
             session.add_all(job.rows.values())
-            end_transaction(session)
-            return job.rows
-        track_idle(session)
-        for state in states:
-            session.identity_map.add(state)
-            session._after_attach(state, state.object)
+            end_loading(session)
         return job.rows
 
 

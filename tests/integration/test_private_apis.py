@@ -1,21 +1,28 @@
 """Each private API of a dependency exists in the installed release, and has an upper bound or a fallback."""
 
+import inspect
+import re
 import tomllib
-from contextlib import closing
+from contextlib import ExitStack, closing, nullcontext
 from operator import attrgetter
+from pathlib import Path
 
 import amqp.transport
 import psycopg
 import pytest
 import sqlalchemy as sa
+from flask import Flask, g
 from flask.cli import ScriptInfo
+from flask_sqlalchemy_lite import SQLAlchemy as SQLAlchemyLite
 from packaging.requirements import Requirement
-from sqlalchemy.orm import Session
+from sqlalchemy.orm import Session, SessionTransactionOrigin
 
 from flask_jobs.driver.envelope import Ack
 from flask_jobs.driver.stored import Sizes
 from flask_jobs.drivers.database import DatabaseDriver, open_engine
+from flask_jobs.sessions import internals
 from flask_jobs.testing.contract.support import pop_one, push
+from tests.support.apps import Base, Order
 from tests.support.databases import MARIADB, POSTGRESQL
 from tests.support.servers import plain_client, required_redis
 
@@ -28,21 +35,6 @@ def test_dependencies_with_private_api_usage_have_an_upper_version_bound(pytestc
     (requirement,) = [each for each in map(Requirement, project["dependencies"] + extras) if each.name == package]
 
     assert "<" in {specifier.operator for specifier in requirement.specifier}
-
-
-def test_sqlalchemy_has_the_internals_that_are_used():
-    engine = sa.create_engine("sqlite://")
-
-    with closing(engine.pool._invoke_creator(None)) as connection:
-        assert connection.execute("SELECT 1").fetchone() == (1,)
-    assert callable(engine.pool.dispatch.connect)
-    assert list(engine.dialect.dispatch.do_connect) == []
-    assert Session()._flushing is False
-    assert callable(Session()._after_attach)
-    assert Session()._autobegin_t()._connections == {}
-    assert engine.dialect._on_connect_isolation_level is None
-    assert sa.select(1)._for_update_arg is None
-    assert sa.select(1).with_for_update()._for_update_arg is not None
 
 
 def test_flask_script_info_has_the_loaded_app_attribute():
@@ -92,3 +84,203 @@ def test_postgresql_falls_back_to_cursors_only_if_psycopg_internals_are_missing(
 
 def test_listening_for_engine_disposal_does_not_enable_connection_events(jobs_shop):
     assert "_has_events" not in vars(jobs_shop.engine)
+
+
+@pytest.fixture
+def engine(tmp_path):
+    engine = sa.create_engine(f"sqlite:///{tmp_path}/shop.db", pool_size=2, max_overflow=3, pool_timeout=0)
+    Base.metadata.create_all(engine)
+    yield engine
+    engine.dispose()
+
+
+@pytest.fixture
+def session(engine):
+    with Session(engine) as session:
+        yield session
+
+
+def test_a_session_is_flushing_only_during_a_flush(session):
+    seen = [internals.is_flushing(session)]
+    sa.event.listen(session, "after_flush", lambda *_: seen.append(internals.is_flushing(session)))
+    session.add(Order())
+    session.flush()
+
+    assert [*seen, internals.is_flushing(session)] == [False, True, False]
+
+
+def test_a_session_that_is_marked_as_flushing_does_not_autoflush(session):
+    session.add(Order())
+
+    with internals.marked_as_flushing(session):
+        assert session.scalars(sa.select(Order)).all() == []
+    assert len(session.scalars(sa.select(Order)).all()) == 1
+
+
+def test_a_transaction_can_be_begun_as_a_query_would_begin_it(session):
+    internals.begin_implicitly(session)
+
+    assert session.get_transaction().origin is SessionTransactionOrigin.AUTOBEGIN
+
+
+@pytest.mark.parametrize("mode", ["rollback_only", "create_savepoint"])
+@pytest.mark.parametrize("joins", [False, True])
+def test_a_transaction_that_a_session_began_is_told_from_one_that_it_joined(engine, mode, joins):
+    with engine.connect() as connection, Session(connection, join_transaction_mode=mode) as session:
+        if joins:
+            connection.begin()
+        session.get(Order, 1)
+
+        assert internals.has_begun_transaction_of(session, connection) is not joins
+
+
+def test_a_detached_row_is_attached_without_a_transaction(engine, session):
+    with Session(engine, expire_on_commit=False) as other:
+        other.add(order := Order())
+        other.commit()
+
+    assert internals.can_attach(session)
+    internals.attach(session, [sa.inspect(order)])
+
+    assert sa.inspect(order).persistent
+    assert not session.in_transaction()
+    assert session.get(Order, order.id) is order
+
+
+def test_attaching_is_not_available_if_it_would_skip_a_listener(session):
+    sa.event.listen(session, "before_attach", lambda session, row: None)
+
+    assert not internals.can_attach(session)
+
+
+def test_a_locking_query_is_recognised():
+    assert not internals.is_locking(sa.select(1))
+    assert internals.is_locking(sa.select(1).with_for_update())
+
+
+def test_listeners_are_listed_in_calling_order(engine):
+    def first(*_): ...
+
+    def second(*_): ...
+
+    assert not internals.has_listeners(engine.dialect, "do_connect")
+    sa.event.listen(engine, "do_connect", first)
+    sa.event.listen(engine, "do_connect", second)
+
+    assert internals.listeners_of(engine.dialect, "do_connect") == [first, second]
+    assert internals.has_listeners(engine.dialect, "do_connect")
+
+
+def test_listeners_are_assumed_where_they_cannot_be_listed():
+    assert internals.has_listeners(object(), "load")
+
+
+def test_disposal_is_reported_and_connection_events_stay_off(engine):
+    disposed = []
+    internals.listen_for_disposal(engine, disposed.append)
+    engine.dispose()
+
+    assert disposed == [engine]
+    assert engine._has_events is False
+
+
+def test_the_configured_isolation_level_is_known_without_connecting(engine):
+    unreachable = sa.create_engine("sqlite:////missing/shop.db", isolation_level="AUTOCOMMIT")
+
+    assert internals.configured_isolation_level(unreachable) == "AUTOCOMMIT"
+    assert internals.configured_isolation_level(engine.execution_options(isolation_level="AUTOCOMMIT")) == "AUTOCOMMIT"
+    assert internals.configured_isolation_level(engine) is None
+
+
+@pytest.mark.parametrize(("size", "kept"), [(1, 2), (4, 4), (9, 5)])
+def test_a_pool_keeps_more_connections_within_its_upper_limit(engine, size, kept):
+    internals.keep_more_connections(engine.pool, size)
+
+    with ExitStack() as connections:
+        for _ in range(5):
+            connections.enter_context(engine.connect())
+        with pytest.raises(sa.exc.TimeoutError):
+            engine.connect()
+    assert engine.pool.checkedin() == kept
+
+
+def test_a_pool_without_a_size_is_left_as_it_is():
+    engine = sa.create_engine("sqlite://", poolclass=sa.NullPool)
+    before = dict(vars(engine.pool))
+
+    internals.keep_more_connections(engine.pool, 4)
+
+    assert vars(engine.pool) == before
+
+
+def test_a_connection_is_opened_and_set_up_outside_its_pool(engine):
+    connected = []
+    sa.event.listen(engine, "connect", lambda connection, entry: connected.append(connection))
+
+    def create(connection_record):
+        connection = internals.open_unpooled_connection(engine.pool, connection_record)
+        assert connected == []
+        internals.run_connect_listeners(engine.pool, connection, connection_record)
+        return connection
+
+    with closing(sa.NullPool(create).connect()) as pooled:
+        assert (connected, engine.pool.checkedout()) == ([pooled.dbapi_connection], 0)
+        assert pooled.execute("SELECT count(*) FROM orders").fetchone() == (0,)
+
+
+def test_closing_a_session_calls_the_replaced_expunge_all_while_it_still_has_its_rows(session):
+    seen = []
+    internals.intercept_session_method(session, "expunge_all", lambda session: seen.append(len(session.new)))
+    session.add(Order())
+    session.close()
+
+    assert seen == [1]
+
+
+@pytest.mark.parametrize(
+    ("method", "parameter"), [("merge", "instance"), ("merge_all", "instances"), ("bulk_save_objects", "objects")]
+)
+def test_a_replaced_session_method_has_the_expected_first_parameter(method, parameter):
+    if method == "merge_all" and sa.__version__.startswith("2.0."):
+        assert not hasattr(Session, method)
+    else:
+        assert list(inspect.signature(getattr(Session, method)).parameters)[1] == parameter
+
+
+def test_a_handled_request_error_passes_through_the_replaced_method():
+    app, calls = Flask("shop"), []
+    internals.intercept_request_errors(app, lambda: calls.append("error"))
+
+    assert app.test_client().get("/unknown").status_code == 404
+    assert calls == ["error"]
+
+
+def test_the_first_connection_is_initialized_by_the_replaced_method():
+    engine, wrapped = sa.create_engine("sqlite://"), []
+    internals.wrap_initialization(engine.dialect, lambda connection: nullcontext(wrapped.append(connection)))
+
+    with engine.connect() as connection:
+        assert wrapped == [connection.connection.dbapi_connection]
+        assert connection.default_isolation_level == "SERIALIZABLE"
+    engine.dispose()
+
+
+def test_flask_sqlalchemy_lite_keeps_its_sessions_in_g():
+    app = Flask("shop")
+    app.config["SQLALCHEMY_ENGINES"] = {"default": "sqlite://"}
+    db = SQLAlchemyLite(app)
+
+    with app.app_context():
+        session, async_session = db.session, db.async_session
+
+        assert g.get(internals.LITE_SESSIONS) == {"default": session}
+        assert g.pop(internals.LITE_ASYNC_SESSIONS) == {"default": async_session}
+
+
+def test_no_other_module_uses_the_private_names_of_sqlalchemy_or_replaces_a_method():
+    own = Path(internals.__file__)
+    private_names = set(re.findall(r"(?<=[.\"])_[a-z]\w+", own.read_text()))
+    pattern = rf"(?<!self)[.\"]({'|'.join(private_names)})\b|\w\.dispatch\.\w+\(|vars\(\w+\)\[\S+\] = "
+    others = [path for path in own.parent.parent.rglob("*.py") if path != own]
+
+    assert [(path.name, found[0]) for path in others for found in re.finditer(pattern, path.read_text())] == []

@@ -18,6 +18,7 @@ from sqlalchemy.engine.interfaces import DBAPIConnection
 from sqlalchemy.pool import ConnectionPoolEntry
 
 from ....errors import ConfigurationError
+from ....sessions.internals import listeners_of, open_unpooled_connection, run_connect_listeners
 
 Arguments = Mapping[str, Any]
 """Keyword arguments for the DBAPI's `connect()`."""
@@ -71,7 +72,7 @@ class AppConnections:
         """Return the connection arguments that are not in the URL, or None if the app uses a `creator` or listener."""
         with self._context(), _changing(_capture):
             try:
-                self._engine.pool._invoke_creator(None).close()  # type: ignore[arg-type]  # not opened for a pool
+                open_unpooled_connection(self._engine.pool, None).close()
             except _Captured as captured:
                 _, in_url = self._engine.dialect.create_connect_args(self._engine.url)
                 return {name: value for name, value in captured.arguments.items() if in_url.get(name) != value}
@@ -91,11 +92,11 @@ class AppConnections:
         # Avoid `pool.recreate()`. That pool would also emit "checkout", whose listeners set per-request state such as
         # the tenant.
         with _changing(change):
-            connection = pool._invoke_creator(entry)
+            connection = open_unpooled_connection(pool, entry)
         try:
             entry.dbapi_connection = connection  # SQLAlchemy's own listener looks for the connection there
             with limit(connection):
-                pool.dispatch.connect(connection, entry)
+                run_connect_listeners(pool, connection, entry)
                 # A listener may have begun a transaction. A rollback would undo the listener's settings.
                 connection.commit()
         except BaseException:
@@ -131,7 +132,7 @@ def _connect(
     if change is None:
         return None
     # SQLAlchemy calls no further listener once this one returns a connection.
-    listeners = list(dialect.dispatch.do_connect)
+    listeners = listeners_of(dialect, "do_connect")
     for listener in listeners[listeners.index(_connect) + 1 :]:
         connection: DBAPIConnection | None = listener(dialect, entry, positional, arguments)
         if connection is not None:

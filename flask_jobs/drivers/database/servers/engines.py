@@ -16,8 +16,9 @@ from .... import clock
 from ...._internal.portability import wait_readable
 from ....config.urls import mask_password
 from ....errors import ConfigurationError
+from ....sessions.internals import wrap_initialization
 from . import connection_cache
-from .app_connections import AppConnections, Arguments, Context, Limit, connect_options
+from .app_connections import AppConnections, Arguments, Context, connect_options
 from .connection_cache import MAX_CONNECTIONS, POOL_SIZE, IsUsable, check_on_checkout
 from .dialect import Dialect
 from .mysql.dialect import CONFIGURED, Mysql
@@ -181,22 +182,11 @@ def _open_postgresql(url: sa.URL, app: AppConnections | None, *, answer_within: 
     limit = partial(ResponseTimeout(RESPONSE_TIMEOUT).enforce, session=Session(answer_within))
     connecting = connect_options(url, app, lambda from_app: {**from_app, **overrides}, limit)
     engine = sa.create_engine(url, isolation_level="AUTOCOMMIT", use_native_hstore=False, **connecting, **_POOL)
-    _limit_initialization(engine.dialect, limit)
+    wrap_initialization(engine.dialect, limit)
     if "prepare_threshold" in overrides:
         sa.event.listen(engine, "connect", _disable_auto_prepare)
     check_on_checkout(engine, partial(_postgresql_session, answer_within))
     return engine
-
-
-def _limit_initialization(dialect: sa.Dialect, limit: Limit) -> None:
-    """Apply the response timeout to SQLAlchemy's queries on the first connection, which no event hook covers."""
-    initialize = dialect.initialize
-
-    def initialize_with_timeout(connection: sa.Connection, *args: Any, **kwargs: Any) -> None:
-        with limit(connection.connection.dbapi_connection):
-            initialize(connection, *args, **kwargs)
-
-    vars(dialect)["initialize"] = initialize_with_timeout
 
 
 def _not_in_url(url: sa.URL, arguments: Mapping[str, Any]) -> dict[str, Any]:

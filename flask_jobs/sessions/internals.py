@@ -1,0 +1,184 @@
+"""Every private name of SQLAlchemy's sessions, engines and pools that the library uses, and every method it replaces.
+
+Each function says why no public API serves, and has a test in `tests/integration/test_private_apis.py`. These uses are
+the reason for the upper bound on SQLAlchemy's version.
+"""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import AbstractContextManager, contextmanager, suppress
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    import sqlalchemy as sa
+    from flask import Flask
+    from sqlalchemy.engine.interfaces import DBAPIConnection
+    from sqlalchemy.orm import InstanceState, Session
+    from sqlalchemy.pool import ConnectionPoolEntry
+    from sqlalchemy.sql.expression import GenerativeSelect
+
+LITE_SESSIONS, LITE_ASYNC_SESSIONS = "_sqlalchemy_sessions", "_sqlalchemy_async_sessions"
+"""The attributes of `g` in which Flask-SQLAlchemy-Lite keeps its sessions. Its public API would create a session."""
+
+
+# Sessions
+
+
+def is_flushing(session: Session) -> bool:
+    """Whether the session is in the middle of a flush. A failed flush fires no closing event, so events cannot tell."""
+    return session._flushing
+
+
+@contextmanager
+def marked_as_flushing(session: Session) -> Iterator[None]:
+    """Within the block, turn off autoflush, and make a session that uses replicas read from the primary server.
+
+    Sessions that follow the recipe for replicas in SQLAlchemy's documentation choose the primary by this flag.
+    """
+    before, session._flushing = session._flushing, True
+    try:
+        yield
+    finally:
+        session._flushing = before
+
+
+def begin_implicitly(session: Session) -> None:
+    """Begin a transaction as a query would. After `session.begin()`, it would count as one that the app had begun."""
+    session._autobegin_t()
+
+
+def has_begun_transaction_of(session: Session, connection: sa.Connection) -> bool:
+    """Whether the session itself began the connection's transaction, instead of joining it."""
+    transaction = session.get_transaction()
+    if transaction is None or connection not in transaction._connections:
+        return False
+    _, joined, will_commit, _ = transaction._connections[connection]
+    return will_commit and joined is connection.get_transaction()
+
+
+def can_attach(session: Session) -> bool:
+    """Whether `attach` is available, and skips no listener of the app's."""
+    return hasattr(session, "_after_attach") and not has_listeners(session, "before_attach")
+
+
+def attach(session: Session, states: Iterable[InstanceState[Any]]) -> None:
+    """Add detached instances. `session.add()` would begin a transaction, which costs a twentieth of a short job."""
+    for state in states:
+        session.identity_map.add(state)
+        session._after_attach(state, state.object)
+
+
+def is_locking(select: GenerativeSelect) -> bool:
+    """Whether the query has `with_for_update()`. On SQLite, its SQL does not show that."""
+    return select._for_update_arg is not None
+
+
+# Events
+
+
+def listeners_of(target: Any, event: str) -> list[Callable[..., Any]]:
+    """Return the listeners of an event in calling order. `event.contains()` only finds a listener that is known."""
+    return list(getattr(target.dispatch, event))
+
+
+def has_listeners(target: Any, event: str) -> bool:
+    """Whether the app may be listening for this SQLAlchemy event."""
+    try:
+        modules = [getattr(listener, "__module__", "") for listener in listeners_of(target, event)]
+    except (AttributeError, TypeError):  # a release of SQLAlchemy that keeps its listeners elsewhere
+        return True
+    return any(not module.startswith(("flask_jobs.", "sqlalchemy.ext.mutable")) for module in modules)
+
+
+def listen_for_disposal(engine: sa.Engine, listener: Callable[[sa.Engine], None]) -> None:
+    """Listen for `engine_disposed` without `_has_events`, which would slow down every operation of the engine."""
+    from sqlalchemy import event  # an app without sessions never imports SQLAlchemy
+
+    had_events = "_has_events" in vars(engine)
+    event.listen(engine, "engine_disposed", listener)
+    if not had_events:
+        vars(engine).pop("_has_events", None)
+
+
+# Engines and pools
+
+
+def configured_isolation_level(engine: sa.Engine) -> str | None:
+    """Return the isolation level that the app has chosen, if any. The public API has to connect to find out."""
+    default = getattr(engine.dialect, "_on_connect_isolation_level", None)
+    level: str | None = engine.get_execution_options().get("isolation_level", default)
+    return level
+
+
+def keep_more_connections(pool: Any, size: int) -> None:
+    """Let a `QueuePool` keep up to `size` connections open, within its upper limit. A pool cannot be resized publicly.
+
+    Any other kind of pool is left as it is.
+    """
+    with suppress(AttributeError):
+        current, overflow, in_use = pool._pool.maxsize, pool._max_overflow, pool._overflow
+        more = size - current if overflow < 0 else min(size - current, overflow)
+        if current and more > 0:
+            pool._pool.maxsize, pool._overflow = current + more, in_use - more
+            pool._max_overflow = overflow if overflow < 0 else overflow - more
+
+
+def open_unpooled_connection(pool: sa.Pool, entry: ConnectionPoolEntry | None) -> DBAPIConnection:
+    """Connect as the pool would, without using one of its slots. An engine hides its `connect_args` and `creator`."""
+    return pool._invoke_creator(entry)  # type: ignore[arg-type]  # only the app's listeners receive the entry
+
+
+def run_connect_listeners(pool: sa.Pool, connection: DBAPIConnection, entry: ConnectionPoolEntry) -> None:
+    """Fire the pool's `connect` event for a connection from `open_unpooled_connection`."""
+    pool.dispatch.connect(connection, entry)
+
+
+# Replaced methods. Each replacement is an attribute of one instance, and forwards whatever it receives.
+
+
+def intercept_session_method(
+    session: Session, method: str, before: Callable[..., object], *, parameter: str | None = None
+) -> None:
+    """Call `before` with the session ahead of a method that has no event. Idempotent.
+
+    If the method's first `parameter` is named, `before` also receives that argument, and returns its replacement.
+    """
+    if method in vars(session) or not hasattr(session, method):
+        return
+    reference = weakref.ref(session)
+
+    def call(*args: Any, **kwargs: Any) -> Any:
+        session = reference()
+        if parameter is None:
+            before(session)
+        elif args:
+            args = before(session, args[0]), *args[1:]
+        elif parameter in kwargs:
+            kwargs[parameter] = before(session, kwargs[parameter])
+        return getattr(type(session), method)(session, *args, **kwargs)
+
+    vars(session)[method] = call
+
+
+def intercept_request_errors(app: Flask, before: Callable[[], None]) -> None:
+    """Call `before` when a request raises. Flask sends no signal for an exception that has a handler."""
+    handle_user_exception = app.handle_user_exception
+
+    def handle(*args: Any, **kwargs: Any) -> object:
+        before()
+        return handle_user_exception(*args, **kwargs)
+
+    vars(app)["handle_user_exception"] = handle
+
+
+def wrap_initialization(dialect: sa.Dialect, around: Callable[[Any], AbstractContextManager[object]]) -> None:
+    """Run SQLAlchemy's queries on the first connection inside `around(dbapi_connection)`. No event covers them."""
+    initialize = dialect.initialize
+
+    def initialize_within(connection: sa.Connection, *args: Any, **kwargs: Any) -> None:
+        with around(connection.connection.dbapi_connection):
+            initialize(connection, *args, **kwargs)
+
+    vars(dialect)["initialize"] = initialize_within
