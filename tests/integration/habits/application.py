@@ -21,6 +21,11 @@ SERVERS = {"postgresql": POSTGRESQL, "mariadb": MARIADB}
 MAIL_JOB = "habits.mail"
 ACCOUNT_IDS = (1, 2, 3)
 ADD_ENTRY = "CREATE FUNCTION add_entry(text) RETURNS void AS 'INSERT INTO entries (label) VALUES ($1)' LANGUAGE sql"
+SELECT_EFFECTS = """
+    SELECT label FROM entries
+    UNION ALL SELECT notes FROM accounts
+    UNION ALL SELECT 'deletion' FROM accounts WHERE id = 1 AND NOT EXISTS (SELECT id FROM accounts WHERE id = 3)
+"""
 
 
 class Base(DeclarativeBase):
@@ -37,7 +42,7 @@ class Entry(Base):
 
 
 class Account(Base):
-    """A row that exists from the start. Each word of its notes is an effect."""
+    """A row that exists from the start. Each word of its notes is an effect, and so is the "deletion" of account 3."""
 
     __tablename__ = "accounts"
     id: Mapped[int] = mapped_column(primary_key=True, autoincrement=False)
@@ -119,6 +124,11 @@ class Application:
         self.add(label)
         self.session.flush()
 
+    def delete(self):
+        """Delete account 3 without flushing, unless an earlier attempt has deleted it."""
+        if account := self.session.get(Account, 3):
+            self.session.delete(account)
+
     def execute(self, sql):
         return self.session.execute(sa.text(sql))
 
@@ -132,10 +142,12 @@ class Application:
         self.sent, self.dispatched = [], []
         for engine in (self.engine, self.other_engine):
             with engine.begin() as connection:
-                rows = connection.exec_driver_sql("SELECT label FROM entries UNION ALL SELECT notes FROM accounts")
+                rows = connection.exec_driver_sql(SELECT_EFFECTS)
                 if words := " ".join(rows.scalars()).split():
                     connection.exec_driver_sql("DELETE FROM entries")
                     connection.exec_driver_sql("UPDATE accounts SET notes = '' WHERE notes <> ''")
+                if "deletion" in words:
+                    connection.execute(sa.insert(Account), {"id": 3})
             effects.update(words)
         return effects
 

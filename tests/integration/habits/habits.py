@@ -164,6 +164,11 @@ def update_streamed_rows(app):
             account.notes += " a"
 
 
+@habit(pending="deletion")
+def delete_row(app):
+    app.delete()
+
+
 @habit(pending="a b c")
 def write_in_bulk(app):
     app.session.execute(sa.insert(Entry), [{"label": "a"}])
@@ -234,6 +239,31 @@ def roll_back(app):
     app.dispatch("mail")
     app.session.rollback()
     app.add("b")
+
+
+@habit(committed="deletion", works=Works.UNLESS_ATOMIC)
+def commit_after_delete(app):
+    app.delete()
+    app.session.commit()
+
+
+@habit(pending="a", works=Works.UNLESS_ATOMIC)
+def roll_back_after_delete(app):
+    app.delete()
+    app.session.rollback()
+    app.add("a")
+
+
+@habit(lost="deletion", works=Works.UNLESS_LIBRARY_COMMITS)
+def close_after_delete(app):
+    app.delete()
+    app.session.close()
+
+
+@habit(lost="deletion", works=Works.UNLESS_LIBRARY_COMMITS)
+def expunge_all_after_delete(app):
+    app.delete()
+    app.session.expunge_all()
 
 
 @habit(pending="a")
