@@ -8,9 +8,8 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from hypothesis import HealthCheck, settings
 
-from tests.support import rotation
+from tests.support import properties, rotation
 from tests.support.apps import KINDS, InProcessShop, build_template_database
 from tests.support.databases import Databases
 from tests.support.processes import running_tests
@@ -35,16 +34,13 @@ os.environ.update(
 # Some shells export their window width, which would make the tables in command output wrap.
 os.environ.pop("COLUMNS", None)
 
-# By default Hypothesis fails a test whose examples are slow, as they are on a busy machine.
-settings.register_profile("untimed", settings.default, deadline=None, suppress_health_check=[HealthCheck.too_slow])
-settings.load_profile("untimed")
-
 
 def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(ServerReport())
     config.pluginmanager.register(Watchdog())
     config.pluginmanager.register(SystemTests())
     config.pluginmanager.register(rotation.Rotation(int(os.environ.get(rotation.VARIABLE) or 0)))
+    properties.configure_hypothesis(config)
     _keep_files_in_memory()
     if not hasattr(config, "workerinput"):  # xdist workers share the servers of the controller
         _run.enter_context(running_tests())

@@ -5,7 +5,6 @@ each link and callback is stored once, when it is due. Every pop must return a j
 """
 
 import itertools
-import os
 from collections import Counter
 from contextlib import ExitStack, closing
 
@@ -339,7 +338,7 @@ def store(request, open_shop):
 
 @pytest.mark.parametrize("examples", [15, pytest.param(200, marks=pytest.mark.volume)])
 @pytest.mark.timeout(1800)
-def test_the_guarantees_hold_when_features_are_combined(store, examples):
+def test_the_guarantees_hold_when_features_are_combined(store, examples, pytestconfig):
     shop, clear_store = store
     shop.jobs.limiter("probe", lambda job: Limit.every(WINDOW))
     for name, cls in CLASSES.items():
@@ -347,7 +346,7 @@ def test_the_guarantees_hold_when_features_are_combined(store, examples):
 
     with shop.context(), time_machine.travel(int(clock.now()), tick=False) as traveller:
 
-        @seed(int(os.environ.get("MACHINE_SEED", "0")))
+        @seed(int(pytestconfig.getoption("--hypothesis-seed") or 0))
         def machine():
             return FeaturesMachine(shop, clear_store, traveller.shift)
 

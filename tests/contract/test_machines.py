@@ -115,7 +115,6 @@ def run(machine, stage, capability, examples):
         settings=settings(
             max_examples=examples,
             stateful_step_count=30,
-            derandomize=True,
             deadline=None,
             suppress_health_check=list(HealthCheck),
         ),

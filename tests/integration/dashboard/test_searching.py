@@ -32,7 +32,7 @@ def count_matches(browser: Browser, search: str, page: str = "jobs", *, state: s
     return len(document["jobs" if page == "jobs" else "failed"])
 
 
-@settings(max_examples=15, derandomize=True, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@settings(max_examples=15, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(text=any_search())
 def test_arbitrary_search_text_returns_200(browser: Browser, text: str) -> None:
     addresses = [

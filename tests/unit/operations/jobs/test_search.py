@@ -31,7 +31,7 @@ def finds(text: str, name: str = "billing.send-invoice", error: str = "", *, at:
     return search.matches(envelope("0190abcd", name=name), error, at=at, read_fields=lambda job: FIELDS)
 
 
-@settings(max_examples=200, derandomize=True, deadline=None)
+@settings(max_examples=200, deadline=None)
 @given(any_search())
 def test_any_text_is_a_valid_search(text: str) -> None:
     search = Search.parse(text, now=NOW)
