@@ -47,8 +47,8 @@ def proxied(connection: Connection) -> Iterator[tuple[Connection, Proxy]]:
 def left_behind(connection: Connection) -> list[str]:
     """List the Redis keys that still hold jobs, or the tables with their row counts."""
     if connection["driver"] == "redis":
-        return sorted(keys_left(connection["url"], connection["prefix"]))
-    return [f"{count} rows in {table}" for table, count in tables_left(connection["url"]).items()]
+        return sorted(keys_left(connection["url"], connection["prefix"], after_kills=True))
+    return [f"{count} rows in {table}" for table, count in tables_left(connection["url"], after_kills=True).items()]
 
 
 def has_heads(connection: Connection) -> bool:

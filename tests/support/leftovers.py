@@ -26,14 +26,17 @@ _LEADER_LOCK = "supervisor/duty"
 _MARKERS = "next/"
 
 
-def tables_left(url: str | sa.URL) -> dict[str, int]:
-    """Return the row count of each table that still contains jobs or related data."""
+def tables_left(url: str | sa.URL, *, after_kills: bool = False) -> dict[str, int]:
+    """Return the row count of each table that still contains jobs or related data.
+
+    `after_kills` ignores wake markers, for tests that kill workers.
+    """
     engine = open_engine(sa.make_url(url))
     tables = [table for table in metadata.sorted_tables if not table.name.endswith(_IGNORED_TABLES)]
     with engine.connect() as connection:
         rows = {
             table.name: connection.execute(
-                sa.select(sa.func.count()).select_from(table).where(_is_job_data(table))
+                sa.select(sa.func.count()).select_from(table).where(_is_job_data(table, after_kills=after_kills))
             ).scalar_one()
             for table in tables
         }
@@ -41,17 +44,24 @@ def tables_left(url: str | sa.URL) -> dict[str, int]:
     return {name: count for name, count in rows.items() if count}
 
 
-def keys_left(url: str, prefix: str) -> set[str]:
-    """Return the keys under the prefix that still contain jobs or related data."""
+def keys_left(url: str, prefix: str, *, after_kills: bool = False) -> set[str]:
+    """Return the keys under the prefix that still contain jobs or related data.
+
+    `after_kills` ignores wake markers, for tests that kill workers.
+    """
     with closing(redis.Redis.from_url(url)) as client:
         names = {key.partition("}:")[2] for key in keys_of(client, prefix)}
-    names = {name for name in names if not name.startswith((f"lock:{_LEADER_LOCK}", f"lock:{_MARKERS}"))}
+    names = {name for name in names if not name.startswith(f"lock:{_LEADER_LOCK}")}
+    if after_kills:
+        names = {name for name in names if not name.startswith(f"lock:{_MARKERS}")}
     if not any(name.startswith("lock:") for name in names):
         names.discard("locks")  # the index of all locks
     return {name for name in names if not name.startswith(_IGNORED_KEYS)}
 
 
-def _is_job_data(table: sa.Table) -> sa.ColumnElement[bool]:
+def _is_job_data(table: sa.Table, *, after_kills: bool) -> sa.ColumnElement[bool]:
     if not table.name.endswith("_locks"):
         return sa.true()
-    return sa.and_(table.c.key != _LEADER_LOCK, ~table.c.key.startswith(_MARKERS))
+    if after_kills:
+        return sa.and_(table.c.key != _LEADER_LOCK, ~table.c.key.startswith(_MARKERS))
+    return table.c.key != _LEADER_LOCK
