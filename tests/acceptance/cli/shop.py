@@ -19,7 +19,7 @@ from flask import Flask, current_app
 from flask_sqlalchemy import SQLAlchemy
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
-from flask_jobs import Job, Jobs, JobTimeout, Limit, Middleware, RateLimited, WithoutOverlapping
+from flask_jobs import Job, Jobs, JobTimeout, Limit, Middleware, RateLimited, WithoutOverlapping, current_job
 
 if TYPE_CHECKING:
     from elsewhere import Elsewhere
@@ -105,6 +105,19 @@ class Sleep(Job):
     def handle(self) -> None:
         note("asleep")
         time.sleep(self.seconds)
+
+
+@jobs.register("shop.sleep-once")
+class SleepOnce(Job):
+    """Notes its attempt and its process. Its first run sleeps until it is killed."""
+
+    def handle(self) -> None:
+        marker = Path(current_app.instance_path) / "has-slept"
+        is_first_run = not marker.exists()
+        marker.touch()
+        note(f"attempt {current_job.attempt} in process {os.getpid()}")
+        if is_first_run:
+            time.sleep(3_600)
 
 
 @jobs.register("shop.import")

@@ -43,8 +43,8 @@ def test_stopped_job_cleans_up_and_fails_permanently(shop: Any, options: list[st
         wait_until(lambda: shop.notes == ["at work"])
 
         stopped = shop.invoke("stop", job_id, "--why", "wrong file")
-        next_id = shop.dispatch(shop.module.Note("the next job"))
-        wait_until(lambda: "the next job" in shop.notes)
+        shop.dispatch(shop.module.Note("the next job"))
+        wait_until(lambda: not shop.json("list")["jobs"], what="the next job to succeed, with no retry left waiting")
 
     (failed,) = shop.json("failed")["failed"]
     assert (stopped.exit_code, stopped.output) == (0, f"{job_id} stopped\n")
@@ -58,12 +58,11 @@ def test_stopped_job_cleans_up_and_fails_permanently(shop: Any, options: list[st
     assert failed["error"] == {"type": "flask_jobs.control.JobStopped", "message": f"The job was stopped by {ME}."}
     entry = shop.json("log")["actions"][0]
     assert (entry["action"], entry["subject"], entry["why"]) == ("stop", f"job {job_id}", "wrong file")
-    assert next_id != job_id
 
 
 def test_stopping_an_unresponsive_thread_replaces_the_process_and_reruns_other_jobs(shop: Any) -> None:
     stubborn = shop.dispatch(shop.module.Sleep(3_600))
-    other = shop.dispatch(shop.module.Sleep(6))
+    shop.dispatch(shop.module.SleepOnce())
     with shop.running("work", "--threads", "2", "--timeout", "0"):
         wait_until(lambda: len(shop.notes) == 2)
 
@@ -72,10 +71,12 @@ def test_stopping_an_unresponsive_thread_replaces_the_process_and_reruns_other_j
         deaths = supervisors(shop)[0]["deaths"]
 
     assert (stopped["stopped"], deaths) == ([stubborn], [])
-    # The other job was interrupted along with the process, kept its attempt, and then ran to completion.
     assert [job["id"] for job in shop.json("failed")["failed"]] == [stubborn]
-    assert shop.notes == ["asleep"] * 3
-    assert other != stubborn
+    assert shop.notes.count("asleep") == 1
+    # The other job was interrupted along with the process, kept its attempt, and then ran to completion.
+    first_run, second_run = (note.split(" in process ") for note in shop.notes if note != "asleep")
+    assert first_run[0] == second_run[0] == "attempt 1"
+    assert first_run[1] != second_run[1]
 
 
 def test_a_running_job_is_shown_as_stopping_until_it_ends(shop: Any, monkeypatch: pytest.MonkeyPatch) -> None:

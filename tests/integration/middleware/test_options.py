@@ -309,26 +309,29 @@ def test_releasing_a_job_from_its_handle_method_always_counts_as_an_attempt(shop
 # Locks
 
 
-def test_lock_key_is_scoped_to_the_job_class_unless_shared(shop):
-    inner = []
-
+@pytest.mark.parametrize(
+    ("holder", "blocked"),
+    [("scoped", {"scoped"}), ("shared", {"shared", "also_shared"}), ("also_shared", {"shared", "also_shared"})],
+)
+def test_lock_key_is_scoped_to_the_job_class_unless_shared(shop, holder, blocked):
     def body(job):
-        inner.append(job.word)
-        if job.word == "outer":
-            for kind in (same, other, shared):
-                shop.jobs.dispatch(kind("inner"), connection="sync")
+        if job.word != "holder":
+            note(job.word)
+            return
+        for name, kind in kinds.items():
+            shop.jobs.dispatch(kind(name), connection="sync")
 
-    same = register(shop, "same", layers=[WithoutOverlapping("k").dont_release()], body=body)
-    other = register(shop, "other", layers=[WithoutOverlapping("k").dont_release()], body=body)
-    shared = register(shop, "shared", layers=[WithoutOverlapping("k", shared=True, drop=True)], body=body)
+    locks = {
+        "scoped": WithoutOverlapping("k").dont_release(),
+        "also_scoped": WithoutOverlapping("k").dont_release(),
+        "shared": WithoutOverlapping("k", shared=True, drop=True),
+        "also_shared": WithoutOverlapping("k").shared().dont_release(),
+    }
+    kinds = {name: register(shop, name, layers=[lock], body=body) for name, lock in locks.items()}
 
-    shop.jobs.dispatch(same("outer"), connection="sync")
-    first = inner.copy()
-    inner.clear()
-    shop.jobs.dispatch(shared("outer"), connection="sync")
+    shop.jobs.dispatch(kinds[holder]("holder"), connection="sync")
 
-    assert first == ["outer", "inner", "inner"]
-    assert inner == ["outer", "inner", "inner"]
+    assert set(shop.noted) == kinds.keys() - blocked
 
 
 def test_renamed_job_with_a_lock_runs(shop):

@@ -18,7 +18,8 @@ from .conftest import Once, Stage, UntilRunning
 def test_duplicate_result_is_falsy_and_identifies_the_queued_job(queued: Stage) -> None:
     first, again, other = (queued.dispatch(Once(word)) for word in ("a", "a", "b"))
 
-    assert bool(first), bool(other)
+    assert first
+    assert other
     assert not again
     assert (again.status, again.holder) == (Status.DUPLICATE, first.id)
     queued.work()

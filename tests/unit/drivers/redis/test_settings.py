@@ -1,4 +1,4 @@
-"""Creating a Redis driver from connection settings, without contacting a server."""
+"""Creating a Redis driver from connection settings."""
 
 import subprocess
 import sys
@@ -8,10 +8,13 @@ import pytest
 import redis
 
 from flask_jobs import config
+from flask_jobs._internal.ids import new_id
+from flask_jobs.driver.envelope import Room
 from flask_jobs.drivers import BUILT_IN, Surroundings, factory
 from flask_jobs.drivers.redis.driver import RedisDriver
 from flask_jobs.drivers.redis.topology import find_topology, with_timeout
 from flask_jobs.errors import ConfigurationError
+from tests.support.servers import own_prefix, required_redis
 
 
 def create_driver(tmp_path, settings, *, testing=False):
@@ -31,13 +34,16 @@ def test_redis_connection_is_available_without_configuration(tmp_path):
 
 
 def test_client_takes_precedence_over_url_and_is_left_open(tmp_path):
-    pool = redis.ConnectionPool.from_url("redis://127.0.0.1:1/0")
-    client = redis.Redis(connection_pool=pool)
+    url = required_redis()
+    with own_prefix(url) as prefix, redis.Redis.from_url(url) as client:
+        connection_id = client.client_id()
+        driver = create_driver(tmp_path, {"client": client, "url": f"unix://{tmp_path}/missing", "prefix": prefix})
 
-    driver = create_driver(tmp_path, {"client": client, "url": "redis://elsewhere:1/0"})
-    driver.close()
+        popped = driver.pop(["default"], new_id(), Room())
+        driver.close()
 
-    assert client.connection_pool is pool
+        assert not popped.reservations
+        assert client.client_id() == connection_id
 
 
 @pytest.mark.parametrize("url", ["redis://h:1/0", "redis+sentinel://:secret@h:1,i:2/primary/3"])
