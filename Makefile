@@ -23,9 +23,10 @@ test: $(READY)  ## Run the fast tests, and the driver contract once per store; T
 test-system: $(READY)  ## Run the tests that start processes or inject faults, and the contract variants
 	$(PYTEST) -n $(WORKERS) -m "system and $(ROUTINE)" $(TESTS)
 
-test-all: test test-system  ## Also run slow, repeated and timing tests; SAMPLE=1 only samples the slow ones, VOLUME=1 adds load tests
+test-all: test $(if $(filter 1,$(SAMPLE)),,test-system)  ## Also run slow, repeated and timing tests; SAMPLE=1 only samples the slow ones, VOLUME=1 adds load tests
 ifeq ($(SAMPLE),1)
-	$(PYTEST) -n $(WORKERS) --dist worksteal -m sampled
+# One run for the system tests and the sample: it collects once, and system tests use the cores while slow tests wait.
+	$(PYTEST) -n $(WORKERS) --dist worksteal -m "(system and $(ROUTINE)) or sampled"
 else
 	$(PYTEST) -n $(WORKERS) -m "(slow or repeated) and not volume and not alone"
 	$(PYTEST) -m "alone and not volume"
@@ -34,8 +35,8 @@ ifeq ($(VOLUME),1)
 	$(PYTEST) -m volume --timeout 1200
 endif
 
-test-matrix: $(READY)  ## Test the wheel on other Pythons, libraries and servers; ROWS lists nox sessions
-	$(BIN)/nox $(if $(ROWS),--sessions $(foreach row,$(ROWS),"$(row)"))
+test-matrix: $(READY)  ## Test the wheel on other Pythons, libraries and servers; ROWS lists nox sessions, APP_ONLY=1 skips their suites
+	$(BIN)/nox $(if $(ROWS),--sessions $(foreach row,$(ROWS),"$(row)")) $(if $(filter 1,$(APP_ONLY)),-- --app-only)
 
 chaos: $(READY)  ## Inject random faults under load for CHAOS_SECONDS per store; CHAOS_SEED repeats a run
 	CHAOS_SECONDS=$${CHAOS_SECONDS:-120} $(BIN)/python -m tests.chaos

@@ -31,6 +31,9 @@ os.environ.update(
     AWS_ENDPOINT_URL="http://127.0.0.1:9",
 )
 
+# PyMySQL loads the system's CA certificates for each connection, which is slow. No test needs them.
+os.environ["SSL_CERT_FILE"] = os.devnull
+
 # Some shells export their window width, which would make the tables in command output wrap.
 os.environ.pop("COLUMNS", None)
 

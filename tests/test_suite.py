@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -90,6 +91,15 @@ import pytest
 def test_everywhere(store): pass
 """
 
+OFTEN_SAMPLED = """
+import pytest
+
+ON_A_SERVER = [pytest.param(number, marks=[pytest.mark.slow, pytest.mark.often_sampled]) for number in range(8)]
+
+@pytest.mark.parametrize("case", ["quick", *ON_A_SERVER])
+def test_case(case): pass
+"""
+
 
 @pytest.fixture
 def start_pytest(tmp_path):
@@ -160,3 +170,14 @@ def test_a_variant_that_marks_itself_sampled_does_not_rotate_with_the_others(sta
     run = start_pytest(ALWAYS_SAMPLED, "--collect-only", "-m", "not repeated", NUMBER=number)
 
     assert run.communicate(timeout=60)[0].count("::test_everywhere") == 2
+
+
+def test_often_sampled_tests_take_turns_while_their_quick_variant_always_runs(start_pytest):
+    def select(number):
+        run = start_pytest(OFTEN_SAMPLED, "--collect-only", "-m", "sampled or not (slow or repeated)", NUMBER=number)
+        return set(re.findall(r"::test_case\[(\w+)\]", run.communicate(timeout=60)[0]))
+
+    first, second = select("1"), select("2")
+
+    assert len(first) == len(second) == 2
+    assert first & second == {"quick"}

@@ -15,6 +15,9 @@ VARIABLE = "JOBS_TEST_ROTATION"
 SLOW_SHARE = 1 / 16
 """The share of the slow tests of each file or class in the sample, rounded up."""
 
+OFTEN_SAMPLED_SHARE = 1 / 8
+"""The same for the slow tests that are marked `often_sampled`. `-k sampled` selects all of them, as noxfile.py does."""
+
 _STORE = re.compile("sqlite|postgresql|mariadb|redis")
 
 
@@ -26,6 +29,7 @@ class Rotation:
 
     def pytest_configure(self, config: pytest.Config) -> None:
         config.addinivalue_line("markers", "sampled: a slow test that `make test-all SAMPLE=1` runs in this rotation")
+        config.addinivalue_line("markers", "often_sampled: a slow test that rotates apart from its other variants")
 
     def pytest_report_header(self) -> str:
         return f"Using {VARIABLE}={self._number}"
@@ -35,8 +39,8 @@ class Rotation:
         for name, variants in _group_variants(items).items():
             for item in self._rotate(name, variants)[1:]:
                 item.add_marker("repeated")
-        for name, tests in _group_slow_tests(items).items():
-            count = math.ceil(len(tests) * SLOW_SHARE)
+        for (name, share), tests in _group_slow_tests(items).items():
+            count = math.ceil(len(tests) * share)
             rotated = self._rotate(name, tests)
             for index in range(count):  # spread evenly, because neighbours are variants of one test
                 rotated[index * len(tests) // count].add_marker("sampled")
@@ -51,11 +55,12 @@ class Rotation:
 def _group_variants(items: Iterable[pytest.Item]) -> dict[str, list[pytest.Item]]:
     """Group tests that differ only in their store or, with real processes, in any parameter.
 
-    Contract tests are left out, because every store has to pass them. So are tests that mark themselves `sampled`.
+    Contract tests are left out, because every store has to pass them. So are tests that mark themselves `sampled` or
+    `often_sampled`, which would otherwise take turns with their quick variants.
     """
     groups = defaultdict(list)
     for item in items:
-        if item.get_closest_marker("sampled"):
+        if item.get_closest_marker("sampled") or item.get_closest_marker("often_sampled"):
             continue
         path, _, parameters = item.nodeid.partition("[")
         if path.startswith(("tests/chaos/", "tests/faults/")):
@@ -65,11 +70,12 @@ def _group_variants(items: Iterable[pytest.Item]) -> dict[str, list[pytest.Item]
     return groups
 
 
-def _group_slow_tests(items: Iterable[pytest.Item]) -> dict[str, list[pytest.Item]]:
-    """Group the slow tests that can run in parallel by their class or file."""
+def _group_slow_tests(items: Iterable[pytest.Item]) -> dict[tuple[str, float], list[pytest.Item]]:
+    """Group the slow tests that can run in parallel by their class or file, and by their share in the sample."""
     groups = defaultdict(list)
     for item in items:
         markers = {marker.name for marker in item.iter_markers()}
         if "slow" in markers and not markers & {"alone", "volume"}:
-            groups[item.parent.nodeid].append(item)
+            share = OFTEN_SAMPLED_SHARE if "often_sampled" in markers else SLOW_SHARE
+            groups[item.parent.nodeid, share].append(item)
     return groups

@@ -27,13 +27,13 @@ KINDS_FOR_OTHER_SESSIONS = ("plain", "step", "atomic", "forget_commit")
 
 
 def case(setup, *values):
-    """`make test` runs the cases on SQLite, and `make test-all SAMPLE=1` all the others."""
-    marks = [pytest.mark.slow, pytest.mark.sampled] if setup in ON_SERVERS else []
+    """`make test` runs the cases on SQLite, and `make test-all SAMPLE=1` an eighth of the others."""
+    marks = [pytest.mark.slow, pytest.mark.often_sampled] if setup in ON_SERVERS else []
     return pytest.param(setup, *values, marks=marks, id="-".join(str(value) for value in (setup, *values) if value))
 
 
 def job_case(setup, habit, kind, disruption):
-    """Cases with a wait are not `sampled`, so they rotate. Only undisrupted ones on SQLite can be in `make test`."""
+    """Cases with a wait rotate on SQLite too. Only undisrupted ones on SQLite can be in `make test`."""
     found = case(setup, habit, kind, disruption)
     if not kind.waits:
         return found
