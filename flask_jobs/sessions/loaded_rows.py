@@ -6,85 +6,116 @@ mutable value therefore has a fingerprint of its content when it was last loaded
 
 from __future__ import annotations
 
+import io
+import pickle
 import threading
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
 from datetime import date, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from types import NoneType
 from typing import Any
 from uuid import UUID
-from weakref import WeakKeyDictionary, WeakSet
+from weakref import WeakKeyDictionary
 
-from sqlalchemy import event
+import sqlalchemy as sa
 from sqlalchemy.orm import InstanceState, Mapper, Session
 
-_LOADED = "flask_jobs.loaded_rows"
-"""The key in `Session.info` of the marked instances, each with its fingerprints by attribute."""
+IMMUTABLE = (int, str, NoneType, date, float, Decimal, UUID, Enum, bytes, time, timedelta)
 
-_IMMUTABLE = (int, str, NoneType, date, float, Decimal, UUID, Enum, bytes, time, timedelta)
+EAGER = ("joined", False, "selectin", "subquery", "immediate")
+"""The values of a relationship's `lazy` option with which it is loaded together with its row."""
 
-_watched_mappers: WeakSet[Mapper[Any]] = WeakSet()
+_MARKS = "flask_jobs.loaded_rows"
+"""The key in `Session.info` of the marked instances."""
+
+_eager_names: WeakKeyDictionary[Mapper[Any], list[str]] = WeakKeyDictionary()
+"""The eager relationships of each model that has the listeners of this module."""
 
 _installing = threading.Lock()
 
 
+@dataclass(frozen=True, slots=True)
+class _Mark:
+    """`related` keeps eagerly loaded instances alive, so that they are still marked when a commit has expired them."""
+
+    fingerprints: dict[str, int | None]
+    related: Sequence[object]
+
+
 def mark_loaded(session: Session, states: Iterable[InstanceState[Any]]) -> None:
     """Record that the library, and not the app, has loaded these instances into the session."""
-    if _LOADED not in session.info:
-        session.info[_LOADED] = WeakKeyDictionary()
+    if _MARKS not in session.info:
+        session.info[_MARKS] = WeakKeyDictionary()
     for state in states:
-        session.info[_LOADED][state] = _fingerprints(state, state.dict)
-        if state.mapper not in _watched_mappers:
-            _listen_to(state.mapper)
+        related = [state.dict.get(name) for name in _watch(state.mapper)]
+        session.info[_MARKS][state] = _Mark(_fingerprints(state, state.dict), related)
 
 
 def marked_states(session: Session) -> list[InstanceState[Any]]:
-    """Return the marked instances that are still in the session."""
-    return [state for state in session.info.get(_LOADED, ()) if state.persistent and state.session is session]
+    """Return the session's marked instances, and those that their eager relationships have gained since."""
+    found: dict[InstanceState[Any], None] = {}
+    pending = list(session.info.get(_MARKS, ()))
+    while pending:
+        state = pending.pop()
+        if state in found or not state.persistent or state.session is not session:
+            continue
+        found[state] = None
+        for name in _watch(state.mapper):
+            pending += [sa.inspect(row) for row in state.attrs[name].history.unchanged if row is not None]
+    return list(found)
 
 
-def is_changed_in_place(state: InstanceState[Any], name: str) -> bool:
-    """Whether the app may have changed this loaded column value of a marked instance without assigning it."""
-    value, fingerprints = state.dict[name], _recorded_fingerprints(state) or {}
-    if isinstance(value, _IMMUTABLE):
-        return False
-    return name not in fingerprints or fingerprints[name] != hash(repr(value))
+def recorded_fingerprint(state: InstanceState[Any], name: str) -> int | None:
+    """Return the fingerprint of a mutable value when it was last loaded or flushed, or None if that is unknown."""
+    mark = _mark_of(state)
+    return None if mark is None else mark.fingerprints.get(name)
 
 
-def _listen_to(mapper: Mapper[Any]) -> None:
+def fingerprint(value: object) -> int | None:
+    """Hash the content of any value, or return None if that is impossible. The pickle is never loaded."""
+    content = io.BytesIO()
+    pickler = pickle.Pickler(content)
+    pickler.fast = True  # otherwise the result would depend on which parts of the value are the same object
+    try:
+        pickler.dump(value)
+    except Exception:  # the app's own class may raise anything
+        return None
+    return hash(content.getvalue())
+
+
+def _watch(mapper: Mapper[Any]) -> list[str]:
+    """Keep the fingerprints of this model's marked instances current, and return its eager relationships."""
+    if (names := _eager_names.get(mapper)) is not None:
+        return names
     with _installing:
-        if mapper not in _watched_mappers:
-            event.listen(mapper, "refresh", _on_refresh, raw=True)
-            event.listen(mapper, "after_update", _on_update, raw=True)
-            _watched_mappers.add(mapper)
+        if mapper not in _eager_names:
+            sa.event.listen(mapper, "refresh", _on_refresh, raw=True)
+            sa.event.listen(mapper, "after_update", _on_update, raw=True)
+            _eager_names[mapper] = [each.key for each in mapper.relationships if each.lazy in EAGER]
+    return _eager_names[mapper]
 
 
 def _on_refresh(state: InstanceState[Any], context: object, names: Iterable[str] | None) -> None:
-    if (recorded := _recorded_fingerprints(state)) is not None:
-        recorded.update(_fingerprints(state, state.dict if names is None else names))
+    if (mark := _mark_of(state)) is not None:
+        mark.fingerprints.update(_fingerprints(state, state.dict if names is None else names))
 
 
 def _on_update(mapper: Mapper[Any], connection: object, state: InstanceState[Any]) -> None:
-    if (recorded := _recorded_fingerprints(state)) is not None:
-        recorded.update(_fingerprints(state, state.dict.keys() - state.unmodified))
+    if (mark := _mark_of(state)) is not None:
+        mark.fingerprints.update(_fingerprints(state, state.dict.keys() - state.unmodified))
 
 
-def _recorded_fingerprints(state: InstanceState[Any]) -> dict[str, int] | None:
-    """Return the fingerprints of a marked instance, or None for any other."""
+def _mark_of(state: InstanceState[Any]) -> _Mark | None:
     session = state.session
-    if session is None or _LOADED not in session.info:
+    if session is None or _MARKS not in session.info:
         return None
-    recorded: dict[str, int] | None = session.info[_LOADED].get(state)
-    return recorded
+    mark: _Mark | None = session.info[_MARKS].get(state)
+    return mark
 
 
-def _fingerprints(state: InstanceState[Any], names: Iterable[str]) -> dict[str, int]:
-    """Hash the mutable column values. A value without a `repr` of its own cannot be hashed by content."""
+def _fingerprints(state: InstanceState[Any], names: Iterable[str]) -> dict[str, int | None]:
     values, columns = state.dict, state.mapper.column_attrs
-    mutable = [name for name in names if not isinstance(values.get(name), _IMMUTABLE) and name in columns]
-    return {name: hash(repr(values[name])) for name in mutable if _has_own_repr(type(values[name]))}
-
-
-def _has_own_repr(cls: type) -> bool:
-    return any("__repr__" in vars(base) for base in cls.__mro__ if base is not object)
+    mutable = [name for name in names if not isinstance(values.get(name), IMMUTABLE) and name in columns]
+    return {name: fingerprint(values[name]) for name in mutable}

@@ -22,49 +22,61 @@ import sqlalchemy as sa
 from sqlalchemy.orm import MANYTOONE, InstanceState, Mapper, RelationshipProperty, Session, aliased
 
 from .connections import locks_bypass_snapshot
-from .loaded_rows import is_changed_in_place, marked_states
+from .loaded_rows import EAGER, IMMUTABLE, fingerprint, marked_states, recorded_fingerprint
 from .snapshot_isolation import without_snapshot_isolation
 
 logger = logging.getLogger(__name__)
 
-_EAGER = ("joined", False, "selectin", "subquery", "immediate")
-
-_SHARED_LOCK = re.compile(r"\b(?:FOR\s+SHARE|LOCK\s+IN\s+SHARE\s+MODE)\b", re.IGNORECASE)
+_SHARED_LOCK = re.compile(r"\b(?:FOR\s+SHARE|LOCK\s+IN\s+SHARE\s+MODE|READ)\b", re.IGNORECASE)
 
 _MAX_KEY_VALUES = 500
+
+# After LOCK TABLES, MySQL refuses to read any other table, or the same table under an alias.
+_MYSQL_TABLE_NOT_LOCKED = 1100
 
 _State = InstanceState[Any]
 
 
 def refresh_loaded_rows(session: Session, statement: str, *, loads_instances: bool) -> None:
-    """Bring the session's marked instances up to date after `statement` has taken a lock.
+    """Bring the session's marked instances up to date after `statement` has taken a lock."""
+    by_mapper: dict[Mapper[Any], list[_State]] = defaultdict(list)
+    for state in marked_states(session):
+        by_mapper[state.mapper].append(state)
+    refreshed = [mapper for mapper, states in by_mapper.items() if _try_to_refresh(session, states, statement)]
+    # A query for instances returns the rows that it locks, so the app is unlikely to rely on it for any others.
+    if not refreshed and not loads_instances:
+        for mapper in by_mapper:
+            _warn_once(f"its {mapper.class_.__name__}", "the statement does not cover that row")
+
+
+def _try_to_refresh(session: Session, states: Sequence[_State], statement: str) -> bool:
+    """Refresh instances of one model, and return whether that was possible.
 
     On MySQL under REPEATABLE READ, a plain query would read from the transaction's snapshot, or begin that snapshot
     ahead of the app's next lock. Only a locking query will do, so it is limited to the tables that the app has locked
     in, and waits for no row.
     """
-    by_mapper: dict[Mapper[Any], list[_State]] = defaultdict(list)
-    for state in marked_states(session):
-        by_mapper[state.mapper].append(state)
-    skipped = []
-    for mapper, states in by_mapper.items():
-        connection = session.connection(bind_arguments={"mapper": mapper})
+    mapper = states[0].mapper
+    connection = session.connection(bind_arguments={"mapper": mapper})
+    try:
         if not locks_bypass_snapshot(connection):
             _refresh(session, states, lock=None)
         elif _names_table(statement, mapper) and _can_skip_locked_rows(connection.dialect):
             with without_snapshot_isolation(connection):
                 _refresh(session, states, lock={"read": bool(_SHARED_LOCK.search(statement)), "skip_locked": True})
         else:
-            skipped.append(mapper)
-    if len(skipped) == len(by_mapper) and not loads_instances:
-        for mapper in skipped:
-            _warn_once(mapper.class_.__name__)
+            return False
+    except sa.exc.DBAPIError as error:
+        if error.orig is None or error.orig.args[:1] != (_MYSQL_TABLE_NOT_LOCKED,):
+            raise
+        return False
+    return True
 
 
 def _refresh(session: Session, states: Sequence[_State], *, lock: dict[str, Any] | None) -> None:
     """Refresh instances of one model. A row that was deleted, or that another transaction has locked, is skipped."""
     mapper = states[0].mapper
-    eager = [each for each in mapper.relationships if each.lazy in _EAGER]
+    eager = [each for each in mapper.relationships if each.lazy in EAGER]
     found = _read_columns(session, states, lock)
     for state, stored in found.items():
         outdated = [name for name in _loaded_names(state) & stored.keys() if _is_outdated(state, name, stored[name])]
@@ -152,8 +164,19 @@ def _loaded_names(state: _State) -> set[str]:
 
 
 def _is_outdated(state: _State, name: str, stored: object) -> bool:
-    is_equal = (state.dict[name] == stored) is True  # an array type may compare element by element
-    return not is_equal and not is_changed_in_place(state, name)
+    """Whether the value has changed in the database, and the app has not changed it in place."""
+    value = state.dict[name]
+    if (value == stored) is True:  # an array type may compare element by element
+        return False
+    if isinstance(value, IMMUTABLE):
+        return True
+    current, recorded = fingerprint(value), recorded_fingerprint(state, name)
+    if current is not None and current == fingerprint(stored):  # the class has no `__eq__`
+        return False
+    if recorded is None:
+        _warn_once(f"{state.class_.__name__}.{name}", "it cannot tell whether the job has changed that value in place")
+        return False
+    return current == recorded
 
 
 def _names_table(statement: str, mapper: Mapper[Any]) -> bool:
@@ -166,10 +189,10 @@ def _can_skip_locked_rows(dialect: sa.Dialect) -> bool:
 
 
 @cache
-def _warn_once(model: str) -> None:
+def _warn_once(what: str, reason: str) -> None:
     logger.warning(
-        "A job took a lock with a statement that does not read its %s. Under REPEATABLE READ, that row keeps its "
-        "values from before the lock. If the lock protects it, call session.refresh(row, with_for_update=True). This "
-        "is logged once per model.",
-        model,
+        "A job took a database lock, and the library could not refresh %s, because %s. If the lock protects it, call "
+        "session.refresh(row, with_for_update=True). This is logged once.",
+        what,
+        reason,
     )

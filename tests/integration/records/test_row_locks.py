@@ -1,5 +1,6 @@
 """A job that takes a database lock sees its row arguments as they are under that lock."""
 
+import gc
 from contextlib import nullcontext
 
 import pytest
@@ -10,6 +11,7 @@ from sqlalchemy.orm.attributes import flag_modified
 from sqlalchemy.orm.exc import StaleDataError
 
 from flask_jobs import Job, WithoutOverlapping, current_job
+from flask_jobs.sessions import row_refresh
 from tests.integration.records.conftest import SERVERS, SQL, change_elsewhere, committed, drain, on
 from tests.support.apps import KINDS, Order
 from tests.support.prefetching import prefetching_worker
@@ -228,7 +230,7 @@ def test_a_named_lock_refreshes_the_argument_or_reports_that_it_cannot(open_stor
     run(shop, body, shop.session.scalars(sa.select(model)).one()).assert_done()
 
     assert seen == ["paid" if is_refreshed else "new"]
-    assert (f"does not read its {name}" in caplog.text) is not is_refreshed
+    assert (f"could not refresh its {name}" in caplog.text) is not is_refreshed
 
 
 @on("mariadb")
@@ -305,10 +307,33 @@ class Ledger(DeclarativeBase):
     pass
 
 
+class Money:
+    """Has neither `__eq__` nor `__repr__`."""
+
+    def __init__(self, cents):
+        self.cents = cents
+
+
+class Opaque(Money):
+    def __reduce__(self):
+        raise TypeError("cannot be pickled")
+
+
+class Cents(sa.TypeDecorator):
+    impl, cache_ok = sa.Integer, True
+
+    def process_bind_param(self, value, dialect):
+        return value.cents
+
+    def process_result_value(self, value, dialect):
+        return Money(value) if value >= 0 else Opaque(value)
+
+
 class Account(Ledger):
     __tablename__ = "accounts"
     id: Mapped[int] = mapped_column(primary_key=True)
     balance: Mapped[int] = mapped_column(default=0)
+    credit = mapped_column(Cents, default=Money(0))
     settings: Mapped[dict] = mapped_column(sa.JSON, default={"tags": []})
     flags: Mapped[dict] = mapped_column(MutableDict.as_mutable(sa.JSON), default=dict)
 
@@ -353,6 +378,77 @@ def test_a_row_that_was_loaded_eagerly_with_the_argument_is_refreshed(shop, invo
     run(shop, body, invoice).assert_done()
 
     assert seen == [10]
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+def test_an_eager_row_is_refreshed_after_a_commit(shop, invoice, is_replaced):
+    seen = []
+
+    def body(invoice):
+        if is_replaced:
+            invoice.account = Account()
+        shop.session.commit()
+        gc.collect()
+        key = invoice.account_id
+        change_elsewhere(shop, sa.update(Account).values(balance=10, settings={}))
+        account = shop.session.get(Account, key, with_for_update=True)
+        seen.extend((account.balance, account.settings))
+
+    run(shop, body, invoice).assert_done()
+
+    assert seen[0] == 10
+    assert is_replaced or seen[1] == {}
+
+
+@pytest.mark.parametrize(("changed_by", "cents"), [("nobody", 0), ("job", 1), ("other", 2)])
+def test_a_value_without_equality_is_compared_by_content(shop, invoice, changed_by, cents):
+    seen = []
+
+    def body(invoice):
+        credit = invoice.account.credit
+        if changed_by == "job":
+            credit.cents = 1
+        if changed_by == "other":
+            change_elsewhere(shop, sa.update(Account).values(credit=Money(2)))
+        account = shop.session.get(Account, invoice.account_id, with_for_update=True)
+        seen.extend((account.credit.cents, account.credit is credit))
+
+    run(shop, body, invoice).assert_done()
+
+    assert seen == [cents, changed_by != "other"]
+
+
+def test_a_value_that_cannot_be_compared_is_kept_and_reported(shop, invoice, caplog):
+    change_elsewhere(shop, sa.update(Account).values(credit=Money(-1)))
+
+    def body(invoice):
+        credit = invoice.account.credit
+        assert shop.session.get(Account, invoice.account_id, with_for_update=True).credit is credit
+
+    row_refresh._warn_once.cache_clear()
+    run(shop, body, invoice).assert_done()
+
+    assert "could not refresh Account.credit" in caplog.text
+
+
+@on("mariadb")
+@pytest.mark.parametrize("level", ["REPEATABLE READ", "READ COMMITTED"])
+@pytest.mark.parametrize("mode", ["READ", "WRITE"])
+def test_lock_tables_refreshes_the_rows_of_its_tables_and_skips_the_others(shop, invoice, level, mode):
+    seen = []
+
+    def body(invoice):
+        change_elsewhere(shop, sa.update(Invoice).values(is_paid=True))
+        shop.session.connection(execution_options={"isolation_level": level})
+        try:
+            shop.session.execute(sa.text(f"LOCK TABLES invoices {mode}, payments {mode}"))
+            seen.append(invoice.is_paid)
+        finally:
+            shop.session.execute(sa.text("UNLOCK TABLES"))
+
+    run(shop, body, invoice).assert_done()
+
+    assert seen == [True]
 
 
 @on(*SQL)
