@@ -18,7 +18,7 @@ from ..errors import ModelNotFound, NotRegistered, UnrebuildableJob, Unserializa
 from ..registry.registry import Model, Registry, kebab
 from ..sessions.autocommit import AUTOCOMMIT
 from ..sessions.internals import is_flushing, marked_as_flushing
-from ..sessions.loaded_rows import mark_loaded
+from ..sessions.row_refresh import refresh_after_locks
 from ..sessions.snapshot_isolation import without_snapshot_isolation
 from ..sessions.transactions import end_loading
 from .codec import SCALAR_CLASSES, ColumnValue, Reference, unfrozen
@@ -127,7 +127,7 @@ class ModelReferences:
                 session.refresh(known[reference])
                 rows[reference] = known[reference]
                 del missing[reference]
-        mark_loaded(session, [sa.inspect(row, raiseerr=True) for row in rows.values()])  # they have new values
+        refresh_after_locks(session, [sa.inspect(row, raiseerr=True) for row in rows.values()])  # they have new values
         if not is_open and session.in_transaction():
             end_loading(session)
         if missing:
@@ -173,7 +173,7 @@ class ModelReferences:
                     rows |= _load_model(session, model, keys, locks=False, autocommit=self._autocommit and is_ours)
                 missing |= {reference: model for reference in keys if reference not in rows}
         # New instances include the related rows that were loaded eagerly.
-        mark_loaded(session, set(session.identity_map.all_states()) - held)
+        refresh_after_locks(session, set(session.identity_map.all_states()) - held)
         if is_ours:
             end_loading(session)
         return rows, missing

@@ -9,6 +9,7 @@ from __future__ import annotations
 import weakref
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
@@ -68,6 +69,22 @@ def attach(session: Session, states: Iterable[InstanceState[Any]]) -> None:
     for state in states:
         session.identity_map.add(state)
         session._after_attach(state, state.object)
+
+
+def peek_values(result: Any) -> list[object] | None:
+    """Return the values in an ORM result without consuming it, none for a Core result, and None for a stream.
+
+    `Result.freeze()` would fail where the app has yet to call `unique()`.
+    """
+    if not hasattr(result, "chunks"):
+        options = result.context.execution_options if hasattr(result, "context") else {}
+        return None if options.get("stream_results") or options.get("yield_per") else []
+    if result._yield_per or result.dynamic_yield_per:
+        return None
+    rows = list(result.iterator)
+    result.iterator = remaining = iter(rows)
+    result.chunks = lambda size: iter([list(remaining)])  # `Result.yield_per()` starts again from here
+    return [value for row in rows for value in (row if isinstance(row, tuple) else [row])]
 
 
 def is_locking(select: GenerativeSelect) -> bool:
@@ -160,6 +177,20 @@ def intercept_session_method(
         return getattr(type(session), method)(session, *args, **kwargs)
 
     vars(session)[method] = call
+
+
+def intercept_queries(session: Session, around: Callable[[Session, object, Callable[[], Any]], Any]) -> None:
+    """Pass each statement of the session to `around`, with a function that runs it and returns the result.
+
+    A `do_orm_execute` listener could do the same, but makes SQLAlchemy prepare every query twice.
+    """
+    reference = weakref.ref(session)
+
+    def execute(statement: object, *args: Any, **kwargs: Any) -> Any:
+        session: Any = reference()
+        return around(session, statement, partial(type(session)._execute_internal, session, statement, *args, **kwargs))
+
+    vars(session)["_execute_internal"] = execute
 
 
 def intercept_request_errors(app: Flask, before: Callable[[], None]) -> None:

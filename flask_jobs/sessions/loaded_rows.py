@@ -53,6 +53,16 @@ def mark_loaded(session: Session, states: Iterable[InstanceState[Any]]) -> None:
         session.info[_MARKS][state] = _Mark(_fingerprints(state, state.dict), related)
 
 
+def count_marked(session: Session) -> int:
+    """Return the number of instances that were marked in the session and still exist."""
+    return len(session.info.get(_MARKS, ()))
+
+
+def is_marked(state: InstanceState[Any]) -> bool:
+    """Whether the library has loaded this instance into its session."""
+    return _mark_of(state) is not None
+
+
 def marked_states(session: Session) -> list[InstanceState[Any]]:
     """Return the session's marked instances, and those that their eager relationships have gained since."""
     found: dict[InstanceState[Any], None] = {}

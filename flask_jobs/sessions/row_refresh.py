@@ -6,28 +6,41 @@ these instances, so it expects to see them as they are under its lock.
 The rows are read again and compared, and only the values that differ are replaced. An instance whose row has not
 changed is left untouched. Expiring the instances would save that query, but code that copies, detaches or inspects an
 instance would then find its values missing.
+
+A query with `with_for_update()` is intercepted in the session, which shows the instances that it returns. Any other
+lock is recognised by its SQL, in `statement_events`.
 """
 
 from __future__ import annotations
 
 import logging
-import re
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from contextvars import ContextVar
 from functools import cache
 from typing import Any
 
 import sqlalchemy as sa
 from sqlalchemy.orm import MANYTOONE, InstanceState, Mapper, RelationshipProperty, Session, aliased
 
+from . import internals
 from .connections import locks_bypass_snapshot
-from .loaded_rows import EAGER, IMMUTABLE, fingerprint, marked_states, recorded_fingerprint
-from .snapshot_isolation import without_snapshot_isolation
+from .loaded_rows import (
+    EAGER,
+    IMMUTABLE,
+    count_marked,
+    fingerprint,
+    is_marked,
+    mark_loaded,
+    marked_states,
+    recorded_fingerprint,
+)
 
 logger = logging.getLogger(__name__)
 
-_SHARED_LOCK = re.compile(r"\b(?:FOR\s+SHARE|LOCK\s+IN\s+SHARE\s+MODE|READ)\b", re.IGNORECASE)
+MAX_ROWS = 100
+"""With more rows than this, a lock refreshes only those that it returns. Locking each in turn would be quadratic."""
 
 _MAX_KEY_VALUES = 500
 
@@ -36,45 +49,77 @@ _MYSQL_TABLE_NOT_LOCKED = 1100
 
 _State = InstanceState[Any]
 
-
-def refresh_loaded_rows(session: Session, statement: str, *, loads_instances: bool) -> None:
-    """Bring the session's marked instances up to date after `statement` has taken a lock."""
-    by_mapper: dict[Mapper[Any], list[_State]] = defaultdict(list)
-    for state in marked_states(session):
-        by_mapper[state.mapper].append(state)
-    refreshed = [mapper for mapper, states in by_mapper.items() if _try_to_refresh(session, states, statement)]
-    # A query for instances returns the rows that it locks, so the app is unlikely to rely on it for any others.
-    if not refreshed and not loads_instances:
-        for mapper in by_mapper:
-            _warn_once(f"its {mapper.class_.__name__}", "the statement does not cover that row")
+_querying: ContextVar[Session | None] = ContextVar("flask_jobs.querying", default=None)
+"""The session whose locking query is being intercepted."""
 
 
-def _try_to_refresh(session: Session, states: Sequence[_State], statement: str) -> bool:
-    """Refresh instances of one model, and return whether that was possible.
+def refresh_after_locks(session: Session, states: Iterable[_State]) -> None:
+    """Record that the library has loaded these instances, so that the app's locks refresh them."""
+    mark_loaded(session, states)
+    internals.intercept_queries(session, _execute)
+
+
+def needs_refresh(session: Session) -> bool:
+    """Whether a lock that the session is about to take calls for `refresh_loaded_rows`."""
+    # A session cannot run a query while it flushes. The library's own reads also count as flushing.
+    return count_marked(session) > 0 and not internals.is_flushing(session) and _querying.get() is not session
+
+
+def refresh_loaded_rows(session: Session, returned: Collection[_State] | None = None) -> None:
+    """Bring the marked instances up to date. `returned` are the instances that the locking query has returned.
 
     On MySQL under REPEATABLE READ, a plain query would read from the transaction's snapshot, or begin that snapshot
-    ahead of the app's next lock. Only a locking query will do, so it is limited to the tables that the app has locked
-    in, and waits for no row.
+    ahead of the app's next lock. A locking query would take locks out of the app's order, except on the returned rows.
     """
-    mapper = states[0].mapper
-    connection = session.connection(bind_arguments={"mapper": mapper})
+    if count_marked(session) <= MAX_ROWS:
+        states = marked_states(session)
+    elif returned is not None:
+        states = list(filter(is_marked, returned))
+    else:
+        _warn_once("its rows", f"it has more than {MAX_ROWS} and the statement returned none")
+        return
+    by_mapper: dict[Mapper[Any], list[_State]] = defaultdict(list)
+    for state in states:
+        by_mapper[state.mapper].append(state)
+    with internals.marked_as_flushing(session):
+        for mapper, instances in by_mapper.items():
+            if not locks_bypass_snapshot(session.connection(bind_arguments={"mapper": mapper})):
+                _refresh_unless_tables_are_locked(session, instances)
+            elif returned is None:
+                _warn_once(f"its {mapper.class_.__name__}", "under REPEATABLE READ that needs a query for the model")
+            elif locked := [state for state in instances if state in returned]:
+                _refresh(session, locked, lock={"read": True})
+
+
+def _refresh_unless_tables_are_locked(session: Session, states: Sequence[_State]) -> None:
     try:
-        if not locks_bypass_snapshot(connection):
-            _refresh(session, states, lock=None)
-        elif _names_table(statement, mapper) and _can_skip_locked_rows(connection.dialect):
-            with without_snapshot_isolation(connection):
-                _refresh(session, states, lock={"read": bool(_SHARED_LOCK.search(statement)), "skip_locked": True})
-        else:
-            return False
+        _refresh(session, states, lock=None)
     except sa.exc.DBAPIError as error:
         if error.orig is None or error.orig.args[:1] != (_MYSQL_TABLE_NOT_LOCKED,):
             raise
-        return False
-    return True
+        _warn_once(f"its {states[0].class_.__name__}", "LOCK TABLES does not allow the query")
+
+
+def _execute(session: Session, statement: object, run: Callable[[], Any]) -> Any:
+    if not (isinstance(statement, sa.Select) and internals.is_locking(statement) and needs_refresh(session)):
+        return run()
+    token = _querying.set(session)
+    try:
+        result = run()
+        values = internals.peek_values(result)
+    finally:
+        _querying.reset(token)
+    if values is None:  # a stream takes its locks as the app fetches its rows
+        return result
+    inspected = [sa.inspect(value, raiseerr=False) for value in values]
+    returned = {each for each in inspected if isinstance(each, InstanceState)}
+    selects_model = any(isinstance(each["type"], type) for each in statement.column_descriptions)
+    refresh_loaded_rows(session, returned if selects_model else None)
+    return result
 
 
 def _refresh(session: Session, states: Sequence[_State], *, lock: dict[str, Any] | None) -> None:
-    """Refresh instances of one model. A row that was deleted, or that another transaction has locked, is skipped."""
+    """Refresh instances of one model. A row that has been deleted is skipped."""
     mapper = states[0].mapper
     eager = [each for each in mapper.relationships if each.lazy in EAGER]
     found = _read_columns(session, states, lock)
@@ -177,15 +222,6 @@ def _is_outdated(state: _State, name: str, stored: object) -> bool:
         _warn_once(f"{state.class_.__name__}.{name}", "it cannot tell whether the job has changed that value in place")
         return False
     return current == recorded
-
-
-def _names_table(statement: str, mapper: Mapper[Any]) -> bool:
-    return any(re.search(rf"\b{re.escape(table.name)}\b", statement, re.IGNORECASE) for table in mapper.tables)
-
-
-def _can_skip_locked_rows(dialect: sa.Dialect) -> bool:
-    first_version = (10, 6) if getattr(dialect, "is_mariadb", False) else (8, 0, 1)
-    return (dialect.server_version_info or first_version) >= first_version
 
 
 @cache

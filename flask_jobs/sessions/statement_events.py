@@ -14,8 +14,7 @@ from sqlalchemy.engine.interfaces import ExceptionContext, ExecutionContext
 from . import internals, statements
 from .commit_queue import QUEUE, CommitQueue
 from .connections import begin_on_sqlite, has_rolled_back
-from .loaded_rows import marked_states
-from .row_refresh import refresh_loaded_rows
+from .row_refresh import needs_refresh, refresh_loaded_rows
 from .write_tracker import rolled_back, tracker_of
 
 # An attribute of a connection that has the listener `_after_execute`, and of a statement for which it has work.
@@ -49,7 +48,7 @@ def on_execute(cursor: object, sql: object, *arguments: Any) -> None:
     effect, options = statements.effect_of(statement, context), context.execution_options
     is_streamed = options.get("stream_results") or options.get("yield_per")
     if not is_streamed and statements.takes_lock(statement, effect):  # a stream locks its rows as they are fetched
-        _refresh_after_lock(queues, context, statement)
+        _refresh_after_lock(queues, context)
     for queue in queues:
         queue.state.record_statement(connection.engine, effect)
         if effect.writes:
@@ -58,29 +57,23 @@ def on_execute(cursor: object, sql: object, *arguments: Any) -> None:
             queue.state.record_stream(context)
 
 
-def _refresh_after_lock(queues: Sequence[CommitQueue], context: ExecutionContext, statement: str) -> None:
+def _refresh_after_lock(queues: Sequence[CommitQueue], context: ExecutionContext) -> None:
     """Arrange for the rows that the library has loaded to be refreshed as soon as this statement has its lock."""
-    # A session cannot run a query while it connects or flushes. The library's own reads also count as flushing.
-    sessions = [queue.state.session for queue in queues if queue.state.is_active]
-    sessions = [session for session in sessions if not internals.is_flushing(session) and marked_states(session)]
+    sessions = [queue.state.session for queue in queues if queue.state.is_active and needs_refresh(queue.state.session)]
     if not sessions:
         return
-    element = context.compiled.statement if context.compiled is not None else None
-    loads_instances = any(isinstance(each["type"], type) for each in getattr(element, "column_descriptions", ()))
     connection = context.root_connection
     if _AFTER_LOCK not in vars(connection):  # any listener slows a connection down, so add it only when it is needed
         event.listen(connection, "after_cursor_execute", _after_execute)
         setattr(connection, _AFTER_LOCK, True)
-    setattr(context, _AFTER_LOCK, (sessions, statement, loads_instances))
+    setattr(context, _AFTER_LOCK, sessions)
 
 
 def _after_execute(
     connection: sa.Connection, cursor: object, sql: object, parameters: object, context: object, executemany: bool
 ) -> None:
-    sessions, statement, loads_instances = getattr(context, _AFTER_LOCK, ((), "", False))
-    for session in sessions:
-        with internals.marked_as_flushing(session):
-            refresh_loaded_rows(session, statement, loads_instances=loads_instances)
+    for session in getattr(context, _AFTER_LOCK, ()):
+        refresh_loaded_rows(session)
 
 
 def _on_write(queue: CommitQueue, cursor: object, statement: str, context: DefaultExecutionContext) -> None:

@@ -31,7 +31,7 @@ from ..serializer.decoding import references_in
 from ..serializer.references import ModelReferences
 from ..serializer.serializer import Payload
 from ..sessions.internals import attach, can_attach, has_listeners
-from ..sessions.loaded_rows import mark_loaded
+from ..sessions.row_refresh import refresh_after_locks
 from ..sessions.session_events import track_idle
 from ..sessions.statements import effect_of, text_of
 from ..sessions.transactions import end_loading
@@ -159,7 +159,7 @@ class RowLoader:
         if job.rows is None or not self.writes.are_current(job.rows.values(), since=job.loaded_at):
             return None
         states = {sa.inspect(row, raiseerr=True) for row in job.rows.values()}
-        mark_loaded(session, states)
+        refresh_after_locks(session, states)
         if can_attach(session):
             track_idle(session)
             attach(session, states)

@@ -153,6 +153,34 @@ def test_attaching_is_not_available_if_it_would_skip_a_listener(session):
     assert not internals.can_attach(session)
 
 
+@pytest.mark.parametrize(
+    "fetch", [list, lambda rows: rows.yield_per(1).all(), lambda rows: rows.unique().all()]
+)
+def test_an_orm_result_still_has_its_rows_after_a_peek(session, fetch):
+    session.add_all(orders := [Order(id=1), Order(id=2)])
+    result = session.execute(sa.select(Order, Order.id).order_by(Order.id))
+
+    assert internals.peek_values(result) == [orders[0], 1, orders[1], 2]
+    assert fetch(result) == [(orders[0], 1), (orders[1], 2)]
+
+
+@pytest.mark.parametrize("source", [Order, Order.__table__])
+def test_a_streamed_result_is_not_peeked_at(session, source):
+    with session.execute(sa.select(source).execution_options(yield_per=1)) as result:
+        assert internals.peek_values(result) is None
+
+
+def test_every_way_to_query_passes_through_the_replaced_method(session):
+    query, seen = sa.select(Order), []
+    internals.intercept_queries(session, lambda session, statement, run: seen.append(statement) or run())
+
+    results = [session.get(Order, 1), session.query(Order).first(), session.scalar(query)]
+    results += [session.scalars(query).first(), session.execute(query).first()]
+
+    assert results == [None] * 5
+    assert len(seen) == 5
+
+
 def test_a_locking_query_is_recognised():
     assert not internals.is_locking(sa.select(1))
     assert internals.is_locking(sa.select(1).with_for_update())

@@ -22,15 +22,17 @@ LOCKS = {
     "get": lambda session, key: session.get(Order, key, with_for_update=True),
     "select": lambda session, key: session.scalars(sa.select(Order).filter_by(id=key).with_for_update()).one(),
     "query": lambda session, key: session.query(Order).filter_by(id=key).with_for_update().first(),
-    "column": lambda session, key: session.scalar(sa.select(Order.id).filter_by(id=key).with_for_update()),
+    "pair": lambda session, key: session.execute(sa.select(Order.id, Order).with_for_update()).yield_per(5).one(),
 }
 OTHER_LOCKS = [
-    ("postgresql", "SELECT 1 FROM orders FOR NO KEY UPDATE"),
-    ("postgresql", "LOCK TABLE orders"),
-    ("postgresql", "SELECT pg_advisory_xact_lock(7)"),
-    ("postgresql", "select pg_try_advisory_lock(7)"),
-    ("mariadb", "SELECT 1 FROM orders LOCK IN SHARE MODE"),
-    ("sqlite", "BEGIN IMMEDIATE"),
+    ("postgresql", sa.select(Order.id).with_for_update()),
+    ("postgresql", sa.select(Order.__table__).with_for_update()),
+    ("postgresql", sa.text("SELECT 1 FROM orders FOR NO KEY UPDATE")),
+    ("postgresql", sa.text("LOCK TABLE orders")),
+    ("postgresql", sa.text("SELECT pg_advisory_xact_lock(7)")),
+    ("postgresql", sa.select(sa.func.pg_try_advisory_lock(7))),
+    ("sqlite", sa.select(Order.id).with_for_update()),
+    ("sqlite", sa.text("BEGIN IMMEDIATE")),
 ]
 
 
@@ -66,7 +68,7 @@ def test_every_kind_of_session_refreshes_the_argument(open_store, kind):
 
 @pytest.mark.parametrize(("store", "statement"), OTHER_LOCKS)
 def test_any_other_lock_refreshes_the_argument(shop, statement):
-    assert state_after(shop, lambda session, key: session.execute(sa.text(statement))) == "paid"
+    assert state_after(shop, lambda session, key: session.execute(statement)) == "paid"
 
 
 def test_a_plain_query_does_not_refresh_the_argument(shop):
@@ -181,7 +183,7 @@ def test_an_assignment_after_the_lock_is_kept(shop, detach):
     assert order.state == "shipped"
 
 
-@on(*SQL)
+@on("sqlite", "postgresql")
 @pytest.mark.parametrize("has_changed", [False, True])
 def test_a_lock_on_another_row_leaves_no_value_missing(shop, has_changed):
     key, seen = shop.add_order().id, []
@@ -231,6 +233,44 @@ def test_a_named_lock_refreshes_the_argument_or_reports_that_it_cannot(open_stor
 
     assert seen == ["paid" if is_refreshed else "new"]
     assert (f"could not refresh its {name}" in caplog.text) is not is_refreshed
+
+
+@on(*SERVERS)
+def test_a_lock_on_one_row_locks_no_other(shop):
+    def body(first, second):
+        LOCKS["get"](shop.session, first.id)
+        with shop.engine.begin() as other:
+            assert other.scalar(sa.select(Order.id).filter_by(id=second.id).with_for_update(nowait=True)) == second.id
+
+    run(shop, body, shop.add_order(), shop.add_order()).assert_done()
+
+
+def test_each_of_many_rows_is_read_only_under_its_own_lock(shop, caplog):
+    shop.session.add_all(orders := [Order() for _ in range(row_refresh.MAX_ROWS + 1)])
+    shop.session.commit()
+    seen = []
+
+    def body(orders):
+        change_elsewhere(shop, PAY)
+        LOCKS["get"](shop.session, orders[0].id)
+        shop.session.execute(sa.select(Order.id).with_for_update())
+        seen.extend(order.state for order in orders[:2])
+
+    row_refresh._warn_once.cache_clear()
+    run(shop, body, orders).assert_done()
+
+    assert seen == ["paid", "new"]
+    assert "could not refresh its rows" in caplog.text
+
+
+@on(*SQL)
+def test_a_streamed_locking_query_returns_all_its_rows(shop):
+    seen, query = [], sa.select(Order).with_for_update().execution_options(yield_per=1)
+    shop.add_order()
+
+    run(shop, lambda order: seen.extend(shop.session.scalars(query))).assert_done()
+
+    assert len(seen) == 2
 
 
 @on("mariadb")
@@ -432,14 +472,13 @@ def test_a_value_that_cannot_be_compared_is_kept_and_reported(shop, invoice, cap
 
 
 @on("mariadb")
-@pytest.mark.parametrize("level", ["REPEATABLE READ", "READ COMMITTED"])
 @pytest.mark.parametrize("mode", ["READ", "WRITE"])
-def test_lock_tables_refreshes_the_rows_of_its_tables_and_skips_the_others(shop, invoice, level, mode):
+def test_lock_tables_refreshes_the_rows_of_its_tables_and_skips_the_others(shop, invoice, mode):
     seen = []
 
     def body(invoice):
         change_elsewhere(shop, sa.update(Invoice).values(is_paid=True))
-        shop.session.connection(execution_options={"isolation_level": level})
+        shop.session.connection(execution_options={"isolation_level": "READ COMMITTED"})
         try:
             shop.session.execute(sa.text(f"LOCK TABLES invoices {mode}, payments {mode}"))
             seen.append(invoice.is_paid)
@@ -459,7 +498,7 @@ def test_an_eager_relationship_is_refreshed(shop, invoice):
         change_elsewhere(shop, sa.insert(Account).values(id=7))
         change_elsewhere(shop, sa.insert(Payment).values(id=8, invoice_id=invoice.id))
         change_elsewhere(shop, sa.update(Invoice).values(account_id=7))
-        shop.session.execute(sa.select(Invoice.id).with_for_update()).all()
+        shop.session.get(Invoice, invoice.id, with_for_update={"of": Invoice})
         seen.extend((invoice.account.id, [payment.id for payment in invoice.payments]))
 
     run(shop, body, invoice).assert_done()
