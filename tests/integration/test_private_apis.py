@@ -153,9 +153,7 @@ def test_attaching_is_not_available_if_it_would_skip_a_listener(session):
     assert not internals.can_attach(session)
 
 
-@pytest.mark.parametrize(
-    "fetch", [list, lambda rows: rows.yield_per(1).all(), lambda rows: rows.unique().all()]
-)
+@pytest.mark.parametrize("fetch", [list, lambda rows: rows.yield_per(1).all(), lambda rows: rows.unique().all()])
 def test_an_orm_result_still_has_its_rows_after_a_peek(session, fetch):
     session.add_all(orders := [Order(id=1), Order(id=2)])
     result = session.execute(sa.select(Order, Order.id).order_by(Order.id))
