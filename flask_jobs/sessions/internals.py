@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     import sqlalchemy as sa
     from flask import Flask
     from sqlalchemy.engine.interfaces import DBAPIConnection
-    from sqlalchemy.orm import InstanceState, Session
+    from sqlalchemy.orm import InstanceState, QueryContext, Session
     from sqlalchemy.pool import ConnectionPoolEntry
     from sqlalchemy.sql.expression import GenerativeSelect
 
@@ -90,6 +90,11 @@ def peek_values(result: Any) -> list[object] | None:
 def is_locking(select: GenerativeSelect) -> bool:
     """Whether the query has `with_for_update()`. On SQLite, its SQL does not show that."""
     return select._for_update_arg is not None
+
+
+def has_loader_options(context: QueryContext) -> bool:
+    """Whether the running query has `options()`, such as `contains_eager`. A query does not expose them."""
+    return bool(context.query._with_options)
 
 
 # Events
@@ -179,8 +184,8 @@ def intercept_session_method(
     vars(session)[method] = call
 
 
-def intercept_queries(session: Session, around: Callable[[Session, object, Callable[[], Any]], Any]) -> None:
-    """Pass each statement of the session to `around`, with a function that runs it and returns the result.
+def intercept_locking_queries(session: Session, around: Callable[[Session, Any, Callable[[], Any]], Any]) -> None:
+    """Pass each query that has `with_for_update()` to `around`, with a function that runs it and returns the `Result`.
 
     A `do_orm_execute` listener could do the same, but makes SQLAlchemy prepare every query twice.
     """
@@ -188,7 +193,11 @@ def intercept_queries(session: Session, around: Callable[[Session, object, Calla
 
     def execute(statement: object, *args: Any, **kwargs: Any) -> Any:
         session: Any = reference()
-        return around(session, statement, partial(type(session)._execute_internal, session, statement, *args, **kwargs))
+        run = partial(type(session)._execute_internal, session, statement, *args, **kwargs)
+        if getattr(statement, "_for_update_arg", None) is None:
+            return run()
+        result = around(session, statement, partial(run, _scalar_result=False))
+        return result.scalar() if kwargs.get("_scalar_result") else result
 
     vars(session)["_execute_internal"] = execute
 

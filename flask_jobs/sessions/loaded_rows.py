@@ -20,7 +20,9 @@ from uuid import UUID
 from weakref import WeakKeyDictionary
 
 import sqlalchemy as sa
-from sqlalchemy.orm import InstanceState, Mapper, Session
+from sqlalchemy.orm import InstanceState, Mapper, QueryContext, Session
+
+from .internals import has_loader_options, is_flushing
 
 IMMUTABLE = (int, str, NoneType, date, float, Decimal, UUID, Enum, bytes, time, timedelta)
 
@@ -38,10 +40,14 @@ _installing = threading.Lock()
 
 @dataclass(frozen=True, slots=True)
 class _Mark:
-    """`related` keeps eagerly loaded instances alive, so that they are still marked when a commit has expired them."""
+    """`related` keeps eagerly loaded instances alive, so that they are still marked when a commit has expired them.
+
+    `queried` names the attributes that the app has loaded since, with loader options of its own.
+    """
 
     fingerprints: dict[str, int | None]
     related: Sequence[object]
+    queried: set[str]
 
 
 def mark_loaded(session: Session, states: Iterable[InstanceState[Any]]) -> None:
@@ -50,7 +56,7 @@ def mark_loaded(session: Session, states: Iterable[InstanceState[Any]]) -> None:
         session.info[_MARKS] = WeakKeyDictionary()
     for state in states:
         related = [state.dict.get(name) for name in _watch(state.mapper)]
-        session.info[_MARKS][state] = _Mark(_fingerprints(state, state.dict), related)
+        session.info[_MARKS][state] = _Mark(_fingerprints(state, state.dict), related, set())
 
 
 def count_marked(session: Session) -> int:
@@ -73,8 +79,20 @@ def marked_states(session: Session) -> list[InstanceState[Any]]:
             continue
         found[state] = None
         for name in _watch(state.mapper):
-            pending += [sa.inspect(row) for row in state.attrs[name].history.unchanged if row is not None]
+            related = related_states(state, name)
+            pending += filter(is_marked, related) if was_queried_by_app(state, name) else related
     return list(found)
+
+
+def related_states(state: InstanceState[Any], name: str) -> list[InstanceState[Any]]:
+    """Return the instances that a relationship has loaded, without those that the app has added or removed."""
+    return [sa.inspect(row) for row in state.attrs[name].history.unchanged if row is not None]
+
+
+def was_queried_by_app(state: InstanceState[Any], name: str) -> bool:
+    """Whether the app's own query has loaded this relationship, and may therefore have filtered it."""
+    mark = _mark_of(state)
+    return mark is not None and name in mark.queried
 
 
 def recorded_fingerprint(state: InstanceState[Any], name: str) -> int | None:
@@ -108,8 +126,15 @@ def _watch(mapper: Mapper[Any]) -> list[str]:
 
 
 def _on_refresh(state: InstanceState[Any], context: object, names: Iterable[str] | None) -> None:
-    if (mark := _mark_of(state)) is not None:
-        mark.fingerprints.update(_fingerprints(state, state.dict if names is None else names))
+    if (mark := _mark_of(state)) is None:
+        return
+    names = state.mapper.attrs.keys() if names is None else names
+    mark.fingerprints.update(_fingerprints(state, names))
+    # The library's own reads count as flushing.
+    if isinstance(context, QueryContext) and has_loader_options(context) and not is_flushing(context.session):
+        mark.queried.update(names)
+    else:
+        mark.queried.difference_update(names)
 
 
 def _on_update(mapper: Mapper[Any], connection: object, state: InstanceState[Any]) -> None:

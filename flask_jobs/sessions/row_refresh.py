@@ -23,6 +23,7 @@ from typing import Any
 
 import sqlalchemy as sa
 from sqlalchemy.orm import MANYTOONE, InstanceState, Mapper, RelationshipProperty, Session, aliased
+from sqlalchemy.sql.visitors import iterate
 
 from . import internals
 from .connections import locks_bypass_snapshot
@@ -35,6 +36,8 @@ from .loaded_rows import (
     mark_loaded,
     marked_states,
     recorded_fingerprint,
+    related_states,
+    was_queried_by_app,
 )
 
 logger = logging.getLogger(__name__)
@@ -56,7 +59,7 @@ _querying: ContextVar[Session | None] = ContextVar("flask_jobs.querying", defaul
 def refresh_after_locks(session: Session, states: Iterable[_State]) -> None:
     """Record that the library has loaded these instances, so that the app's locks refresh them."""
     mark_loaded(session, states)
-    internals.intercept_queries(session, _execute)
+    internals.intercept_locking_queries(session, _execute)
 
 
 def needs_refresh(session: Session) -> bool:
@@ -86,7 +89,8 @@ def refresh_loaded_rows(session: Session, returned: Collection[_State] | None = 
             if not locks_bypass_snapshot(session.connection(bind_arguments={"mapper": mapper})):
                 _refresh_unless_tables_are_locked(session, instances)
             elif returned is None:
-                _warn_once(f"its {mapper.class_.__name__}", "under REPEATABLE READ that needs a query for the model")
+                reason = "under REPEATABLE READ that needs a with_for_update() query for the model"
+                _warn_once(f"its {mapper.class_.__name__}", reason)
             elif locked := [state for state in instances if state in returned]:
                 _refresh(session, locked, lock={"read": True})
 
@@ -101,7 +105,7 @@ def _refresh_unless_tables_are_locked(session: Session, states: Sequence[_State]
 
 
 def _execute(session: Session, statement: object, run: Callable[[], Any]) -> Any:
-    if not (isinstance(statement, sa.Select) and internals.is_locking(statement) and needs_refresh(session)):
+    if not (isinstance(statement, sa.Select) and needs_refresh(session)):
         return run()
     token = _querying.set(session)
     try:
@@ -110,12 +114,33 @@ def _execute(session: Session, statement: object, run: Callable[[], Any]) -> Any
     finally:
         _querying.reset(token)
     if values is None:  # a stream takes its locks as the app fetches its rows
+        _warn_once("its rows", "the query is streamed")
         return result
     inspected = [sa.inspect(value, raiseerr=False) for value in values]
     returned = {each for each in inspected if isinstance(each, InstanceState)}
     selects_model = any(isinstance(each["type"], type) for each in statement.column_descriptions)
-    refresh_loaded_rows(session, returned if selects_model else None)
+    refresh_loaded_rows(session, _with_joined_rows(returned, statement) if selects_model else None)
     return result
+
+
+def _with_joined_rows(returned: Iterable[_State], select: sa.Select[Any]) -> set[_State]:
+    """Add the related instances that the query has read through a join."""
+
+    @cache
+    def find_tables() -> set[object]:  # compiles the query, so it is called only if there is a related instance
+        return {part for source in select.get_final_froms() for part in iterate(source)}
+
+    found, pending = set[_State](), list(returned)
+    while pending:
+        if (state := pending.pop()) in found:
+            continue
+        found.add(state)
+        for relationship in state.mapper.relationships:
+            # An explicit join of a collection may have matched only some of its members.
+            is_whole = relationship.direction is MANYTOONE or relationship.lazy in ("joined", False)
+            if is_whole and relationship.key in state.dict and relationship.mapper.local_table in find_tables():
+                pending += related_states(state, relationship.key)
+    return found
 
 
 def _refresh(session: Session, states: Sequence[_State], *, lock: dict[str, Any] | None) -> None:
@@ -161,7 +186,7 @@ def _read_columns(
 def _refresh_members(session: Session, states: Sequence[_State], relationship: RelationshipProperty[Any]) -> None:
     """Reload an eagerly loaded collection, or one-to-one relationship, if it has gained or lost a row."""
     name, target = relationship.key, aliased(relationship.entity)
-    owners = [state for state in states if name in _loaded_names(state)]
+    owners = [state for state in states if name in _loaded_names(state) and not was_queried_by_app(state, name)]
     if not owners:
         return
     joined = getattr(owners[0].class_, name).of_type(target)
@@ -170,8 +195,7 @@ def _refresh_members(session: Session, states: Sequence[_State], relationship: R
     for state, key in _query(session, select, owners):
         stored[state].add(key)
     for state in owners:
-        members = [member for member in state.attrs[name].history.unchanged if member is not None]
-        if {sa.inspect(member).identity for member in members} != stored[state]:
+        if {member.identity for member in related_states(state, name)} != stored[state]:
             _reload_relationship(session, state, name)
 
 

@@ -168,15 +168,33 @@ def test_a_streamed_result_is_not_peeked_at(session, source):
         assert internals.peek_values(result) is None
 
 
-def test_every_way_to_query_passes_through_the_replaced_method(session):
-    query, seen = sa.select(Order), []
-    internals.intercept_queries(session, lambda session, statement, run: seen.append(statement) or run())
+def test_every_locking_query_passes_through_the_replaced_method(session):
+    query, seen = sa.select(Order).with_for_update(), []
+    internals.intercept_locking_queries(session, lambda session, statement, run: seen.append(run()) or seen[-1])
 
-    results = [session.get(Order, 1), session.query(Order).first(), session.scalar(query)]
-    results += [session.scalars(query).first(), session.execute(query).first()]
+    session.execute(sa.select(Order))
+    results = [session.get(Order, 1, with_for_update=True), session.query(Order).with_for_update().first()]
+    results += [session.scalar(query), session.scalars(query).first(), session.execute(query).first()]
 
     assert results == [None] * 5
-    assert len(seen) == 5
+    assert [isinstance(result, sa.Result) for result in seen] == [True] * 5
+
+
+def test_a_query_with_loader_options_is_recognised(session):
+    seen, query = [], sa.select(Order).execution_options(populate_existing=True)
+    session.add(order := Order())
+    session.flush()
+
+    def record(row, context, names):
+        seen.append(internals.has_loader_options(context))
+
+    sa.event.listen(Order, "refresh", record)
+    try:
+        assert session.scalar(query) is session.scalar(query.options(sa.orm.undefer(Order.state))) is order
+    finally:
+        sa.event.remove(Order, "refresh", record)
+
+    assert seen == [False, True]
 
 
 def test_a_locking_query_is_recognised():

@@ -6,7 +6,15 @@ from contextlib import nullcontext
 import pytest
 import sqlalchemy as sa
 from sqlalchemy.ext.mutable import MutableDict
-from sqlalchemy.orm import DeclarativeBase, Mapped, make_transient, mapped_column, relationship
+from sqlalchemy.orm import (
+    DeclarativeBase,
+    Mapped,
+    contains_eager,
+    make_transient,
+    mapped_column,
+    relationship,
+    selectinload,
+)
 from sqlalchemy.orm.attributes import flag_modified
 from sqlalchemy.orm.exc import StaleDataError
 
@@ -21,6 +29,7 @@ PAY = sa.update(Order).values(state="paid")
 LOCKS = {
     "get": lambda session, key: session.get(Order, key, with_for_update=True),
     "select": lambda session, key: session.scalars(sa.select(Order).filter_by(id=key).with_for_update()).one(),
+    "scalar": lambda session, key: session.scalar(sa.select(Order).filter_by(id=key).with_for_update()),
     "query": lambda session, key: session.query(Order).filter_by(id=key).with_for_update().first(),
     "pair": lambda session, key: session.execute(sa.select(Order.id, Order).with_for_update()).yield_per(5).one(),
 }
@@ -264,13 +273,15 @@ def test_each_of_many_rows_is_read_only_under_its_own_lock(shop, caplog):
 
 
 @on(*SQL)
-def test_a_streamed_locking_query_returns_all_its_rows(shop):
+def test_a_streamed_locking_query_returns_all_its_rows_and_reports_that_it_refreshes_none(shop, caplog):
+    row_refresh._warn_once.cache_clear()
     seen, query = [], sa.select(Order).with_for_update().execution_options(yield_per=1)
     shop.add_order()
 
     run(shop, lambda order: seen.extend(shop.session.scalars(query))).assert_done()
 
     assert len(seen) == 2
+    assert "the query is streamed" in caplog.text
 
 
 @on("mariadb")
@@ -646,3 +657,45 @@ def test_a_reloaded_json_value_is_refreshed(shop, invoice, reload):
     run(shop, body, invoice).assert_done()
 
     assert seen == [{"tags": ["theirs"]}]
+
+
+@on(*SQL)
+@pytest.mark.parametrize("is_explicit", [False, True])
+def test_a_row_that_the_locking_query_joins_is_refreshed(shop, invoice, is_explicit):
+    query, seen = sa.select(Invoice).with_for_update(of=Invoice), []
+    if is_explicit:
+        query = query.join(Invoice.account).options(contains_eager(Invoice.account))
+
+    def body(invoice):
+        change_elsewhere(shop, sa.update(Account).values(balance=5))
+        seen.append(shop.session.scalar(query).account.balance)
+
+    run(shop, body, invoice).assert_done()
+
+    assert seen == [5]
+
+
+FILTERED = {
+    "joined": sa.select(Invoice).join(Payment).where(Payment.id == 1).options(contains_eager(Invoice.payments)),
+    "criteria": sa.select(Invoice).options(selectinload(Invoice.payments.and_(Payment.id == 1))),
+}
+
+
+@pytest.mark.parametrize("query", FILTERED)
+@pytest.mark.parametrize("is_locking", [False, True])
+@pytest.mark.parametrize("is_expired", [False, True])
+def test_a_collection_that_the_job_has_filtered_stays_filtered(shop, invoice, query, is_locking, is_expired):
+    invoice.payments = [Payment(id=1), Payment(id=2)]
+    shop.session.commit()
+    select, seen = FILTERED[query].execution_options(populate_existing=not is_expired), []
+
+    def body(invoice):
+        if is_expired:
+            shop.session.commit()
+        shop.session.scalars(select.with_for_update() if is_locking else select).unique().one()
+        shop.session.get(Account, invoice.account_id, with_for_update=True)
+        seen.extend(payment.id for payment in invoice.payments)
+
+    run(shop, body, invoice).assert_done()
+
+    assert seen == [1]
