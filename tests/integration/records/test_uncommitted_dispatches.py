@@ -65,8 +65,14 @@ def insert_duplicate(shop):
         shop.session.execute(sa.insert(Order), {"id": 1})
 
 
-def test_a_response_with_an_error_status_discards_the_job(shop, caplog):
-    request(shop, lambda: dispatch_after_setting(shop), status=422)
+def query_missing_table(shop):
+    with suppress(sa.exc.OperationalError):
+        shop.session.execute(sa.text("SELECT * FROM missing"))
+
+
+@pytest.mark.parametrize("status", [400, 422])
+def test_a_response_with_an_error_status_discards_the_job(shop, caplog, status):
+    request(shop, lambda: dispatch_after_setting(shop), status=status)
 
     assert (shop.noted, levels(caplog)) == ([], [logging.WARNING])
 
@@ -79,6 +85,7 @@ LATER_WORK = {
     "update of no row": lambda shop: shop.session.execute(sa.update(Order).where(Order.id < 0).values(state="lost")),
     "open savepoint": lambda shop: (shop.session.begin_nested(), shop.session.execute(sa.delete(Order))),
     "caught error": insert_duplicate,
+    "caught error in a query": query_missing_table,
     "after_commit": lambda shop: dispatch_after_setting(shop, after_commit=True),
 }
 
@@ -201,14 +208,14 @@ def test_follow_up_job_is_stored_unless_the_parent_job_raises(shop, jobs, ending
     assert shop.noted == ([] if ending == "raise" else ["mail"])
 
 
-@on("postgresql", "sqlite")
+# The stores run different code. With the statement as a parameter, every rotation runs both.
+@pytest.mark.parametrize(("store", "insert"), [("postgresql", "INSERT"), ("sqlite", "INSERT OR ROLLBACK")])
 @pytest.mark.parametrize("connection", ["database", "sync"])
-def test_a_commit_raises_if_the_database_already_rolled_back_the_transaction(shop, jobs, store, connection):
+def test_a_commit_raises_if_the_database_already_rolled_back_the_transaction(shop, jobs, insert, connection):
     key = shop.add_order().id
     add(shop, "lost")
     shop.session.flush()
     jobs.dispatch(Note("mail"), connection=connection)
-    insert = "INSERT OR ROLLBACK" if store == "sqlite" else "INSERT"
     with suppress(sa.exc.IntegrityError):
         shop.session.execute(sa.text(f"{insert} INTO orders (id, state) VALUES ({key}, 'duplicate')"))
 
