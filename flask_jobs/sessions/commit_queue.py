@@ -33,7 +33,7 @@ class CommitQueue:
     - `state`: what is known about the transaction.
     - `has_jobs`: a job was added during this transaction.
     - `has_failed`: the request or job that uses the transaction has failed.
-    - `aborted_by`: the error that made the database roll back the jobs' data.
+    - `aborted_by`: names what made the database roll back the jobs' data.
 
     Each job is in one of four places until the transaction ends, when its handler is told the outcome:
 
@@ -50,7 +50,7 @@ class CommitQueue:
         self.state = TransactionState()
         self.has_jobs = False
         self.has_failed = False
-        self.aborted_by: BaseException | None = None
+        self.aborted_by: str | None = None
         self._waiting: dict[Frame, list[QueuedItem]] = {}
         self._stored: list[QueuedItem] = []
         self._rolled_back: list[QueuedItem] = []
@@ -107,9 +107,9 @@ class CommitQueue:
         self._is_released = True
 
     def record_abort(self, error: BaseException | None) -> None:
-        """Record the error with which the database has rolled back the data of the waiting jobs, if there are any."""
+        """Record that the database has rolled back the data of any waiting jobs, after `error` or on request."""
         if self.queued():
-            self.aborted_by = error
+            self.aborted_by = "a ROLLBACK statement" if error is None else type(error).__name__
 
     def begin(self, transaction: SessionTransaction) -> None:
         """Open a frame for a new transaction or savepoint."""

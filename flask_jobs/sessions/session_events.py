@@ -233,7 +233,7 @@ def _before_commit(session: Session) -> None:
         queue.record_abort(state.error)
     if queue.aborted_by is not None:
         raise StoreRefused(
-            f"The database rolled back this transaction after {type(queue.aborted_by).__name__}, and jobs are waiting "
+            f"The database rolled back this transaction after {queue.aborted_by}, and jobs are waiting "
             "for its data. Nothing was committed. Call rollback() after the error, or use a savepoint."
         )
     if tracker is not None and is_aborted and state.has_changes_to_lose:

@@ -110,7 +110,8 @@ class WriteTracker:
         self.sessions = sessions
         self.open_sessions: dict[Session, CommitQueue] = {}
         self._losses: dict[tuple[str, bool], Loss] = {}
-        self._detached: dict[object, InstanceState[Any]] = {}
+        # The detached copies of each row, by identity. A new instance has none, and is its own key.
+        self._detached: dict[object, set[InstanceState[Any]]] = {}
         self._changed_rows: list[object] = []
         self._updated_tables: set[str] = set()
         self._prune_at = _MIN_DETACHED
@@ -157,12 +158,11 @@ class WriteTracker:
     def on_expunge(self, session: Session) -> None:
         """Remember the instances that are about to be detached. Their changes are lost unless they are reattached."""
         if len(self._detached) >= self._prune_at:
-            self._detached = {
-                key: state for key, state in self._detached.items() if _is_alive(state) or _is_unsaved(state)
-            }
+            self._keep_detached(_may_lose_changes)
             self._prune_at = max(_MIN_DETACHED, 2 * len(self._detached))
-        self._detached.update((state.key, state) for state in session.identity_map.all_states())
-        self._detached.update((state, state) for state in map(_state_of, session.new))
+        for state in session.identity_map.all_states():
+            self._detached[state.key] = {state, *filter(_may_lose_changes, self._detached.get(state.key, ()))}
+        self._detached.update((state, {state}) for state in map(_state_of, session.new))
         self._changed_rows += session.dirty  # keep them alive, to check later whether their values changed
         if session.deleted:
             self.add(CLOSED)
@@ -193,7 +193,7 @@ class WriteTracker:
         others = ((session, queue) for session, queue in self.open_sessions.items() if session is not committed)
         if any(queue.needs_commit or count_changes(session) for session, queue in others):
             losses.append(_OTHER_SESSION)
-        unsaved = filter(_is_unsaved, self._detached.values())
+        unsaved = (state for copies in self._detached.values() for state in copies if _is_unsaved(state))
         if any(
             state.key is None or self._updated_tables.isdisjoint(table.name for table in state.mapper.tables)
             for state in unsaved
@@ -216,9 +216,11 @@ class WriteTracker:
     def reset(self) -> None:
         """Clear the tracked state after a checkpoint, or after a rollback to the last checkpoint."""
         self._losses, self._changed_rows, self._updated_tables, self.has_committed = {}, [], set(), False
-        self._detached = {
-            key: state for key, state in self._detached.items() if _is_alive(state) and not _is_unsaved(state)
-        }
+        self._keep_detached(lambda state: _is_alive(state) and not _is_unsaved(state))
+
+    def _keep_detached(self, is_kept: Callable[[InstanceState[Any]], bool]) -> None:
+        kept = {key: set(filter(is_kept, copies)) for key, copies in self._detached.items()}
+        self._detached = {key: copies for key, copies in kept.items() if copies}
 
     def end_transactions(self, *, has_failed: bool, is_released: bool) -> None:
         """Store or discard any jobs that are still deferred. Called before the attempt's outcome is finalized."""
@@ -246,6 +248,10 @@ def start_tracking(sessions: AppSessions) -> WriteTracker:
 
 def _is_alive(state: InstanceState[Any]) -> bool:
     return state.object is not None
+
+
+def _may_lose_changes(state: InstanceState[Any]) -> bool:
+    return _is_alive(state) or _is_unsaved(state)
 
 
 def _is_unsaved(state: InstanceState[Any]) -> bool:

@@ -2,6 +2,7 @@
 
 import gc
 
+import pytest
 import sqlalchemy as sa
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, relationship
 
@@ -97,3 +98,20 @@ def test_detaching_thousands_of_rows_does_not_hide_a_change_to_a_garbage_collect
         shop.session.expunge_all()
 
     assert_fails(shop, body, because="the changed rows were detached")
+
+
+@pytest.mark.parametrize("changed", ["between", "first copy", "second copy"])
+def test_detaching_a_row_twice_does_not_hide_a_change_to_either_copy(shop, changed):
+    change_elsewhere(shop, sa.insert(Order).values(id=1))
+
+    def body():
+        first = shop.session.get(Order, 1)
+        shop.session.close()
+        if changed == "between":
+            first.state = "lost"
+        second = shop.session.get(Order, 1)
+        shop.session.close()
+        if changed != "between":
+            (first if changed == "first copy" else second).state = "lost"
+
+    assert_fails(shop, body, because="detached from the session")

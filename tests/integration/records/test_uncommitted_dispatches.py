@@ -224,3 +224,17 @@ def test_a_commit_raises_if_the_database_already_rolled_back_the_transaction(sho
     shop.session.rollback()
 
     assert (drain(jobs), shop.noted) == ([], [])
+
+
+@on("sqlite", "postgresql", "mariadb")
+def test_a_commit_raises_if_a_rollback_statement_has_undone_the_data_of_its_jobs(shop, jobs):
+    add(shop, "lost")
+    shop.session.flush()
+    jobs.dispatch(Note("mail"))
+    shop.session.execute(sa.text("ROLLBACK"))
+
+    with pytest.raises(StoreRefused, match="after a ROLLBACK statement"):
+        shop.session.commit()
+    shop.session.rollback()
+
+    assert (drain(jobs), shop.noted) == ([], [])
