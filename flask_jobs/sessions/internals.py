@@ -71,6 +71,12 @@ def attach(session: Session, states: Iterable[InstanceState[Any]]) -> None:
         session._after_attach(state, state.object)
 
 
+def expire_with_savepoint(session: Session, state: InstanceState[Any]) -> None:
+    """Expire the instance if an open savepoint is rolled back. SQLAlchemy does so only for flushed instances."""
+    if (savepoint := session.get_nested_transaction()) is not None:
+        savepoint._dirty[state] = True
+
+
 def peek_values(result: Any) -> list[object] | None:
     """Return the values in an ORM result without consuming it, none for a Core result, and None for a stream.
 

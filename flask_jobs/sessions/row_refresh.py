@@ -13,6 +13,7 @@ lock is recognised by its SQL, in `statement_events`.
 
 from __future__ import annotations
 
+import json
 import logging
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
@@ -152,6 +153,7 @@ def _refresh(session: Session, states: Sequence[_State], *, lock: dict[str, Any]
         outdated = [name for name in _loaded_names(state) & stored.keys() if _is_outdated(state, name, stored[name])]
         if not outdated:
             continue
+        internals.expire_with_savepoint(session, state)
         with suppress(sa.exc.InvalidRequestError):  # the row has just been deleted
             session.refresh(state.object, outdated, with_for_update=lock)
         columns = {column for name in outdated for column in mapper.column_attrs[name].columns}
@@ -201,6 +203,7 @@ def _refresh_members(session: Session, states: Sequence[_State], relationship: R
 
 def _reload_relationship(session: Session, state: _State, name: str) -> None:
     if name in _loaded_names(state):
+        internals.expire_with_savepoint(session, state)
         session.expire(state.object, [name])
         getattr(state.object, name)
 
@@ -239,6 +242,9 @@ def _is_outdated(state: _State, name: str, stored: object) -> bool:
         return False
     if isinstance(value, IMMUTABLE):
         return True
+    with suppress(TypeError, ValueError):  # JSON turns the app's tuples into lists, and its keys into strings
+        if isinstance(value, dict | list) and json.loads(json.dumps(value)) == stored:
+            return False
     current, recorded = fingerprint(value), recorded_fingerprint(state, name)
     if current is not None and current == fingerprint(stored):  # the class has no `__eq__`
         return False

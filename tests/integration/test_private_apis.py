@@ -197,6 +197,15 @@ def test_a_query_with_loader_options_is_recognised(session):
     assert seen == [False, True]
 
 
+def test_an_instance_can_be_expired_with_a_savepoint(session):
+    session.add_all(orders := [Order(), Order()])
+    savepoint = session.begin_nested()
+    internals.expire_with_savepoint(session, sa.inspect(orders[0]))
+    savepoint.rollback()
+
+    assert [sa.inspect(order).expired for order in orders] == [True, False]
+
+
 def test_a_locking_query_is_recognised():
     assert not internals.is_locking(sa.select(1))
     assert internals.is_locking(sa.select(1).with_for_update())

@@ -699,3 +699,30 @@ def test_a_collection_that_the_job_has_filtered_stays_filtered(shop, invoice, qu
     run(shop, body, invoice).assert_done()
 
     assert seen == [1]
+
+
+@on(*SQL)
+@pytest.mark.parametrize("is_nested", [False, True])
+def test_a_value_that_was_refreshed_in_a_savepoint_is_rolled_back_with_it(shop, is_nested):
+    def lock(session, key):
+        savepoint = session.begin_nested()
+        with session.begin_nested() if is_nested else nullcontext():
+            session.execute(sa.text("UPDATE orders SET state = 'undone'"))
+            assert LOCKS["get"](session, key).state == "undone"
+        savepoint.rollback()
+
+    assert state_after(shop, lock) == "paid"
+
+
+@pytest.mark.parametrize("change", [{2026: 1}, {"pair": (1, 2)}])
+def test_a_json_value_that_differs_only_by_its_encoding_stays_attached(shop, invoice, change):
+    def body(invoice):
+        flags = invoice.account.flags
+        flags.update(change)
+        shop.session.get(Account, invoice.account_id, with_for_update=True)
+        flags["mine"] = 1
+        shop.session.commit()
+
+    run(shop, body, invoice).assert_done()
+
+    assert "mine" in shop.session.scalar(sa.select(Account.flags))

@@ -238,3 +238,14 @@ def test_a_commit_raises_if_a_rollback_statement_has_undone_the_data_of_its_jobs
     shop.session.rollback()
 
     assert (drain(jobs), shop.noted) == ([], [])
+
+
+def test_store_does_not_store_a_job_after_a_rollback_statement(open_store):
+    shop = open_store(JOBS_ON_MISSING_COMMIT="store")
+    add(shop, "lost")
+    shop.session.flush()
+    shop.jobs.dispatch(Note("mail"))
+    shop.session.execute(sa.text("ROLLBACK"))
+    shop.session.close()
+
+    assert drain(shop.jobs) == []
