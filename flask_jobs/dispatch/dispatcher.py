@@ -275,7 +275,7 @@ class Dispatcher:
         """Store or discard the jobs of a transaction that was closed uncommitted, as `JOBS_ON_MISSING_COMMIT` says."""
         # A released job has not ended. It repeats its dispatches when it runs again.
         setting = "discard" if uncommitted.is_released else self._on_missing_commit
-        may_store = setting == "store" and not uncommitted.has_failed_commit
+        may_store = setting == "store" and not (uncommitted.has_failed_commit or uncommitted.aborted_by)
         stored = [cast("Pending", job.item) for job in uncommitted.jobs if may_store and not job.needs_commit]
         discarded = [job for job in uncommitted.jobs if not may_store or job.needs_commit]
         if discarded:

@@ -50,6 +50,8 @@ def explain(uncommitted: Uncommitted) -> str:
     """Say why the jobs were discarded, and what to do about it."""
     if uncommitted.has_failed_commit:
         advice = "Roll back and repeat the transaction. JOBS_ON_MISSING_COMMIT stores no job after a failed commit."
+    elif uncommitted.aborted_by:
+        advice = f"They were undone after {uncommitted.aborted_by}, so JOBS_ON_MISSING_COMMIT stores no job."
     elif uncommitted.is_released:
         advice = "It was released, so JOBS_ON_MISSING_COMMIT does not apply. Call commit() or rollback() beforehand."
     elif any(job.needs_commit for job in uncommitted.jobs):

@@ -182,8 +182,9 @@ class CommitQueue:
         failures = [] if state.error is None else [f"a statement that raised {type(state.error).__name__}"]
         jobs = [*self._stored, *self.queued(), *self._abandoned]
         changes = [*unflushed, *statements, *failures]
-        has_failed_commit = state.is_committing or self.aborted_by is not None  # a commit would have raised
-        return Uncommitted(jobs, changes, has_failed_commit=has_failed_commit, is_released=self._is_released)
+        return Uncommitted(
+            jobs, changes, has_failed_commit=state.is_committing, is_released=self._is_released, aborted_by=self.aborted_by
+        )
 
     def _end_by_storing(self) -> None:
         waiting, stored = self._waiting.get(self.state.frames[0], []), self._stored
@@ -318,6 +319,7 @@ class Uncommitted:
     changes: Sequence[str]
     has_failed_commit: bool
     is_released: bool
+    aborted_by: str | None
 
     @property
     def origin(self) -> str:
