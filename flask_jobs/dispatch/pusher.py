@@ -223,12 +223,17 @@ def as_deferred(pending: PendingPush) -> PendingPush:
     pending.result.status = Status.DEFERRED
     match pending.package:
         case Push() as push:
-            package: Package = replace(push, deferred=True)
+            package: Package = _deferred(push)
         case ChainPush() as chain:
-            package = replace(chain, links=(replace(chain.links[0], deferred=True), *chain.links[1:]))
+            package = replace(chain, links=(_deferred(chain.links[0]), *chain.links[1:]))
         case BatchPush() as batch:
-            package = replace(batch, members=tuple(replace(push, deferred=True) for push in batch.members))
-    return replace(pending, package=package)
+            package = replace(batch, members=tuple(map(_deferred, batch.members)))
+    return PendingPush(pending.connection, package, pending.result, pending.is_sensitive, pending.after_commit)
+
+
+def _deferred(push: Push) -> Push:
+    # `dataclasses.replace` is slow, and most requests come through here.
+    return Push(push.envelope, push.due, push.front, push.retry_until, True, push.has_new_id, push.is_named)
 
 
 def leading_pushes(package: Package) -> Sequence[Push]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import zlib
 from collections.abc import Sequence
+from functools import lru_cache
 
 from .. import clock
 from ..driver.envelope import Reservation
@@ -165,7 +166,7 @@ class ScoreboardWriter(NullWriter):
         self._write_timestamp(layout.NOT_FETCHING, clock.monotonic())
 
     def backends_changed(self, backends: str) -> None:
-        at, body = self._backends_at, with_checksum(backends.encode()) + b"\0"
+        at, body = self._backends_at, _encode_backends(backends)
         if at is not None and len(body) <= layout.BACKENDS_SIZE:
             self._memory[at : at + len(body)] = body
 
@@ -181,3 +182,8 @@ class ScoreboardWriter(NullWriter):
         at = self._start + offset
         # Written twice, so that the reader can detect a torn write.
         self._memory[at : at + layout.TIMESTAMPS.size] = layout.TIMESTAMPS.pack(timestamp, timestamp)
+
+
+@lru_cache(maxsize=512)
+def _encode_backends(backends: str) -> bytes:
+    return with_checksum(backends.encode()) + b"\0"

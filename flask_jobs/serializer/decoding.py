@@ -178,8 +178,10 @@ def references_in(raw: JSON) -> Iterator[Reference]:
 
 
 def _reference(raw: JSON) -> Reference:
-    name, identity = _pair(raw)
-    reference = Reference(expect(str, name), tuple(map(read_key_part, expect(list, identity))))
+    name, identity = raw
+    if type(name) is not str or type(identity) is not list:
+        raise TypeError("expected the name of a model and a key")
+    reference = Reference(name, tuple(map(read_key_part, identity)))
     hash(reference)
     return reference
 

@@ -32,7 +32,8 @@ class ScopedSessions(Sessions):
 
     def existing(self) -> Session | None:
         """Return the current scope's session, or None if there is none."""
-        return self._scoped() if self._is_in_scope() and self._scoped.registry.has() else None
+        scoped = self._scoped
+        return scoped() if self._is_in_scope() and scoped.registry.has() else None
 
     def remove(self) -> None:
         """Close the current scope's session."""

@@ -183,7 +183,11 @@ class CommitQueue:
         jobs = [*self._stored, *self.queued(), *self._abandoned]
         changes = [*unflushed, *statements, *failures]
         return Uncommitted(
-            jobs, changes, has_failed_commit=state.is_committing, is_released=self._is_released, aborted_by=self.aborted_by
+            jobs,
+            changes,
+            has_failed_commit=state.is_committing,
+            is_released=self._is_released,
+            aborted_by=self.aborted_by,
         )
 
     def _end_by_storing(self) -> None:

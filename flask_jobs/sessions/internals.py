@@ -9,7 +9,9 @@ from __future__ import annotations
 import weakref
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
-from functools import partial
+from functools import lru_cache, partial
+from itertools import chain
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
@@ -43,6 +45,14 @@ def marked_as_flushing(session: Session) -> Iterator[None]:
         yield
     finally:
         session._flushing = before
+
+
+def is_clean(session: Session) -> bool:
+    """Whether no instance is new, modified or deleted. The public collections are built again on each access."""
+    try:
+        return session._is_clean()
+    except AttributeError:
+        return not (session.new or session.dirty or session.deleted)
 
 
 def begin_implicitly(session: Session) -> None:
@@ -114,9 +124,35 @@ def listeners_of(target: Any, event: str) -> list[Callable[..., Any]]:
 def has_listeners(target: Any, event: str) -> bool:
     """Whether the app may be listening for this SQLAlchemy event."""
     try:
-        modules = [getattr(listener, "__module__", "") for listener in listeners_of(target, event)]
+        return _includes_app_listener(getattr(target.dispatch, event))
     except (AttributeError, TypeError):  # a release of SQLAlchemy that keeps its listeners elsewhere
         return True
+
+
+def has_session_listeners(session: Session) -> bool:
+    """Whether the app may be listening for any event of this session."""
+    is_new = "dispatch" not in vars(session)  # so it has only the listeners of its class, which are quick to list
+    try:
+        dispatch: Any = session.dispatch
+        if not is_new:
+            return any(has_listeners(session, event) for event in dispatch._event_names)
+        return _includes_app_listener(chain(*map(attrgetter("parent_listeners"), dispatch._empty_listeners.values())))
+    except (AttributeError, TypeError):  # a release of SQLAlchemy that keeps its listeners elsewhere
+        return True
+
+
+def has_connection_listeners(engine: sa.Engine) -> bool:
+    """Whether the app may be listening for the engine's transactions, or for statements before they become SQL."""
+    events = ("engine_connect", "begin", "commit", "rollback", "before_execute", "after_execute")
+    return getattr(engine, "_has_events", True) and any(has_listeners(engine, event) for event in events)
+
+
+def _includes_app_listener(listeners: Iterable[object]) -> bool:
+    return _includes_app_module(frozenset(map(attrgetter("__module__"), listeners)))
+
+
+@lru_cache(maxsize=64)
+def _includes_app_module(modules: frozenset[str]) -> bool:
     return any(not module.startswith(("flask_jobs.", "sqlalchemy.ext.mutable")) for module in modules)
 
 

@@ -15,7 +15,7 @@ from datetime import date, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from types import NoneType
-from typing import Any
+from typing import Any, NamedTuple
 from uuid import UUID
 from weakref import WeakKeyDictionary
 
@@ -32,13 +32,28 @@ EAGER = ("joined", False, "selectin", "subquery", "immediate")
 _MARKS = "flask_jobs.loaded_rows"
 """The key in `Session.info` of the marked instances."""
 
-_eager_names: WeakKeyDictionary[Mapper[Any], list[str]] = WeakKeyDictionary()
-"""The eager relationships of each model that has the listeners of this module."""
+# The column types whose values cannot be changed in place. Their subclasses may convert to anything.
+_SCALAR_TYPES = frozenset(
+    {
+        *(sa.Integer, sa.BigInteger, sa.SmallInteger, sa.Numeric, sa.Float, sa.Double, sa.Boolean),
+        *(sa.String, sa.Text, sa.Unicode, sa.UnicodeText, sa.Enum, sa.Uuid, sa.Date, sa.DateTime, sa.Time),
+    }
+)
+
+
+class _Model(NamedTuple):
+    """The names of a model's eager relationships, and of the columns whose values may be mutable."""
+
+    eager: Sequence[str]
+    mutable: Sequence[str]
+
+
+_models: WeakKeyDictionary[Mapper[Any], _Model] = WeakKeyDictionary()
 
 _installing = threading.Lock()
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class _Mark:
     """`related` keeps eagerly loaded instances alive, so that they are still marked when a commit has expired them.
 
@@ -55,8 +70,9 @@ def mark_loaded(session: Session, states: Iterable[InstanceState[Any]]) -> None:
     if _MARKS not in session.info:
         session.info[_MARKS] = WeakKeyDictionary()
     for state in states:
-        related = [state.dict.get(name) for name in _watch(state.mapper)]
-        session.info[_MARKS][state] = _Mark(_fingerprints(state, state.dict), related, set())
+        model = _watch(state.mapper)
+        fingerprints = _fingerprints(state, model.mutable) if model.mutable else {}
+        session.info[_MARKS][state] = _Mark(fingerprints, list(map(state.dict.get, model.eager)), set())
 
 
 def count_marked(session: Session) -> int:
@@ -78,7 +94,7 @@ def marked_states(session: Session) -> list[InstanceState[Any]]:
         if state in found or not state.persistent or state.session is not session:
             continue
         found[state] = None
-        for name in _watch(state.mapper):
+        for name in _watch(state.mapper).eager:
             related = related_states(state, name)
             pending += filter(is_marked, related) if was_queried_by_app(state, name) else related
     return list(found)
@@ -113,16 +129,20 @@ def fingerprint(value: object) -> int | None:
     return hash(content.getvalue())
 
 
-def _watch(mapper: Mapper[Any]) -> list[str]:
-    """Keep the fingerprints of this model's marked instances current, and return its eager relationships."""
-    if (names := _eager_names.get(mapper)) is not None:
-        return names
+def _watch(mapper: Mapper[Any]) -> _Model:
+    """Describe the model, and keep the marks of its instances current."""
+    if (model := _models.get(mapper)) is not None:
+        return model
     with _installing:
-        if mapper not in _eager_names:
-            sa.event.listen(mapper, "refresh", _on_refresh, raw=True)
-            sa.event.listen(mapper, "after_update", _on_update, raw=True)
-            _eager_names[mapper] = [each.key for each in mapper.relationships if each.lazy in EAGER]
-    return _eager_names[mapper]
+        if mapper not in _models:
+            eager = [each.key for each in mapper.relationships if each.lazy in EAGER]
+            mutable = [each.key for each in mapper.column_attrs if type(each.columns[0].type) not in _SCALAR_TYPES]
+            if eager or mutable:
+                sa.event.listen(mapper, "refresh", _on_refresh, raw=True)
+            if mutable:
+                sa.event.listen(mapper, "after_update", _on_update, raw=True)
+            _models[mapper] = _Model(eager, mutable)
+    return _models[mapper]
 
 
 def _on_refresh(state: InstanceState[Any], context: object, names: Iterable[str] | None) -> None:

@@ -25,7 +25,7 @@ from .connections import begin_on_sqlite
 from .internals import intercept_session_method, is_flushing, listen_for_disposal
 from .statement_events import context_id, on_error, on_execute, queues_on
 from .unflushed import count_changes, describe_changes
-from .write_tracker import current_tracker, rolled_back, tracker_of
+from .write_tracker import WriteTracker, current_tracker, rolled_back, tracker_of
 
 SessionSource = Session | type[Session] | sessionmaker[Session] | scoped_session[Session]
 
@@ -95,18 +95,28 @@ def watch_expunge(session: Session) -> None:
 
 
 def track(session: Session) -> None:
-    """Report the session's open transaction to the running job, if there is one."""
-    if (tracker := current_tracker.get()) is not None and tracker.adopt(session):
-        watch_expunge(session)
-        intercept_session_method(session, "merge", _before_merge, parameter="instance")
-        intercept_session_method(session, "merge_all", _before_merge_all, parameter="instances")  # SQLAlchemy 2.1
-        intercept_session_method(session, "bulk_save_objects", _before_bulk_save, parameter="objects")
+    """Report the session's open transaction to the running job, if there is one and the session is the app's."""
+    if (tracker := current_tracker.get()) is None:
+        return
+    if tracker_of(session) is tracker:
+        tracker.adopt(session)
+    elif tracker.sessions.owns(session):
+        _begin_tracking(session, tracker)
 
 
 def track_idle(session: Session) -> None:
-    """Report a session that holds rows but has not begun a transaction to the running job, if there is one."""
+    """Report the app's session, which holds rows but has no transaction, to the running job, if there is one."""
     session.info.setdefault(QUEUE, CommitQueue())
-    track(session)
+    if (tracker := current_tracker.get()) is not None:
+        _begin_tracking(session, tracker)
+
+
+def _begin_tracking(session: Session, tracker: WriteTracker) -> None:
+    tracker.adopt(session)
+    watch_expunge(session)
+    intercept_session_method(session, "merge", _before_merge, parameter="instance")
+    intercept_session_method(session, "merge_all", _before_merge_all, parameter="instances")  # SQLAlchemy 2.1
+    intercept_session_method(session, "bulk_save_objects", _before_bulk_save, parameter="objects")
 
 
 def begin_before_savepoint(engine: object) -> None:
@@ -183,7 +193,7 @@ def _before_expunge_all(session: Session) -> None:
     tracker = tracker_of(session)
     if queue.state.is_open:
         queue.state.record_expunge(count_changes(session), describe_changes(session) if queue.has_jobs else ())
-    if tracker is not None:
+    if tracker is not None and not tracker.has_ended:
         tracker.on_expunge(session)
     if queue.has_jobs or (tracker is not None and tracker.is_strict):
         queue.state.remember_hidden_writes()

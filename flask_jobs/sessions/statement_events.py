@@ -29,13 +29,13 @@ def queues_on(connection: sa.Connection) -> tuple[CommitQueue, ...]:
 
 def context_id() -> int | None:
     """Identify the current app context, if there is one."""
-    return id(vars(g)) if has_app_context() else None
+    return id(g._get_current_object()) if has_app_context() else None
 
 
 def on_execute(cursor: object, sql: object, *arguments: Any) -> None:
     """Classify a statement that is about to run."""
     context: DefaultExecutionContext | None = arguments[-1]  # a statement may have no parameters before it
-    if context is None:
+    if context is None or QUEUE not in context.execution_options:
         return
     connection = context.root_connection
     queues = [queue for queue in queues_on(connection) if queue.state.frames]
@@ -78,18 +78,18 @@ def _after_execute(
 
 def _on_write(queue: CommitQueue, cursor: object, statement: str, context: DefaultExecutionContext) -> None:
     state, connection = queue.state, context.root_connection
-    tracker = tracker_of(state.session)
+    tracker, write = tracker_of(state.session), statements.parse_write(statement)
     if tracker is not None and tracker.reject_commit is not None:
         begin_on_sqlite(cursor)  # sqlite3 would commit DDL and WITH … INSERT immediately
-    if statements.first_word(statement) == "ROLLBACK":
+    if write.verb == "ROLLBACK":
         _on_implicit_rollback(queue, connection, None)
         return
     if tracker is not None and not internals.is_flushing(state.session):
         tracker.on_write(statement)
-    state.record_write(connection.engine, statements.describe_write(statement[:200]))
-    if statements.commits_itself(statement, connection):
+    state.record_write(connection.engine, write.description)
+    if statements.commits_itself(write, connection):
         state.record_implicit_commit(connection.engine)
-    elif not context.executemany and statements.reports_row_count(statement):
+    elif not context.executemany and write.reports_row_count:
         state.await_row_count(connection.engine, context)
 
 

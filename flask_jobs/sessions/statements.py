@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from contextlib import suppress
-from functools import lru_cache
-from typing import Any, NamedTuple
+from functools import lru_cache, wraps
+from typing import Any, NamedTuple, TypeVar
 
 import sqlalchemy as sa
 from sqlalchemy.engine.interfaces import ExecutionContext
@@ -14,6 +15,14 @@ from sqlalchemy.sql.visitors import iterate
 
 from . import internals
 from .connections import autocommits
+
+
+class Write(NamedTuple):
+    """What the text of a write shows. See `first_word`, `_describe_write` and `_reports_row_count`."""
+
+    verb: str
+    description: str
+    reports_row_count: bool
 
 
 class Effect(NamedTuple):
@@ -74,6 +83,23 @@ _SEVERAL_ROWS = re.compile(r"\)\s*,\s*\(|\bSELECT\b", re.IGNORECASE)
 _MYSQL_DDL = frozenset({"CREATE", "ALTER", "DROP", "RENAME", "TRUNCATE", "ANALYZE", "OPTIMIZE"})
 
 
+# A longer statement probably contains its values, so it is unlikely to recur and would only use memory.
+_LONGEST_CACHED = 4_000
+
+T = TypeVar("T")
+
+
+def _cached(classify: Callable[[str], T]) -> Callable[[str], T]:
+    """Cache a function of a statement's text. An app sends the same few statements again and again."""
+    cached = lru_cache(maxsize=256)(classify)
+
+    @wraps(classify)
+    def call(statement: str) -> T:
+        return classify(statement) if len(statement) > _LONGEST_CACHED else cached(statement)
+
+    return call
+
+
 def text_of(statement: object, context: ExecutionContext) -> str:
     """Return the SQL of any statement that a database client accepts, such as bytes or psycopg's `Composed`.
 
@@ -114,6 +140,7 @@ def _effect_of_select(select: GenerativeSelect, statement: str) -> Effect:
     return LOCK if is_locking else READ
 
 
+@_cached
 def _effect_of(text: str) -> Effect:
     if first_word(text) not in _EFFECTS:
         return WRITE
@@ -138,15 +165,20 @@ def first_word(statement: str) -> str:
     return " ".join(found[1].upper().split()) if found else ""
 
 
-@lru_cache(maxsize=256)
-def describe_write(statement: str) -> str:
+@_cached
+def parse_write(statement: str) -> Write:
+    """Describe a statement whose effect is a write."""
+    return Write(first_word(statement), _describe_write(statement[:200]), _reports_row_count(statement))
+
+
+def _describe_write(statement: str) -> str:
     """Return the verb and table of a write, such as ``UPDATE orders``. Leaves out the rest, which may hold values."""
     if found := _WRITTEN_TABLE.match(statement):
         return " ".join([*found["verb"].upper().split(), found["table"]])
     return f"{first_word(statement) or 'an unknown'} statement"
 
 
-def reports_row_count(statement: str) -> bool:
+def _reports_row_count(statement: str) -> bool:
     """Whether a row count of 0 proves that nothing changed. With RETURNING, SQLite only sets the count later."""
     return first_word(statement) in ("INSERT", "UPDATE", "DELETE") and _RETURNING.search(statement) is None
 
@@ -158,9 +190,9 @@ def is_bulk(statement: str, context: ExecutionContext) -> bool:
     return first_word(statement) == "INSERT" and _SEVERAL_ROWS.search(statement) is not None
 
 
-def commits_itself(statement: str, connection: sa.Connection) -> bool:
+def commits_itself(write: Write, connection: sa.Connection) -> bool:
     """Whether running this write implicitly commits it, along with all earlier writes on the connection."""
-    word, dialect = first_word(statement), connection.dialect.name
+    word, dialect = write.verb, connection.dialect.name
     if word in ("COMMIT", "END") or autocommits(connection):
         return True
     if dialect == "sqlite":  # sqlite3 begins a transaction only for these four keywords

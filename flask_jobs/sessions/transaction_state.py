@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import weakref
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING
 
 from .connections import has_hidden_write, is_aborted, is_in_transaction, is_stream_open
@@ -35,7 +36,7 @@ class Frame:
     transaction: SessionTransaction
     deferring_engines: set[sa.Engine] = field(default_factory=set)
     write_statements: set[tuple[sa.Engine, str]] = field(default_factory=set)
-    write_counts: Counter[sa.Engine] = field(default_factory=Counter)
+    write_counts: defaultdict[sa.Engine, int] = field(default_factory=partial(defaultdict, int))
     expunged_changes: int = 0
     is_committed: bool = False
     is_rolled_back: bool = False
@@ -56,19 +57,20 @@ class TransactionState:
     - `is_committing`: the app has called `commit()`.
     """
 
+    app_context: int | None = None
+    began_unwatched = False
+    streams: Sequence[weakref.ref[DefaultExecutionContext]] = ()
+    error: BaseException | None = None
+    unflushed_changes: Sequence[str] = ()
+    has_merged_deleted_row = False
+    is_committing = False
+    _write_awaiting_row_count: tuple[sa.Engine, DefaultExecutionContext] | None = None
+    _connections_with_hidden_writes: Sequence[sa.Connection] = ()
+
     def __init__(self) -> None:
         self.frames: list[Frame] = []
         self.connections: dict[sa.Engine, sa.Connection] = {}
-        self.app_context: int | None = None
-        self.began_unwatched = False
         self.effects: set[Effect] = set()
-        self.streams: list[weakref.ref[DefaultExecutionContext]] = []
-        self.error: BaseException | None = None
-        self.unflushed_changes: list[str] = []
-        self.has_merged_deleted_row = False
-        self.is_committing = False
-        self._write_awaiting_row_count: tuple[sa.Engine, DefaultExecutionContext] | None = None
-        self._connections_with_hidden_writes: Sequence[sa.Connection] = ()
 
     @property
     def session(self) -> Session:
@@ -120,7 +122,7 @@ class TransactionState:
     def has_changed_data(self) -> bool:
         """Whether the database holds uncommitted changes of this transaction."""
         self._check_row_count()
-        return any(frame.write_counts.total() for frame in self.frames)
+        return any(any(frame.write_counts.values()) for frame in self.frames)
 
     @property
     def has_changes_to_lose(self) -> bool:
@@ -155,8 +157,7 @@ class TransactionState:
 
     def record_stream(self, context: DefaultExecutionContext) -> None:
         """Record a streamed query, without keeping its result alive."""
-        self.streams = [stream for stream in self.streams if stream() is not None]
-        self.streams.append(weakref.ref(context))
+        self.streams = [*(stream for stream in self.streams if stream() is not None), weakref.ref(context)]
 
     def take_open_streams(self) -> list[weakref.ref[DefaultExecutionContext]]:
         """Forget the streamed queries, and return those whose cursor is still open."""
@@ -196,13 +197,13 @@ class TransactionState:
         """
         if self._write_awaiting_row_count is not None and self._write_awaiting_row_count[1] is context:
             self._write_awaiting_row_count = None
-        if is_single_write and self.frames[-1].write_counts[engine]:
+        if is_single_write and self.frames[-1].write_counts.get(engine):
             self.frames[-1].write_counts[engine] -= 1
 
     def record_expunge(self, count: int, descriptions: Sequence[str]) -> None:
         """Record the unflushed changes that are about to be removed from the session."""
         self.frames[0].expunged_changes += count
-        self.unflushed_changes += descriptions
+        self.unflushed_changes = [*self.unflushed_changes, *descriptions]
 
     def record_merge_of_deleted_row(self) -> None:
         """Record that a commit would recreate a deleted row."""
@@ -251,7 +252,8 @@ class TransactionState:
         # If the savepoint was neither released nor rolled back, it ends with its transaction and loses its writes.
         outer.deferring_engines |= frame.deferring_engines
         outer.write_statements |= frame.write_statements
-        outer.write_counts.update(frame.write_counts)
+        for engine, count in frame.write_counts.items():
+            outer.write_counts[engine] += count
         outer.expunged_changes += frame.expunged_changes
         return frame
 
@@ -261,4 +263,7 @@ class TransactionState:
             return
         (engine, context), self._write_awaiting_row_count = self._write_awaiting_row_count, None
         if context.rowcount == 0:
-            self.frames[-1].write_counts -= Counter([engine])
+            counts = self.frames[-1].write_counts
+            counts[engine] -= 1
+            for unchanged in [each for each, count in counts.items() if count <= 0]:
+                del counts[unchanged]

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, TypeVar, cast
 from flask import Flask, after_this_request, got_request_exception, has_request_context
 
 from .commit_queue import QUEUE, CommitHandler, CommitQueue, QueuedItem, Uncommitted
-from .internals import intercept_request_errors
+from .internals import intercept_request_errors, is_clean
 from .transaction_state import HIDDEN_WRITE, TransactionState
 from .unflushed import count_changes, describe_changes
 from .write_tracker import rolled_back, tracker_of
@@ -235,7 +235,7 @@ def end_loading(session: Session) -> None:
     Otherwise it would stay open for the whole job, blocking migrations and risking the server's idle timeout.
     """
     # If a listener of the app's has changed rows, the transaction belongs to the app.
-    if not (session.new or session.dirty or session.deleted):
+    if is_clean(session):
         _commit_without_expiring(session)
 
 

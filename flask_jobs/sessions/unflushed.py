@@ -4,12 +4,16 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from .internals import is_clean
+
 if TYPE_CHECKING:
     from sqlalchemy.orm import Session
 
 
 def count_changes(session: Session) -> int:
     """Count the objects that the next flush would write. Returns 1 if the only changes are to collections."""
+    if is_clean(session):
+        return 0
     dirty = session.dirty
     changed = sum(session.is_modified(row, include_collections=False) for row in dirty)
     return len(session.new) + len(session.deleted) + changed or any(map(session.is_modified, dirty))

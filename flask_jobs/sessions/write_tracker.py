@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Protocol
 
 from .commit_queue import QUEUE, CommitQueue
+from .internals import is_clean
 from .unflushed import count_changes
 
 if TYPE_CHECKING:
@@ -97,12 +98,14 @@ class WriteTracker:
     - `open_sessions`: the sessions with an open transaction. `is_used`: any session has had a transaction.
     - `has_committed`: the job has committed changes since `reset`.
     - `is_strict`: a loss fails the job, so detecting it is worth a query.
+    - `has_ended`: the job's code has returned, and its losses have been reported.
     - `reject_commit`: set while an atomic job runs, and raises unless the library is committing.
     - `deleted_rows`: placeholders for the rows that no longer existed when the job resumed, by reference.
     """
 
     is_used = False
     is_strict = False
+    has_ended = False
     has_committed = False
     reject_commit: Callable[[], None] | None = None
 
@@ -117,18 +120,15 @@ class WriteTracker:
         self._prune_at = _MIN_DETACHED
         self.deleted_rows: dict[object, object] = {}
 
-    def adopt(self, session: Session) -> bool:
-        """Track the session's new transaction. Sessions that do not belong to the app are ignored."""
-        if tracker_of(session) is not self and not self.sessions.owns(session):
-            return False
+    def adopt(self, session: Session) -> None:
+        """Track the new transaction of one of the app's sessions."""
         session.info[_TRACKER] = self
         self.open_sessions[session] = session.info[QUEUE]
         self.is_used = True
-        return True
 
     def on_commit(self, session: Session, queue: CommitQueue) -> None:
         """Record that the session is about to commit. Raises if the job is atomic and the commit is its own."""
-        if queue.state.changed_engines or session.new or session.deleted or session.dirty:
+        if not is_clean(session) or queue.state.changed_engines:
             self.has_committed = True
         if self.reject_commit is not None and (queue.needs_commit or count_changes(session)):
             self.reject_commit()
@@ -162,6 +162,8 @@ class WriteTracker:
             self._prune_at = max(_MIN_DETACHED, 2 * len(self._detached))
         for state in session.identity_map.all_states():
             self._detached[state.key] = {state, *filter(_may_lose_changes, self._detached.get(state.key, ()))}
+        if is_clean(session):
+            return
         self._detached.update((state, {state}) for state in map(_state_of, session.new))
         self._changed_rows += session.dirty  # keep them alive, to check later whether their values changed
         if session.deleted:
@@ -205,6 +207,8 @@ class WriteTracker:
 
     def find_unintended_loss(self) -> Loss | None:
         """Detect changes that the finished job has lost, other than by calling `rollback()` itself."""
+        if not (self.open_sessions or self._losses or self._detached or self.deleted_rows):
+            return None
         session = self.sessions.existing()
         if session in self.open_sessions:
             state = self.open_sessions[session].state
@@ -224,7 +228,7 @@ class WriteTracker:
 
     def end_transactions(self, *, has_failed: bool, is_released: bool) -> None:
         """Store or discard any jobs that are still deferred. Called before the attempt's outcome is finalized."""
-        self.is_strict = False
+        self.is_strict, self.has_ended = False, True
         for session, queue in list(self.open_sessions.items()):
             if has_failed:
                 queue.record_failure()

@@ -206,6 +206,36 @@ def test_an_instance_can_be_expired_with_a_savepoint(session):
     assert [sa.inspect(order).expired for order in orders] == [True, False]
 
 
+@pytest.mark.parametrize("has_private_method", [True, False])
+@pytest.mark.parametrize("change", ["add", "assign", "delete"])
+def test_any_change_makes_a_session_unclean(session, monkeypatch, has_private_method, change):
+    session.add(order := Order())
+    session.flush()
+    if not has_private_method:
+        monkeypatch.delattr(Session, "_is_clean")
+    assert internals.is_clean(session)
+
+    if change == "add":
+        session.add(Order())
+    elif change == "assign":
+        order.state = "paid"
+    else:
+        session.delete(order)
+
+    assert not internals.is_clean(session)
+
+
+def test_the_listeners_of_a_session_and_of_its_engine_are_noticed(session, engine):
+    assert not internals.has_session_listeners(session)
+    assert not internals.has_connection_listeners(engine)
+
+    sa.event.listen(session, "after_begin", lambda *_: None)
+    sa.event.listen(engine, "begin", lambda *_: None)
+
+    assert internals.has_session_listeners(session)
+    assert internals.has_connection_listeners(engine)
+
+
 def test_a_locking_query_is_recognised():
     assert not internals.is_locking(sa.select(1))
     assert internals.is_locking(sa.select(1).with_for_update())
@@ -234,7 +264,7 @@ def test_disposal_is_reported_and_connection_events_stay_off(engine):
     engine.dispose()
 
     assert disposed == [engine]
-    assert engine._has_events is False
+    assert engine._has_events is sa.Engine._has_events  # Sentry, in an earlier test, turns them on for all engines
 
 
 def test_the_configured_isolation_level_is_known_without_connecting(engine):
