@@ -10,14 +10,16 @@ from typing import Any
 
 import sqlalchemy as sa
 from sqlalchemy import exc
-from sqlalchemy.orm import InstanceState, Mapper, Session, make_transient_to_detached
-from sqlalchemy.orm.attributes import set_committed_value
+from sqlalchemy.orm import InstanceState, Mapper, Session, class_mapper, make_transient_to_detached
+from sqlalchemy.orm.attributes import instance_state, set_committed_value
+from sqlalchemy.orm.exc import UnmappedClassError
 from sqlalchemy.types import TypeDecorator, TypeEngine
 
 from ..errors import ModelNotFound, NotRegistered, UnrebuildableJob, UnserializableJob
 from ..registry.registry import Model, Registry, kebab
 from ..sessions.autocommit import AUTOCOMMIT
 from ..sessions.internals import is_flushing, marked_as_flushing
+from ..sessions.plain_rows import read_plain_rows
 from ..sessions.row_refresh import refresh_after_locks
 from ..sessions.snapshot_isolation import without_snapshot_isolation
 from ..sessions.transactions import end_loading
@@ -54,8 +56,8 @@ class ModelReferences:
         if mapper is None:
             return None
         model = self._model_of(type(value), mapper)
-        state: InstanceState[Any] = sa.inspect(value, raiseerr=True)
-        if state.deleted or state.was_deleted:
+        state = instance_state(value)
+        if state.was_deleted:
             raise UnserializableJob(
                 f"is a deleted {mapper.class_.__qualname__}; its row will not exist when the job runs."
             )
@@ -92,6 +94,18 @@ class ModelReferences:
             rows[reference] = _stand_in(model, self._key_of(reference))
             self._session().add(rows[reference])
         return rows
+
+    def read_plain(self, references: Collection[Reference], session: Session) -> dict[Reference, object]:
+        """Read the rows of one plain model as detached instances. Leaves out those that only `load` can find."""
+        name = next(iter(references)).model
+        by_key: dict[object, Reference] = {}
+        for reference in references:
+            model, identity = reference
+            if model != name or len(identity) != 1 or type(identity[0]) is ColumnValue or len(by_key) == VALUES:
+                return {}
+            by_key[identity[0]] = reference
+        rows = read_plain_rows(session, _mapper_of(self._registry.model_named(name)), list(by_key))
+        return {by_key[key]: row for key, row in rows.items() if key in by_key}
 
     def load_existing(self, references: Collection[Reference]) -> Mapping[Reference, object]:
         """Like `load`, but leave out deleted rows."""
@@ -200,15 +214,16 @@ def _mapper(cls: type) -> Mapper[Any] | None:
 
 
 def _mapper_of(model: Model) -> Mapper[Any]:
-    mapper = _mapper(model.cls)
-    if mapper is None:
-        raise UnrebuildableJob(f"{model.cls.__qualname__}, registered as {model.name!r}, is not a mapped class.")
-    return mapper
+    try:
+        return class_mapper(model.cls)
+    except UnmappedClassError:
+        message = f"{model.cls.__qualname__}, registered as {model.name!r}, is not a mapped class."
+        raise UnrebuildableJob(message) from None
 
 
 def _current_identity(state: InstanceState[Any]) -> _Key | None:
     """Return the primary key, even during a flush. `state.identity` is only updated after the flush events."""
-    if state.session is None or not is_flushing(state.session):
+    if (session := state.session) is None or not is_flushing(session):
         return state.identity
     names = [state.mapper.get_property_by_column(column).key for column in state.mapper.primary_key]
     key = tuple(map(state.dict.get, names, state.identity or [None] * len(names)))

@@ -1,7 +1,9 @@
 """Loads the rows of a worker's jobs. With `prefetch_rows`, one query loads the rows of all jobs of a fetch.
 
-The first job of a fetch loads the rows of the others, and detaches them from its session. Each of the other jobs
-attaches its rows to its own session. If a row cannot be used, its job loads it as usual and reports its own errors.
+Plain rows are read outside the session (see `sessions.plain_rows`), and then attached to it.
+
+The first job of a fetch loads the rows of the others, and hands them over detached. Each of the other jobs attaches its
+rows to its own session. If a row cannot be used, its job loads it as usual and reports its own errors.
 """
 
 from __future__ import annotations
@@ -18,6 +20,7 @@ import sqlalchemy as sa
 from sqlalchemy import event
 from sqlalchemy.engine.default import DefaultExecutionContext
 from sqlalchemy.orm import InstanceState, Mapper, Session, class_mapper
+from sqlalchemy.orm.attributes import instance_state
 from sqlalchemy.pool import ConnectionPoolEntry, Pool
 
 from .. import clock
@@ -96,7 +99,7 @@ class RowLoader:
         """Rebuild the job, with its rows in the current session."""
         job = self._pending.pop(envelope.id, None)
         if job is None or job.envelope is not envelope:
-            return self._state.serializer.decode(envelope, self._references.load, restores=True)
+            return self._state.serializer.decode(envelope, self._load_alone, restores=True)
         return self._state.serializer.decode(envelope, partial(self._load, job), restores=True, payload=job.payload)
 
     def _read_shareable(self, envelope: Envelope) -> tuple[Payload, set[Reference]] | None:
@@ -114,14 +117,21 @@ class RowLoader:
 
     def _load(self, job: _PendingJob, references: Collection[Reference]) -> Rows:
         session, group, rows = self._state.sessions.current(), job.group, None
-        if not (session.in_transaction() or session.identity_map) and group.lock.acquire(timeout=MAX_AGE):
+        if _is_unused(session) and group.lock.acquire(timeout=MAX_AGE):
             try:
                 others, group.jobs = [other for other in group.jobs if other is not job], []
                 rows = self._load_together(job, others, session) if others else None
             finally:
                 group.lock.release()
-            rows = rows or self._attach(job, session)
-        return rows or self._references.load(references)
+            rows = rows or self._take_prefetched(job, session)
+        return rows or self._load_alone(references)
+
+    def _load_alone(self, references: Collection[Reference]) -> Rows:
+        if not references:
+            return {}
+        session = self._state.sessions.current()
+        rows = self._references.read_plain(references, session) if _is_unused(session) else {}
+        return _attach(rows, session) if len(rows) == len(references) else self._references.load(references)
 
     def _has_load_listeners(self, references: Collection[Reference], session: Session) -> bool:
         """Whether loading the rows runs the app's code, which must do so once, in the context of the row's job."""
@@ -134,39 +144,64 @@ class RowLoader:
         """Load the rows of all jobs, hand over those of the other jobs, and return this job's rows if they exist."""
         began, references = clock.monotonic(), job.references.union(*(other.references for other in others))
         try:
-            if self._has_load_listeners(references, session):
+            plain = self._references.read_plain(references, session)
+            if not plain and self._has_load_listeners(references, session):
                 return None
-            rows = self._references.load_existing(references)
+            rows = plain or self._references.load_existing(references)
         except Exception:  # another job's key may be the cause, and the app's listeners may raise anything
             session.rollback()
             return None
-        if related := {reference.model for reference, row in rows.items() if _has_related_rows(sa.inspect(row))}:
+        own = {reference: rows[reference] for reference in job.references if reference in rows}
+        if plain:
+            _hand_over(rows, others, kept=own, loaded_at=began)
+        elif related := {reference.model for reference, row in rows.items() if _has_related_rows(sa.inspect(row))}:
             self._models_with_related_rows |= related
-        # Give each row to one job only, so that a later job with the same row sees what the earlier one writes.
-        taken = {id(rows[reference]) for reference in job.references if reference in rows}
-        for other in others if not related and not session.in_transaction() else ():
-            own = {reference: rows[reference] for reference in other.references if reference in rows}
-            distinct = {id(row): row for row in own.values()}
-            if len(own) == len(other.references) and taken.isdisjoint(distinct):
-                taken.update(distinct)
-                for row in distinct.values():
-                    session.expunge(row)
-                other.rows, other.loaded_at = own, began
-        return rows if job.references <= rows.keys() else None
+        elif not session.in_transaction():
+            for row in _hand_over(rows, others, kept=own, loaded_at=began):
+                session.expunge(row)
+        if len(own) < len(job.references):
+            return None
+        return _attach(own, session) if plain else own
 
-    def _attach(self, job: _PendingJob, session: Session) -> Rows | None:
+    def _take_prefetched(self, job: _PendingJob, session: Session) -> Rows | None:
         """Add the job's prefetched rows to the session and return them, unless they may be outdated."""
         if job.rows is None or not self.writes.are_current(job.rows.values(), since=job.loaded_at):
             return None
-        states = {sa.inspect(row, raiseerr=True) for row in job.rows.values()}
-        refresh_after_locks(session, states)
-        if can_attach(session):
-            track_idle(session)
-            attach(session, states)
-        else:
-            session.add_all(job.rows.values())
-            end_loading(session)
-        return job.rows
+        return _attach(job.rows, session)
+
+
+def _is_unused(session: Session) -> bool:
+    """Whether the app, for example while it restored a carried value, has not queried the session yet."""
+    return not (session.in_transaction() or session.identity_map)
+
+
+def _hand_over(rows: Rows, jobs: Sequence[_PendingJob], *, kept: Rows, loaded_at: float) -> list[object]:
+    """Give the jobs their rows, and return those instances.
+
+    Each row goes to one job only, so that a later job with the same row sees what the earlier one writes.
+    """
+    taken, given = set(map(id, kept.values())), list[object]()
+    for job in jobs:
+        own = {reference: rows[reference] for reference in job.references if reference in rows}
+        distinct = {id(row): row for row in own.values()}
+        if len(own) == len(job.references) and taken.isdisjoint(distinct):
+            taken.update(distinct)
+            given += distinct.values()
+            job.rows, job.loaded_at = own, loaded_at
+    return given
+
+
+def _attach(rows: Rows, session: Session) -> Rows:
+    """Add detached rows to the session, and leave it without a transaction."""
+    states = set(map(instance_state, rows.values()))
+    refresh_after_locks(session, states)
+    if can_attach(session):
+        track_idle(session)
+        attach(session, states)
+    else:
+        session.add_all(rows.values())
+        end_loading(session)
+    return rows
 
 
 def _has_related_rows(state: InstanceState[Any]) -> bool:
@@ -247,8 +282,7 @@ _MAX_KEYS = 1_000
 
 def _key_of(row: object) -> str:
     """Return the row's primary key in a form that also matches an instance built with `id="17"` instead of 17."""
-    state: InstanceState[Any] = sa.inspect(row, raiseerr=True)
-    return " ".join(map(str, state.identity or ())).casefold()
+    return " ".join(map(str, instance_state(row).identity or ())).casefold()
 
 
 def _is_plain_flush(context: DefaultExecutionContext) -> bool:

@@ -36,8 +36,10 @@ def shop(tmp_path):
     shop.close()
 
 
-@pytest.fixture
-def worker(shop):
+@pytest.fixture(params=["directly", "through the session"])
+def worker(shop, request):
+    if request.param != "directly":
+        sa.event.listen(shop.engine, "begin", lambda connection: None)
     with shop.context(), prefetching_worker(shop.app) as worker:
         yield worker
 

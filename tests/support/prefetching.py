@@ -3,6 +3,8 @@
 from contextlib import contextmanager
 from unittest import mock
 
+import sqlalchemy as sa
+
 from flask_jobs import clock
 from flask_jobs._internal.ids import new_id
 from flask_jobs.driver.envelope import Room
@@ -22,14 +24,19 @@ class PrefetchingWorker:
         self._executor = state.new_executor(self._connection, decode=self.loader.decode)
         self._reserved = []
 
-    def fetch(self):
-        room = Room(limit=50, box=1.0, means=dict.fromkeys(self._state.registry.jobs(), 0.0001))
+    def fetch(self, limit=50):
+        room = Room(limit=limit, box=1.0, means=dict.fromkeys(self._state.registry.jobs(), 0.0001))
         self._reserved = list(self._driver.pop(["default"], new_id(), room).reservations)
         self.loader.expect(self._reserved)
 
     def run_next(self):
         held_job = HeldJob(self._reserved.pop(0), clock.monotonic() + 90)
         return run_attempt(self._state, self._driver, held_job, self._connection, executor=self._executor)
+
+    def work_one(self):
+        """Like `jobs.work_one`, but load the job's rows as a worker process does."""
+        self.fetch(limit=1)
+        return self.run_next() if self._reserved else None
 
     def run_all(self):
         self.fetch()
@@ -42,3 +49,8 @@ def prefetching_worker(app):
     worker = PrefetchingWorker(app.extensions["flask_jobs"])
     with mock.patch.object(row_loader, "MAX_AGE", 3_600), worker.loader.writes.listening():
         yield worker
+
+
+def is_read_directly(row):
+    """Whether no ORM query has loaded this instance."""
+    return sa.inspect(row).runid is None

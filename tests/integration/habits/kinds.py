@@ -14,7 +14,7 @@ from sqlalchemy.orm import make_transient_to_detached
 
 from flask_jobs import Job, JobInterrupted, WithoutOverlapping, current_job
 from tests.integration.habits.application import Account
-from tests.support.prefetching import prefetching_worker
+from tests.support.prefetching import PrefetchingWorker, prefetching_worker
 
 RECEIPT = "mail_receipt"
 RESULT = "the result"
@@ -211,7 +211,8 @@ def build_job(kind, script):
 
 def work(app):
     """Run the stored jobs, and return the result of each attempt."""
-    return list(islice(iter(app.jobs.work_one, None), 20))
+    worker = PrefetchingWorker(app.flask.extensions["flask_jobs"])
+    return list(islice(iter(worker.work_one, None), 20))
 
 
 def finish(kind, app, sent, earlier=()):

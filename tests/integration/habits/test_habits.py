@@ -12,12 +12,14 @@ from functools import cache
 
 import pytest
 import sqlalchemy as sa
+from flask import g
 
 from flask_jobs import CheckpointError, JobsError, current_job
 from tests.integration.habits import kinds
 from tests.integration.habits.application import MAIL_JOB, Account, Setup, open_application
 from tests.integration.habits.habits import HABITS, Works
 from tests.integration.habits.kinds import KINDS, RESULT, VIEWS, Kind, Script
+from tests.support.prefetching import is_read_directly
 
 MAIN = Setup("sqlite")
 OTHER_SESSIONS = [Setup("sqlite", "flask_sqlalchemy_lite"), Setup("sqlite", "scoped_session")]
@@ -193,6 +195,16 @@ def test_a_request_stores_its_jobs_or_reports_their_loss(find_app, caplog, setup
     ]
 
     check_all(observations, habit, kind, disruption)
+
+
+@pytest.mark.parametrize("setup", SETUPS, ids=str)
+def test_the_runners_cover_both_ways_to_load_a_row(find_app, caplog, setup):
+    seen = []
+    for runner in (kinds.run_in_worker, kinds.run_in_fake):
+        script = Script(find_app(setup), lambda app: seen.append(is_read_directly(g.account)))
+        run_job(KINDS[0], script, runner=runner, caplog=caplog)
+
+    assert seen == [True, False]
 
 
 def checkpoint_while_streaming(script):

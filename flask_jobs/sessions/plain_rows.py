@@ -1,0 +1,132 @@
+"""Reads the rows of plain models with a Core query, so that the job's session needs no transaction to load them.
+
+The instances must be indistinguishable from those of an ORM query. This module therefore works from an allow-list: if
+the model, the session or the engine is anything but standard, it reads nothing, and the caller queries the session.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+from functools import lru_cache
+from typing import Any
+
+import sqlalchemy as sa
+from sqlalchemy import exc
+from sqlalchemy.orm import ColumnProperty, Mapper, RelationshipProperty, Session, SynonymProperty
+from sqlalchemy.orm.attributes import instance_state
+
+from . import internals
+from .autocommit import AUTOCOMMIT, has_autocommitted
+
+_KEY = "flask_jobs_key"
+
+# The values of a relationship's `lazy` option with which a query does nothing about it.
+_LAZY = ("select", True, "raise", "raise_on_sql", "dynamic", "write_only")
+
+_PLAIN_COLUMN = (("deferred", False), ("instrument", True))
+
+_STANDARD_SESSIONS = ("sqlalchemy.orm.session", "flask_sqlalchemy.session")
+
+# The public methods through which a session loads rows and ends that transaction.
+_LOADING_METHODS = frozenset({"scalars", "execute", "get_bind", "connection", "commit"})
+
+
+@dataclass(frozen=True, slots=True)
+class _Queries:
+    """The queries for one row and for several rows of a model. `names` are the attributes, in column order."""
+
+    names: Sequence[str]
+    key_name: str
+    one: sa.Select[Any]
+    many: sa.Select[Any]
+
+
+def read_plain_rows(session: Session, mapper: Mapper[Any], keys: Sequence[object]) -> dict[object, object]:
+    """Return detached instances by primary key. The result is empty if only the session can load them.
+
+    The mapper must have just been configured, because a model that was imported late may add a backref.
+    """
+    queries = _build_queries(mapper, mapper.attrs)
+    if queries is None or internals.listeners_of(mapper.class_manager, "load") or not _is_standard(session):
+        return {}
+    engine = session.get_bind(mapper=mapper)
+    if not isinstance(engine, sa.Engine) or internals.has_connection_listeners(engine):
+        return {}
+    rows = {}
+    for columns in _read(engine, queries, keys):
+        values = dict(zip(queries.names, columns, strict=True))
+        key, row = values[queries.key_name], mapper.class_manager.new_instance()
+        state = instance_state(row)
+        state.dict.update(values)
+        state.key = mapper.identity_key_from_primary_key((key,))
+        rows[key] = row
+    return rows
+
+
+def _read(engine: sa.Engine, queries: _Queries, keys: Sequence[object]) -> Sequence[Sequence[object]]:
+    select, parameter = (queries.one, keys[0]) if len(keys) == 1 else (queries.many, keys)
+    try:
+        with engine.connect() as connection:
+            result = connection.execute(select, {_KEY: parameter})
+            found = result.all()
+            if not has_autocommitted(result):
+                connection.commit()  # after a rollback, psycopg would discard its prepared statements
+    except (exc.StatementError, OverflowError, TypeError, ValueError) as error:
+        if isinstance(error, exc.DBAPIError) and not isinstance(error, exc.DataError):
+            raise
+        return ()  # the session's query reports a key that does not fit its column
+    return found
+
+
+def _is_standard(session: Session) -> bool:
+    """Whether none of the app's code or options would take part in the session's query and transaction."""
+    if session.twophase or not session.autobegin or getattr(session, "execution_options", None):
+        return False
+    cls: type = type(session)
+    if not _is_standard_class(cls) or not vars(session).keys().isdisjoint(_LOADING_METHODS):
+        return False
+    return not internals.has_session_listeners(session)
+
+
+@lru_cache(maxsize=64)
+def _is_standard_class(cls: type[Session]) -> bool:
+    methods = [getattr(cls, name) for name in _LOADING_METHODS]
+    if any(hasattr(method, "__wrapped__") for method in methods):
+        return False
+    definitions = [*methods, *(base for base in cls.__mro__ if issubclass(base, Session))]
+    return all(getattr(each, "__module__", None) in _STANDARD_SESSIONS for each in definitions)
+
+
+@lru_cache(maxsize=256)
+def _build_queries(mapper: Mapper[Any], attributes: Collection[object]) -> _Queries | None:
+    """Return None unless the model consists of the columns of one table, and has a key of one column.
+
+    SQLAlchemy replaces `attributes` when the model gains one, which invalidates the cached result.
+    """
+    table = mapper.local_table
+    has_hierarchy = mapper.inherits or mapper.polymorphic_on is not None or len(mapper.self_and_descendants) > 1
+    if has_hierarchy or len(mapper.primary_key) > 1 or not isinstance(table, sa.Table) or mapper.with_polymorphic:
+        return None
+    if not all(_is_plain(attribute, table) for attribute in attributes):
+        return None
+    (key,) = mapper.primary_key
+    select = sa.select(*(each.columns[0] for each in mapper.column_attrs)).execution_options(**{AUTOCOMMIT: True})
+    return _Queries(
+        names=mapper.column_attrs.keys(),
+        key_name=mapper.get_property_by_column(key).key,
+        one=select.where(key == sa.bindparam(_KEY, type_=key.type)),
+        many=select.where(key.in_(sa.bindparam(_KEY, type_=key.type, expanding=True))),
+    )
+
+
+def _is_plain(attribute: object, table: sa.Table) -> bool:
+    if isinstance(attribute, RelationshipProperty):
+        return attribute.lazy in _LAZY
+    if not isinstance(attribute, ColumnProperty):
+        return isinstance(attribute, SynonymProperty)
+    column = attribute.columns[0]
+    is_own_column = isinstance(column, sa.Column) and column.table is table and len(attribute.columns) == 1
+    # A type of the app's may use the session to convert a value.
+    has_standard_type = type(column.type).__module__.startswith("sqlalchemy.")
+    return is_own_column and has_standard_type and attribute.strategy_key == _PLAIN_COLUMN
