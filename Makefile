@@ -12,7 +12,7 @@ RUNS ?= 3
 # Tests start many processes, each of which would compile the package again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: demo test test-system test-all test-matrix chaos lint format types docs bench bench-quick lock clean
+.PHONY: demo test test-system test-all test-matrix chaos lint format types docs bench bench-quick bench-count lock clean
 
 demo: $(DEMO_READY)  ## Run the demo on SQLite
 	$(BIN)/python -m example_app.demo
@@ -62,6 +62,9 @@ bench: $(READY)  ## Compare with peers on the shop workload, RUNS times; about h
 
 bench-quick: $(READY)  ## Compare with the same work without a queue
 	$(BIN)/python -m benchmarks.shop --runs 1 --section throughput --only flask_jobs --only "no queue"
+
+bench-count: $(READY)  ## Count instructions and round trips, and fail on a rise above 1 %; OPTIONS=--help lists the options
+	$(BIN)/python -m benchmarks.count --install $(OPTIONS)
 
 $(DEMO_READY): requirements-dev.lock pyproject.toml
 	@echo "Installing flask_jobs and Flask-SQLAlchemy into $(VENV)."

@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import os
 import sqlite3
+import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
@@ -26,6 +27,7 @@ RABBITMQ = os.environ.get("FLASK_JOBS_BENCH_RABBITMQ", "amqp://guest:guest@127.0
 NAME = f"flask_jobs_bench_{os.getpid()}"
 
 _numbers = itertools.count()
+_claim_lock = threading.Lock()
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,7 +85,8 @@ def _execute(url: str, statements: Sequence[str]) -> None:
 @contextmanager
 def _in_redis(_folder: Path) -> Iterator[Place]:
     """Use an empty database of the server, because the key names of the libraries differ."""
-    client, url = _claim_redis_database()
+    with _claim_lock:  # all threads claim with the same key
+        client, url = _claim_redis_database()
     settings = {"DEFAULT": "redis", "CONNECTIONS__redis__url": url}
     try:
         yield Place(url, {f"FLASK_JOBS_{key}": value for key, value in settings.items()})

@@ -98,6 +98,23 @@ def deploy(
 
     The web process and the worker connect through the given networks, or else directly.
     """
+    inherited = {name: value for name, value in os.environ.items() if not name.startswith(("FLASK_", "PYTHON"))}
+    with open_databases(library, store, hang=hang) as (database, settings):
+        shop = Shop(
+            library,
+            database,
+            web=inherited | (web.reroute(settings) if web else settings),
+            worker=inherited | (worker.reroute(settings) if worker else settings),
+        )
+        try:
+            yield shop
+        finally:
+            shop.stop_producer()
+
+
+@contextmanager
+def open_databases(library: Contender, store: Store, *, hang: float = 0) -> Iterator[tuple[Place, dict[str, str]]]:
+    """Create empty databases, and provide the app's database and the environment variables of the shop."""
     memory = Path("/dev/shm")  # records in memory need no disk access
     with ExitStack() as stack:
         folder = stack.enter_context(TemporaryDirectory(prefix="bench-"))
@@ -105,7 +122,6 @@ def deploy(
         place = database = stack.enter_context(store.opened(Path(folder)))
         if database_for(store) is not store:
             database = stack.enter_context(database_for(store).opened(Path(folder)))
-        inherited = {name: value for name, value in os.environ.items() if not name.startswith(("FLASK_", "PYTHON"))}
         settings = {
             "PYTHONPATH": str(ROOT),
             "BENCH_STORE": store.name,
@@ -118,11 +134,4 @@ def deploy(
             "BENCH_RECORD": f"{records}/record",
             **place.environment,
         }
-        shop = Shop(
-            library,
-            database,
-            web=inherited | (web.reroute(settings) if web else settings),
-            worker=inherited | (worker.reroute(settings) if worker else settings),
-        )
-        stack.callback(shop.stop_producer)
-        yield shop
+        yield database, settings

@@ -1,0 +1,97 @@
+"""Count the instructions and round trips of a shop job and request. Fails if those of flask_jobs rose by over 1 %."""
+
+from __future__ import annotations
+
+import argparse
+import compileall
+import signal
+import sys
+import threading
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from pathlib import Path
+
+from ..contenders import ROOT, SideError, install
+from .callgrind import measure
+from .comparison import HEADER, compare_with_targets, find_regressions, format_reading
+from .readings import CONTENDERS, ROWS, STORE_NAMES, Reading, Readings, Row, load_readings, save_readings
+from .versions import find_versions
+
+READINGS = Path(__file__).with_name("readings.json")
+
+
+def main() -> None:
+    """Measure the selected rows, and accept their readings or compare them with the accepted ones."""
+    arguments = _parse_arguments()
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # so that context managers close databases and processes
+    if arguments.install:
+        install()
+    stores, names = arguments.store or STORE_NAMES, arguments.row or CONTENDERS
+    rows = [row for row in ROWS if row.store in stores and row.name in names]
+    accepted = load_readings(arguments.readings)
+    try:
+        versions = find_versions(rows)
+        _warn_of_differences(accepted.describe_differences(versions))
+        measured = _measure_rows(rows, accepted, arguments)
+    except SideError as error:
+        sys.exit(str(error))
+    merged = accepted.merge(Readings(versions, measured))
+    print("", *compare_with_targets(measured, merged.rows), sep="\n", flush=True)
+    if arguments.accept:
+        save_readings(merged, arguments.readings)
+        print(f"Saved {arguments.readings}, which now has {len(merged.rows)} of the {len(ROWS)} rows.")
+    elif regressions := list(find_regressions(measured, accepted.rows)):
+        advice = "Remove any rise, or run with --accept and give the reason in the commit message."
+        sys.exit("\n".join(["", *regressions, advice]))
+
+
+def _parse_arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=__doc__, epilog="--row and --store may be repeated.")
+    parser.add_argument("--row", action="append", choices=list(CONTENDERS), help="only this row")
+    parser.add_argument("--store", action="append", choices=STORE_NAMES, help="only this store")
+    parser.add_argument("--parallel", type=int, default=1, metavar="N", help="measure N rows at once (default 1)")
+    parser.add_argument("--accept", action="store_true", help="save the measured rows as the accepted readings")
+    parser.add_argument("--readings", type=Path, default=READINGS, metavar="FILE", help="use another file of readings")
+    parser.add_argument("--keep", type=Path, metavar="FOLDER", help="keep callgrind's profiles in this folder")
+    parser.add_argument("--install", action="store_true", help="install the peers into .venv-bench first")
+    arguments = parser.parse_args()
+    if arguments.parallel < 1:
+        parser.error("--parallel must be at least 1")
+    return arguments
+
+
+def _warn_of_differences(differences: Sequence[str]) -> None:
+    if not differences:
+        return
+    print(
+        "The accepted readings were measured with other versions, so the changes below may not be due to the code:",
+        *(f"  {difference}" for difference in differences),
+        "For a comparable baseline, run with `--accept --readings FILE` before your change.\n",
+        sep="\n",
+        file=sys.stderr,
+    )
+
+
+def _measure_rows(rows: Sequence[Row], accepted: Readings, arguments: argparse.Namespace) -> dict[Row, Reading]:
+    """Measure the rows, and print each as it finishes."""
+    if arguments.keep:
+        arguments.keep.mkdir(parents=True, exist_ok=True)
+    compileall.compile_dir(ROOT / "flask_jobs", quiet=1)  # compiling under valgrind is slow
+    print(f"Measuring {ROOT}\n\n{HEADER}", flush=True)
+    measured = {}
+    cancelled = threading.Event()
+    pool = ThreadPoolExecutor(arguments.parallel)
+    try:
+        readings = pool.map(partial(measure, keep=arguments.keep, cancelled=cancelled), rows)
+        for row, reading in zip(rows, readings, strict=True):
+            print(format_reading(row, reading, accepted.rows.get(row)), flush=True)
+            measured[row] = reading
+    finally:
+        cancelled.set()
+        pool.shutdown(cancel_futures=True)
+    return measured
+
+
+if __name__ == "__main__":
+    main()

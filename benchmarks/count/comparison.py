@@ -1,0 +1,66 @@
+"""Compares new readings with the accepted ones, and with the maintainers' targets."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+
+from .readings import Reading, Row
+
+MAX_RISE = 0.01
+
+MAX_RATIO_TO_HUEY = {"default": 1.02, "prefetch_rows": 0.89}
+MAX_INSTRUCTIONS = {Row("Redis", "request"): 2_950_000, Row("PostgreSQL", "request"): 3_600_000}
+
+_LINE = "{:<26}{:>14}{:>10}{:>14}{:>10}"
+HEADER = _LINE.format("per job or request", "instructions", "change", "round trips", "change")
+
+
+def format_reading(row: Row, reading: Reading, accepted: Reading | None) -> str:
+    """Return the row's line of the table, with the changes since the accepted reading."""
+    return _LINE.format(
+        str(row),
+        f"{reading.instructions:,}",
+        f"{_compute_change(accepted.instructions, reading.instructions):+.2%}" if accepted else "new",
+        f"{reading.round_trips:.2f}",
+        f"{_compute_change(accepted.round_trips, reading.round_trips):+.2%}" if accepted else "new",
+    )
+
+
+def find_regressions(measured: Mapping[Row, Reading], accepted: Mapping[Row, Reading]) -> Iterator[str]:
+    """Yield a line for each count of flask_jobs that rose by more than `MAX_RISE`, or has no accepted reading."""
+    for row, reading in measured.items():
+        if not row.is_ours:
+            continue
+        if row not in accepted:
+            yield f"{row}: no accepted reading"
+            continue
+        changes = {
+            "instructions": _compute_change(accepted[row].instructions, reading.instructions),
+            "round trips": _compute_change(accepted[row].round_trips, reading.round_trips),
+        }
+        for name, change in changes.items():
+            if change > MAX_RISE:
+                yield f"{row}: {name} rose by {change:.2%}"
+
+
+def compare_with_targets(measured: Mapping[Row, Reading], references: Mapping[Row, Reading]) -> Iterator[str]:
+    """Yield a line for each measured row that has a target. Huey's readings are taken from `references`."""
+    for row, reading in measured.items():
+        huey = references.get(Row(row.store, "huey"))
+        if row in MAX_INSTRUCTIONS:
+            verdict = _judge(reading.instructions, MAX_INSTRUCTIONS[row])
+            yield f"{row}: {reading.instructions:,} instructions ({verdict})"
+        elif huey and row.name in MAX_RATIO_TO_HUEY:
+            ratio = reading.instructions / huey.instructions
+            yield (
+                f"{row}: {ratio:.3f} × Huey's instructions ({_judge(ratio, MAX_RATIO_TO_HUEY[row.name])}), "
+                f"{reading.round_trips / huey.round_trips:.2f} × its round trips"
+            )
+
+
+def _compute_change(before: float, after: float) -> float:
+    return round(after / before - 1, 4)  # as printed, so that a rise of 1.00 % passes
+
+
+def _judge(value: float, maximum: float) -> str:
+    return f"target ≤ {maximum:,}, {'met' if value <= maximum else 'missed'}"

@@ -1,0 +1,14 @@
+/* Starts and ends callgrind's count. The otherwise unused getsid() marks both points in the system call trace. */
+
+#include <unistd.h>
+#include <valgrind/callgrind.h>
+
+void begin(void) {
+    CALLGRIND_START_INSTRUMENTATION;
+    getsid(0);
+}
+
+void end(void) {
+    getsid(0);
+    CALLGRIND_DUMP_STATS;
+}

@@ -1,0 +1,85 @@
+"""The measured rows, and the file with their accepted readings."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass
+from pathlib import Path
+
+from ..contenders import OURS, Contender
+from ..shop.sections import BARE, DEFAULTS, HUEY, PREFETCHING
+
+STORE_NAMES = ("Redis", "PostgreSQL")
+
+CONTENDERS = {"no-queue": BARE, "huey": HUEY, "default": DEFAULTS, "prefetch_rows": PREFETCHING, "request": DEFAULTS}
+"""The library of each row. The row "request" measures a request that dispatches, and the others measure a job."""
+
+
+@dataclass(frozen=True, slots=True)
+class Row:
+    """One kind of job or request on one store."""
+
+    store: str
+    name: str
+
+    def __str__(self) -> str:
+        return f"{self.store} {self.name}"
+
+    @property
+    def contender(self) -> Contender:
+        """The library and its configuration."""
+        return CONTENDERS[self.name]
+
+    @property
+    def is_ours(self) -> bool:
+        """Whether the row measures flask_jobs."""
+        return self.contender.library == OURS
+
+
+ROWS = [Row(store, name) for store in STORE_NAMES for name in CONTENDERS]
+
+
+@dataclass(frozen=True, slots=True)
+class Reading:
+    """The cost of one job or request. Instructions include the supervisor's; round trips are to all servers."""
+
+    instructions: int
+    round_trips: float
+
+
+@dataclass(frozen=True, slots=True)
+class Readings:
+    """The readings of some rows, and the versions with which they were measured."""
+
+    versions: Mapping[str, str]
+    rows: Mapping[Row, Reading]
+
+    def describe_differences(self, versions: Mapping[str, str]) -> list[str]:
+        """Return a line for each of `versions` that differs from the recorded one."""
+        return [
+            f"{name}: {self.versions[name]} in the readings, {version} here"
+            for name, version in versions.items()
+            if self.versions.get(name, version) != version
+        ]
+
+    def merge(self, measured: Readings) -> Readings:
+        """Return these readings updated with `measured`. Rows that were measured with other versions are dropped."""
+        if self.describe_differences(measured.versions):
+            return measured
+        return Readings({**self.versions, **measured.versions}, {**self.rows, **measured.rows})
+
+
+def load_readings(path: Path) -> Readings:
+    """Return the readings in a file, or empty ones if it does not exist."""
+    if not path.exists():
+        return Readings({}, {})
+    document = json.loads(path.read_text("utf-8"))
+    stored = document["rows"]
+    return Readings(document["versions"], {row: Reading(**stored[str(row)]) for row in ROWS if str(row) in stored})
+
+
+def save_readings(readings: Readings, path: Path) -> None:
+    """Replace the file, with the rows in a fixed order."""
+    rows = {str(row): asdict(readings.rows[row]) for row in ROWS if row in readings.rows}
+    path.write_text(json.dumps({"versions": dict(readings.versions), "rows": rows}, indent=2) + "\n", "utf-8")

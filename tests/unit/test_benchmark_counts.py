@@ -1,0 +1,81 @@
+"""The instruction counter compares its readings with the accepted ones."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from benchmarks.contenders import SideError
+from benchmarks.count.__main__ import READINGS
+from benchmarks.count.callgrind import count_round_trips
+from benchmarks.count.comparison import compare_with_targets, find_regressions
+from benchmarks.count.readings import ROWS, Reading, Readings, Row, load_readings, save_readings
+from benchmarks.count.versions import find_versions
+
+DEFAULT, HUEY = Row("Redis", "default"), Row("Redis", "huey")
+BEFORE, AFTER = Reading(2_000_000, 4), Reading(3_000_000, 5)
+
+
+@pytest.mark.parametrize(
+    ("reading", "expected"),
+    [
+        (Reading(1_000_000, 3), []),
+        (Reading(2_020_000, 4.04), []),
+        (Reading(2_021_000, 4), ["Redis default: instructions rose by 1.05%"]),
+        (Reading(1_000_000, 4.05), ["Redis default: round trips rose by 1.25%"]),
+    ],
+)
+def test_only_a_rise_above_one_percent_is_a_regression(reading: Reading, expected: list[str]) -> None:
+    assert list(find_regressions({DEFAULT: reading}, {DEFAULT: BEFORE})) == expected
+
+
+@pytest.mark.parametrize("row", [HUEY, Row("Redis", "no-queue")], ids=str)
+def test_a_rise_outside_flask_jobs_is_not_a_regression(row: Row) -> None:
+    assert list(find_regressions({row: AFTER}, {row: BEFORE})) == []
+
+
+def test_a_row_without_an_accepted_reading_does_not_pass() -> None:
+    assert list(find_regressions({DEFAULT: BEFORE}, {})) == ["Redis default: no accepted reading"]
+
+
+def test_jobs_are_compared_with_huey_on_the_same_store_and_requests_with_a_fixed_target() -> None:
+    measured = {DEFAULT: BEFORE, Row("PostgreSQL", "default"): BEFORE, Row("Redis", "request"): AFTER}
+
+    assert list(compare_with_targets(measured, {HUEY: Reading(2_000_000, 8)})) == [
+        "Redis default: 1.000 × Huey's instructions (target ≤ 1.02, met), 0.50 × its round trips",
+        "Redis request: 3,000,000 instructions (target ≤ 2,950,000, missed)",
+    ]
+
+
+def test_accepting_some_rows_keeps_the_others(tmp_path: Path) -> None:
+    path, versions = tmp_path / "readings.json", {"Python": "3.11", "huey": "3"}
+    accepted = Readings(versions, {DEFAULT: BEFORE, HUEY: BEFORE})
+
+    save_readings(accepted.merge(Readings({"Python": "3.11"}, {DEFAULT: AFTER})), path)
+
+    assert load_readings(path) == Readings(versions, {DEFAULT: AFTER, HUEY: BEFORE})
+
+
+def test_readings_from_other_versions_are_reported_and_not_merged() -> None:
+    accepted, measured = Readings({"Python": "3.11"}, {HUEY: BEFORE}), Readings({"Python": "3.12"}, {DEFAULT: AFTER})
+
+    assert accepted.describe_differences(measured.versions) == ["Python: 3.11 in the readings, 3.12 here"]
+    assert accepted.merge(measured) == measured
+
+
+def test_every_row_has_an_accepted_reading() -> None:
+    assert list(load_readings(READINGS).rows) == ROWS
+
+
+def test_only_the_messages_sent_between_the_marks_are_round_trips() -> None:
+    calls = ["sendto", "getsid", "sendto", "recvfrom", "sendto", "getsid", "sendto"]
+
+    assert count_round_trips("\n".join(f"SYSCALL[7,1](44) sys_{call} ( 0 )" for call in calls)) == 2
+
+
+def test_a_missing_tool_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PATH", str(tmp_path))
+
+    with pytest.raises(SideError, match="needs `valgrind`"):
+        find_versions(ROWS)
