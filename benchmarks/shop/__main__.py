@@ -27,7 +27,10 @@ TINY = Size(
     bulk=20,
     jobs_per_slot=3,
     backlog=20,
-    drain=200,
+    drain=600,
+    short_drain=200,
+    turns=2,
+    turn_jobs=10,
     waiting=1_500,
     dead_rows=500,
     ramp_up=0,
@@ -45,6 +48,8 @@ def main() -> None:
         install()
     sections = {name: SECTIONS[name] for name in arguments.section or SECTIONS}
     wanted = [each for section in sections.values() for each in section.contenders]
+    if arguments.threads:
+        wanted = [each for each in wanted if each.threads == arguments.threads]
     installed, versions = find_installed(
         [each for each in wanted if each.library in (arguments.only or [each.library])]
     )
@@ -77,6 +82,7 @@ def _parse_arguments() -> argparse.Namespace:
     parser.add_argument("--section", action="append", choices=list(SECTIONS), help="only this section")
     parser.add_argument("--store", action="append", choices=[store.name for store in STORES], help="only this store")
     parser.add_argument("--only", action="append", choices=libraries, help="only this library")
+    parser.add_argument("--threads", type=int, metavar="N", help="only workers with N threads")
     parser.add_argument("--tiny", action="store_const", dest="size", const=TINY, default=Size(), help="smoke test")
     parser.add_argument("--install", action="store_true", help="install the peers into .venv-bench first")
     parser.add_argument("--write", type=Path, metavar="FILE", help="replace the measured sections in this file")

@@ -59,6 +59,11 @@ class Size:
     jobs_per_slot: int = 50
     backlog: int = 3_000
     drain: int = 2_400
+    short_drain: int = 600
+    turns: int = 10
+    turn_warm_up: int = 40
+    turn_jobs: int = 120
+    turn_seconds: float = 0.3
     waiting: int = 12_000
     dead_rows: int = 100_000
     ramp_up: float = 0.3

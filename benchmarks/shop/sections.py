@@ -10,9 +10,13 @@ from ..contenders import NO_QUEUE, OURS, Contender
 from ..report import format_cell, format_table
 from . import measurements, throughput
 from .measurements import OVERHEAD, Lineup, Sample, Size
+from .turns import TURN_RATES, compute_ratios, format_ratios
 
-Results = dict[str, dict[str, dict[str, list[float | str]]]]
-"""The value of each run, by store, row and column."""
+Rows = dict[str, dict[str, list[float | str]]]
+"""The value of each run, by row and column."""
+
+Results = dict[str, Rows]
+"""The rows of each store."""
 
 REDIS, POSTGRESQL, RABBITMQ = frozenset({"Redis"}), frozenset({"PostgreSQL"}), frozenset({"RabbitMQ"})
 SERVERS = REDIS | POSTGRESQL
@@ -28,7 +32,8 @@ PGQUEUER, PGQUEUER_8 = Contender("PgQueuer", POSTGRESQL), Contender("PgQueuer", 
 CELERY, RQ = Contender("Celery", REDIS | RABBITMQ), Contender("RQ", REDIS)
 PROCRASTINATE = Contender("Procrastinate", POSTGRESQL)
 
-ONE_THREAD = (BARE, DEFAULTS, PREFETCHING, HUEY, DRAMATIQ, CELERY, RQ, PGQUEUER, PROCRASTINATE)
+# Huey is the reference, so its turn is adjacent to both of ours.
+ONE_THREAD = (BARE, DEFAULTS, HUEY, PREFETCHING, DRAMATIQ, CELERY, RQ, PGQUEUER, PROCRASTINATE)
 EIGHT_THREADS = (THREADED, HUEY_8, DRAMATIQ_8, PGQUEUER_8)
 
 
@@ -46,10 +51,21 @@ class Section:
         """Return the description, and a table for each store and set of columns."""
         tables: dict[tuple[str, ...], list[list[str]]] = {}
         for store, rows in results.items():
-            for name, row in rows.items():
-                cells = [_format(column, values) for column, values in row.items()]
-                tables.setdefault((store, *row), []).append([name, *cells])
+            for name in rows:
+                cells = _format_row(name, rows)
+                tables.setdefault((store, *cells), []).append([name, *cells.values()])
         return [self.text.format(size=size), *(format_table([head, *lines]) for head, lines in tables.items())]
+
+
+def _format_row(name: str, rows: Rows) -> dict[str, str]:
+    """Return the cells by heading. Turns are compared with Huey's, or else with those of the first row."""
+    row = rows[name]
+    cells = {column: _format(column, values) for column, values in row.items() if column != TURN_RATES}
+    if TURN_RATES in row:
+        reference = HUEY.label if HUEY.label in rows else next(each for each in rows if TURN_RATES in rows[each])
+        ratios = compute_ratios(row[TURN_RATES], rows[reference][TURN_RATES])
+        cells[f"ratio to {reference}"] = "–" if name == reference else format_ratios(ratios)
+    return cells
 
 
 def _format(column: str, values: Sequence[float | str]) -> str:
@@ -65,8 +81,13 @@ same Flask-SQLAlchemy app and has one worker process. The orders are in the same
 if the jobs are in Redis. Huey keeps its SQLite jobs in a separate file.
 
 In each run, the libraries take turns serving {size.slices} slices of {size.slice} requests through Flask's test client.
-Then each worker in turn drains a backlog of {size.drain:,} jobs. It is measured for {size.window:g} s, starting
-{size.ramp_up:g} s after its first jobs, or until a tenth of the backlog is left. Start is the time until the first job
+Then the workers drain backlogs of {size.drain:,} jobs in up to {size.turns} rounds of short turns.
+One worker runs while the others are paused, in the order of the table, which is reversed in every other round.
+A turn skips {size.turn_warm_up} jobs or {size.ramp_up:g} s, whichever ends first, and then
+measures {size.turn_jobs} jobs or {size.turn_seconds:g} s. The ratio compares the jobs/s of two turns in the same round,
+and is the median of all rounds, followed by their range.
+
+Start and memory are measured separately, with one worker at a time. Start is the time until the first job
 has finished. CPU time and memory include any supervisor, but not the servers; shared pages count proportionally.
 The app keeps SQLAlchemy's default connection pool.
 
@@ -87,7 +108,7 @@ host. Round trips are those to the app's database, so on PostgreSQL they include
 _WAITING = """\
 Each job waits for 50 ms in an app context, as for a remote service, and loads no row. One process runs 200 at once, so
 the limit is 4,000 jobs/s. Async jobs await the same delay; both libraries occupy a thread for each. The backlog of
-{size.waiting:,} jobs is measured as in the shop workload."""
+{size.waiting:,} jobs is drained by one worker at a time, which is measured for up to {size.window:g} s."""
 
 _LONG_TRANSACTION = """\
 The shop's worker, without and with an open transaction such as that of `pg_dump`. The transaction keeps PostgreSQL from
@@ -137,7 +158,7 @@ SECTIONS = {
         _LATENCY,
         throughput.measure_with_latency,
         SERVERS,
-        [BARE, DEFAULTS, PREFETCHING, HUEY, *EIGHT_THREADS],
+        [BARE, DEFAULTS, HUEY, PREFETCHING, *EIGHT_THREADS],
     ),
     "io": Section(
         "I/O-bound jobs",

@@ -10,7 +10,8 @@ from ..contenders import NO_QUEUE, OURS
 from ..report import format_cell
 from .measurements import EMPTY_JOBS, HELD, JOBS, LOCKS, MEASURED, MEMORY, OVERHEAD, REQUESTS, VARIANTS
 from .sections import BARE, DEFAULTS, DRAMATIQ_8, HUEY, PGQUEUER, PREFETCHING, THREADED, Results
-from .throughput import BEHIND, NORMAL, ROUND_TRIPS, START
+from .throughput import BEHIND, NORMAL, ROUND_TRIPS
+from .turns import TURN_RATES, compute_ratios, format_ratios
 
 BEST_PEER = "the peer with the highest median"
 
@@ -36,19 +37,13 @@ TARGETS = {
         Target(PREFETCHING.label, JOBS, BEST_PEER, redis=1.2, postgresql=1.1),
         Target(PREFETCHING.label, JOBS, BARE.label, redis=0.92, postgresql=0.9),
         Target(DEFAULTS.label, JOBS, HUEY.label, redis=1.0, postgresql=1.05),
-        Target(OURS, REQUESTS, BEST_PEER, redis=0.85, postgresql=0.9),
         Target(DEFAULTS.label, MEMORY, DRAMATIQ_8.label, redis=1.3, is_maximum=True),
-        Target(DEFAULTS.label, START, DRAMATIQ_8.label, redis=1.3, is_maximum=True),
     ],
     "latency": [
         Target(THREADED.label, JOBS, BEST_PEER, redis=1.25, postgresql=1.15),
         Target(DEFAULTS.label, JOBS, HUEY.label, redis=1.2, postgresql=1.2),
         Target(PREFETCHING.label, JOBS, HUEY.label, redis=1.4, postgresql=1.4),
-        Target(OURS, REQUESTS, BEST_PEER, redis=0.95, postgresql=1.15),
         *(Target(each.label, ROUND_TRIPS, redis=3.3, is_maximum=True) for each in (PREFETCHING, THREADED)),
-    ],
-    "io": [
-        Target(f"{OURS}, {row}", JOBS, f"Dramatiq, {row}", redis=1) for row in ("200 threads", "async, 200 threads")
     ],
     "long-transaction": [
         Target(DEFAULTS.label, BEHIND, DEFAULTS.label, postgresql=0.8, versus_column=NORMAL),
@@ -82,21 +77,27 @@ TARGETS = {
 
 
 def compare_with_targets(section: str, results: Results) -> Iterator[str]:
-    """Yield a line for each target of a measured row, with the median of the ratios within each run."""
+    """Yield a line for each target of a measured row, with the median of the ratios within each round or run."""
     for store, rows in results.items():
         for target in TARGETS.get(section, []):
             bound = {"Redis": target.redis, "PostgreSQL": target.postgresql}.get(store)
             if bound is None or target.row not in rows:
                 continue
             subject, values = f"{store}: {target.column} of {target.row}", rows[target.row][target.column]
+            text = format_cell(values)
             if target.versus:
                 column = target.versus_column or target.column
                 versus = _find_best_peer(results, store, column) if target.versus == BEST_PEER else target.versus
                 if versus not in rows:
                     continue
                 subject += f" relative to {target.versus_column or versus}"
-                values = [_divide(ours, theirs) for ours, theirs in zip(values, rows[versus][column], strict=True)]
-            yield f"{subject}: {format_cell(values)} ({_judge(values, bound, is_maximum=target.is_maximum)})"
+                if column == JOBS and TURN_RATES in rows[versus]:
+                    ratios = compute_ratios(rows[target.row][TURN_RATES], rows[versus][TURN_RATES])
+                    values, text = list(ratios), format_ratios(ratios)
+                else:
+                    values = [_divide(ours, theirs) for ours, theirs in zip(values, rows[versus][column], strict=True)]
+                    text = format_cell(values)
+            yield f"{subject}: {text} ({_judge(values, bound, is_maximum=target.is_maximum)})"
 
 
 def _find_best_peer(results: Results, store: str, column: str) -> str:

@@ -6,24 +6,25 @@ A contender that fails has "failed" in its cells, and the others are still measu
 from __future__ import annotations
 
 import sys
-import time
-from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from functools import partial
-from typing import NamedTuple
 
 from ..contenders import Contender, SideError
 from ..record import now
 from ..stores import Store
+from ..workers import Workers
 from .dead_rows import keep_dead_rows
 from .deployment import Shop, deploy
 from .measurements import JOBS, MEMORY, REQUESTS, Lineup, Sample, Size, alternate
 from .network import Network, open_network
+from .turns import TURN_RATES, Counters, interleave, read_counters, take_turn
 
 CPU, ROUND_TRIPS, START = "CPU ms/job", "round trips/job", "start, s"
 NORMAL, BEHIND = "jobs/s without", "jobs/s with the transaction"
+FAILED = "failed"
 
 LATENCY = 0.001
 FILL_TIMEOUT = 300.0
@@ -31,18 +32,14 @@ FILL_TIMEOUT = 300.0
 Figures = dict[str, float]
 
 
-class _Counters(NamedTuple):
-    cpu_seconds: float
-    round_trips: int
-    jobs: int
-    seconds: float
-
-
 def measure_locally(lineup: Lineup, size: Size) -> Iterator[Sample]:
-    """Serve requests without a worker, and then let each worker drain a backlog."""
+    """Serve requests without a worker, and then let the workers take turns draining their backlogs."""
     for store, libraries in lineup.items():
         yield from _measure_requests(store, libraries, size)
-        yield from _measure_drains(store, libraries, size, columns=[JOBS, CPU, START, MEMORY])
+        yield from _measure_turns(store, libraries, size, columns=[JOBS, CPU])
+        # Paused workers share memory pages with the running one, so each also runs alone for a moment.
+        briefly = replace(size, drain=size.short_drain, window=0)
+        yield from _measure_drains(store, libraries, briefly, columns=[START, MEMORY])
 
 
 def measure_with_latency(lineup: Lineup, size: Size) -> Iterator[Sample]:
@@ -51,11 +48,11 @@ def measure_with_latency(lineup: Lineup, size: Size) -> Iterator[Sample]:
     with open_network(LATENCY) as network:
         for store, libraries in lineup.items():
             yield from _measure_requests(store, libraries, size, network=network)
-            yield from _measure_drains(store, libraries, size, columns=[JOBS, CPU, ROUND_TRIPS], network=network)
+            yield from _measure_turns(store, libraries, size, columns=[JOBS, CPU, ROUND_TRIPS], network=network)
 
 
 def measure_waiting_jobs(lineup: Lineup, size: Size) -> Iterator[Sample]:
-    """Drain a backlog of jobs that only wait."""
+    """Drain a backlog of jobs that only wait. Turns would distort this, because waits elapse during a pause."""
     for store, libraries in lineup.items():
         yield from _measure_drains(store, libraries, replace(size, drain=size.waiting), columns=[JOBS, CPU], job="wait")
 
@@ -100,27 +97,69 @@ def _measure_requests(
         yield store.name, name, REQUESTS, errors.get(name) or size.slice * size.slices / seconds[name]
 
 
+def _measure_turns(
+    store: Store, libraries: Sequence[Contender], size: Size, *, columns: Sequence[str], network: Network | None = None
+) -> Iterator[Sample]:
+    """Fill all queues and start all workers, and then let one worker at a time run for a short turn."""
+    with ExitStack() as stack:
+        shops = {library: stack.enter_context(deploy(library, store, worker=network)) for library in libraries}
+        fills = _fill_all(shops, "invoice", size.drain)
+        workers, start_errors = {}, {}
+        for library, shop in shops.items():
+            try:
+                fills[library].result()
+                workers[library] = stack.enter_context(_start_paused(shop, library))
+            except SideError as error:
+                start_errors[library] = error
+        turns, errors = interleave(list(workers), size.turns, lambda each: take_turn(workers[each], size, network))
+
+        def summarize(library: Contender) -> Figures:
+            if error := start_errors.get(library) or errors.get(library):
+                raise error
+            return _summarize(workers[library], turns[library])
+
+        for library in libraries:
+            samples = _report(store, library.label, columns=columns, measure=partial(summarize, library))
+            has_failed = any(value == FAILED for *_, value in samples)
+            yield from samples
+            for rate in _list_rates([] if has_failed else turns[library], size.turns):
+                yield store.name, library.label, TURN_RATES, rate
+
+
+@contextmanager
+def _start_paused(shop: Shop, library: Contender) -> Iterator[Workers]:
+    with shop.worker as worker:
+        worker.wait_for_first(2 * library.threads)
+        worker.hold()
+        yield worker
+
+
+def _list_rates(turns: Sequence[Counters], rounds: int) -> list[float | str]:
+    """Return a value for every round, so that the contenders' turns stay aligned across runs."""
+    rates = [turn.jobs / turn.seconds for turn in turns]
+    missing = ["not measured"] * (rounds - len(turns))
+    return [*rates, *missing]
+
+
 def _measure_drains(
-    store: Store,
-    libraries: Sequence[Contender],
-    size: Size,
-    *,
-    columns: Sequence[str],
-    job: str = "invoice",
-    network: Network | None = None,
+    store: Store, libraries: Sequence[Contender], size: Size, *, columns: Sequence[str], job: str = "invoice"
 ) -> Iterator[Sample]:
     """Fill all queues at once, and then run one worker at a time."""
     with ExitStack() as stack:
-        shops = {library: stack.enter_context(deploy(library, store, worker=network)) for library in libraries}
-        with ThreadPoolExecutor(len(shops)) as pool:
-            fills = {library: pool.submit(_fill, shop, job, size.drain) for library, shop in shops.items()}
+        shops = {library: stack.enter_context(deploy(library, store)) for library in libraries}
+        fills = _fill_all(shops, job, size.drain)
 
         def drain(library: Contender) -> Figures:
             fills[library].result()
-            return _drain(shops[library], library, size, network=network)
+            return _drain(shops[library], library, size)
 
         for library in libraries:
             yield from _report(store, library.label, columns=columns, measure=partial(drain, library))
+
+
+def _fill_all(shops: Mapping[Contender, Shop], job: str, amount: int) -> dict[Contender, Future[None]]:
+    with ThreadPoolExecutor(len(shops)) as pool:
+        return {library: pool.submit(_fill, shop, job, amount) for library, shop in shops.items()}
 
 
 def _fill(shop: Shop, job: str, amount: int) -> None:
@@ -128,32 +167,30 @@ def _fill(shop: Shop, job: str, amount: int) -> None:
     shop.stop_producer()  # it shares memory pages with the worker
 
 
-def _drain(shop: Shop, library: Contender, size: Size, *, network: Network | None = None) -> Figures:
+def _drain(shop: Shop, library: Contender, size: Size) -> Figures:
     """Measure the worker's steady state: after all its threads have started, and before the backlog runs out."""
-
-    def read_counters() -> _Counters:
-        cpu_seconds = shop.worker.used()
-        round_trips = network.postgresql.count_round_trips() if network else 0
-        return _Counters(cpu_seconds, round_trips, shop.worker.count(), time.monotonic())
-
     began = now()
     with shop.worker as worker:
         worker.wait_for_first(2 * library.threads)
         worker.wait_for(size.drain // 3, size.ramp_up)
-        first = read_counters()
+        first = read_counters(worker)
         worker.wait_for(size.drain * 9 // 10, size.window)
         worker.wait_for_first(min(first.jobs + 1, size.drain))
-        last, memory, runs = read_counters(), worker.memory(), worker.recorded()
+        last, memory = read_counters(worker), worker.memory()
+    start = (worker.recorded()[0].ended - began) / 1e9
+    return _summarize(worker, [last.subtract(first)]) | {START: start, MEMORY: memory}
+
+
+def _summarize(worker: Workers, turns: Sequence[Counters]) -> Figures:
+    runs = worker.recorded()
     if len({run.number for run in runs}) < len(runs):
         raise SideError("A job ran twice.")
-    if not (jobs := last.jobs - first.jobs):
-        raise SideError("The backlog ran out before the measurement began.")
+    if not (jobs := sum(turn.jobs for turn in turns)):
+        raise SideError("The backlog ran out before it could be measured.")
     return {
-        JOBS: jobs / (last.seconds - first.seconds),
-        CPU: 1e3 * (last.cpu_seconds - first.cpu_seconds) / jobs,
-        ROUND_TRIPS: (last.round_trips - first.round_trips) / jobs,
-        START: (runs[0].ended - began) / 1e9,
-        MEMORY: memory,
+        JOBS: jobs / sum(turn.seconds for turn in turns),
+        CPU: 1e3 * sum(turn.cpu_seconds for turn in turns) / jobs,
+        ROUND_TRIPS: sum(turn.round_trips for turn in turns) / jobs,
     }
 
 
@@ -169,4 +206,4 @@ def _report(store: Store, row: str, *, columns: Sequence[str], measure: Callable
 def _report_failure(store: Store, row: str, error: SideError) -> str:
     """Print the reason, and return the text of the cell."""
     print(f"Failed: {row} on {store.name} ({error})", file=sys.stderr, flush=True)
-    return "failed"
+    return FAILED

@@ -26,6 +26,7 @@ from tests.support.servers import redis_server
 
 ROOT = Path(__file__).parents[2]
 NUMBERS = r"\|( *[\d.,]+ \|)"
+RATIO = r" *(?:–|[\d.]+ \([\d.]+ to [\d.]+\)) \|"
 SHOP = ("-m", "benchmarks.shop", "--tiny", "--runs", "1")
 
 needs_compiler = pytest.mark.skipif(not shutil.which("cc"), reason="The proxy needs a C compiler.")
@@ -57,7 +58,7 @@ def test_the_shop_benchmark_replaces_only_the_sections_it_measured(tmp_path: Pat
     _, shop, bulk = results_file.read_text().split("\n## ")
     for name in ("flask_jobs", "no queue"):
         assert re.search(rf"^\| {name} *{NUMBERS}$", shop, re.MULTILINE), shop
-        assert re.search(rf"^\| {name}, 1 thread *{NUMBERS}{{4}}$", shop, re.MULTILINE), shop
+        assert re.search(rf"^\| {name}, 1 thread *{NUMBERS}{{4}}{RATIO}$", shop, re.MULTILINE), shop
     assert "outdated" not in shop
     assert "1 run of" in shop
     assert bulk == "Bulk dispatch\n\n7 runs\n"
@@ -78,7 +79,7 @@ def test_the_latency_section_counts_round_trips_and_prints_targets_only_on_stder
     done = _run(*SHOP, "--section", "latency", "--store", "Redis", "--only", "flask_jobs")
 
     for threads in ("1 thread", "8 threads"):
-        row = re.search(rf"^\| flask_jobs, {threads} *{NUMBERS}{{3}}$", done.stdout, re.MULTILINE)
+        row = re.search(rf"^\| flask_jobs, {threads} *{NUMBERS}{{3}}{RATIO}$", done.stdout, re.MULTILINE)
         assert row, done.stdout + done.stderr
         assert float(row[1].strip(" |")) > 0
     assert re.search(r"^Redis: round trips/job of flask_jobs, 8 threads: [\d.]+ \(target", done.stderr, re.MULTILINE)
@@ -137,15 +138,15 @@ def test_a_failing_contender_is_reported_and_the_others_are_still_measured() -> 
     script = (
         "from dataclasses import replace\n"
         "from benchmarks.shop import __main__, sections\n"
-        "contenders = [replace(sections.DEFAULTS, threads=0), sections.BARE]\n"
+        "contenders = [sections.BARE, replace(sections.DEFAULTS, threads=0)]\n"
         "sections.SECTIONS['throughput'] = replace(sections.SECTIONS['throughput'], contenders=contenders)\n"
         "__main__.main()\n"
     )
 
     done = _run("-c", script, "--tiny", "--runs", "1", "--section", "throughput", "--store", "SQLite")
 
-    assert re.search(r"^\| flask_jobs, 0 threads *\|( *failed \|){4}$", done.stdout, re.MULTILINE), done.stdout
-    assert re.search(rf"^\| no queue, 1 thread *{NUMBERS}{{4}}$", done.stdout, re.MULTILINE), done.stdout
+    assert re.search(r"^\| flask_jobs, 0 threads *\|( *failed \|){5}$", done.stdout, re.MULTILINE), done.stdout
+    assert re.search(rf"^\| no queue, 1 thread *{NUMBERS}{{4}}{RATIO}$", done.stdout, re.MULTILINE), done.stdout
     assert re.search(r"^Failed: flask_jobs, 0 threads on SQLite \(.*--threads", done.stderr, re.MULTILINE)
 
 
