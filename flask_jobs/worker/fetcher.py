@@ -1,7 +1,8 @@
 """Fetches jobs: settles finished jobs and reserves new jobs, in one round trip to the store.
 
 The threads of a process share a `Fetcher`. If no fetch is in flight, a thread fetches immediately. Requests that arrive
-meanwhile are batched, and the first waiting thread sends them all in the next fetch.
+meanwhile are batched, and the first waiting thread sends them in the next fetch. A batch has at most `MAX_PREFETCH`
+requests, because any further thread would wake up without a job.
 
 All requests in a shared fetch have the same pop token, and each thread writes it to the scoreboard before the pop
 is sent. So the token alone does not identify which thread holds a job, and requeueing a pop's jobs takes care:
@@ -18,8 +19,9 @@ import heapq
 import math
 import threading
 import time
+from collections import deque
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from queue import SimpleQueue
 
 from .. import clock
@@ -90,7 +92,8 @@ class Fetcher:
         self._busy_since: dict[int, float] = {}
         self._cpu = _CpuUsage()
         self._is_fetching = False
-        self._next = _SharedFetch()
+        # The fetches that have not been sent, oldest first.
+        self._waiting: deque[_SharedFetch] = deque()
         self._watching = threading.Lock()
 
     def fetch(self, request: FetchRequest) -> FetchResult:
@@ -101,9 +104,11 @@ class Fetcher:
             return self._send(shared)[0]
         with self._lock:
             self._busy_since.pop(threading.get_ident(), None)
-            self._next.join(request)
+            if not self._waiting or len(self._waiting[-1].requests) >= MAX_PREFETCH:
+                self._waiting.append(_SharedFetch())
+            self._waiting[-1].join(request)
             must_wait, self._is_fetching = self._is_fetching, True
-            if len(self._next.requests) == self._enough:
+            if len(self._waiting[0].requests) == self._enough:
                 self._enough_joined.notify()
         result = request.reply.get() if must_wait else None
         result = self._fetch_for_all() if result is None else result
@@ -133,7 +138,7 @@ class Fetcher:
         with self._lock:
             if len(self._busy_since) > _KEPT_BUSY and self._cpu.is_saturated():
                 self._gather()
-            shared, self._next = self._next, _SharedFetch()
+            shared = self._waiting.popleft()
         others: Sequence[FetchResult | BaseException] = ()
         try:
             first, *others = self._send(shared)
@@ -153,14 +158,14 @@ class Fetcher:
         """
         recently = clock.monotonic() - _SHORT_SECONDS
         coming = sum(since > recently for since in list(self._busy_since.values())) - _KEPT_BUSY
-        self._enough = min(len(self._next.requests) + coming, _MAX_GATHERED)
-        self._enough_joined.wait_for(lambda: len(self._next.requests) >= self._enough, _MAX_GATHER_SECONDS)
+        self._enough = min(len(self._waiting[0].requests) + coming, _MAX_GATHERED)
+        self._enough_joined.wait_for(lambda: len(self._waiting[0].requests) >= self._enough, _MAX_GATHER_SECONDS)
 
     def _start_next(self) -> None:
         with self._lock:
-            self._is_fetching = bool(self._next.requests)
+            self._is_fetching = bool(self._waiting)
             if self._is_fetching:
-                self._next.requests[0].reply.put(None)
+                self._waiting[0].requests[0].reply.put(None)
 
     def _send(self, shared: _SharedFetch) -> list[FetchResult]:
         requests, token = shared.requests, shared.token
@@ -185,7 +190,7 @@ class Fetcher:
         results = []
         for request, share in zip(requests, self._shares(requests, exchange.popped.reservations), strict=True):
             own_stale = tuple([stale[key] for key in map(_key, request.settlements) if key in stale])
-            popped = replace(exchange.popped, reservations=tuple(share), reclaimed=reclaimed)
+            popped = Popped(tuple(share), exchange.popped.now, exchange.popped.next_due, reclaimed)
             other_ids = frozenset(all_ids.difference([reservation.envelope.id for reservation in share]))
             results.append(FetchResult(Settled(own_stale, followed), popped, other_ids))
             followed, reclaimed = (), ()

@@ -16,7 +16,7 @@ from flask_jobs.errors import StoreRefused
 from flask_jobs.scoreboard.layout import HEADER_SIZE, SECTION_SIZE
 from flask_jobs.scoreboard.scoreboard import Scoreboard
 from flask_jobs.worker.context import WorkerContext
-from flask_jobs.worker.fetcher import Fetcher, FetchRequest, FetchResult
+from flask_jobs.worker.fetcher import MAX_PREFETCH, Fetcher, FetchRequest, FetchResult
 from flask_jobs.worker.stopping import StopReason
 from tests.support.processes import wait_until
 from tests.unit.support.worker_harness import Store, WorkerHarness, connection_lost
@@ -147,6 +147,17 @@ def test_with_a_saturated_cpu_a_fetch_waits_for_all_but_two_busy_threads(
             wait_until(lambda: len(tokens) == number if is_saturated else fetching.done())  # noqa: B023 - used at once
 
     assert [room.limit for room in store.rooms[threads:]] == limits
+
+
+def test_threads_that_one_pop_cannot_serve_wait_for_the_next_fetch(store: Gate, fetcher: Fetcher) -> None:
+    ids = [store.add("demo") for _ in range(1 + MAX_PREFETCH + 2)]
+    requesters = queue_requests(fetcher, store, *[[]] * (MAX_PREFETCH + 2))
+
+    finish(requesters, store, 3)
+
+    assert [one.ids for one in requesters] == [[job_id] for job_id in ids]
+    assert [room.limit for room in store.rooms] == [1, MAX_PREFETCH, 2]
+    assert len({one.request.token for one in requesters}) == 3
 
 
 def test_single_worker_fetches_immediately(store: Gate, fetcher: Fetcher) -> None:
