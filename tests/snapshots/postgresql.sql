@@ -776,7 +776,7 @@ WHERE flask_jobs.seq = :row_seq::BIGINT;
 
 -- exchange: acknowledges jobs, or counts those with ties, then pops.
 -- [SingleRoundTrip._exchange]
---   :acks          JSON: for each pop by its token, the numbers of the rows that are done
+--   :receipts      JSON: the job id of each reservation, by its receipt
 --   :remember_ids  seconds for which an id is remembered from its push
 --   :queues        JSON: each queue's name and cursor, and whether its due jobs come first
 --   :limit         how many rows at most
@@ -784,18 +784,23 @@ WHERE flask_jobs.seq = :row_seq::BIGINT;
 --   :box           seconds of work that the pop may take
 --   :retry_after   seconds of a lease
 --   :token         token of this pop
-WITH done AS MATERIALIZED (
-    SELECT number::bigint AS row_seq, holder
-    FROM json_each(:acks::json) AS h(holder, numbers)
-    CROSS JOIN json_array_elements_text(h.numbers) AS n(number)
+WITH held AS MATERIALIZED (
+    SELECT job_id, split_part(receipt, ':', 1)::bigint AS row_seq, receipt
+    FROM json_each_text(:receipts::json) AS a(receipt, job_id)
     ORDER BY row_seq
+), live AS MATERIALIZED (
+    SELECT j.id
+    FROM held h
+    CROSS JOIN LATERAL (
+        SELECT j.id
+        FROM flask_jobs j
+        WHERE j.id = h.job_id
+            AND (j.seq || ':' || j.token = h.receipt AND j.state = 2) IS TRUE
+        FOR UPDATE
+    ) AS j
 ), gone AS (
     DELETE FROM flask_jobs j
-    USING done d
-    WHERE j.seq = ANY (ARRAY (SELECT row_seq FROM done))
-        AND j.seq = d.row_seq
-        AND j.token = d.holder
-        AND (j.state = 2) IS TRUE
+    WHERE j.id = ANY (ARRAY (SELECT id FROM live))
     RETURNING j.id, j.pushed_at, 'ack ' || j.seq || ':' || j.token AS settlement
 ), noted AS (
     INSERT INTO flask_jobs_ended (id, settlement, at, until)
@@ -911,7 +916,7 @@ ORDER BY t.nth;
 
 -- exchange: acknowledges jobs, or counts those with ties, then pops.
 -- [SingleRoundTrip._exchange]
---   :acks          JSON: for each pop by its token, the numbers of the rows that are done
+--   :receipts      JSON: the job id of each reservation, by its receipt
 --   :remember_ids  seconds for which an id is remembered from its push
 --   :queue_names   the queues in order of priority, separated by commas
 --   :due_first     the queues in which a due job goes before a ready one, between commas
@@ -920,18 +925,23 @@ ORDER BY t.nth;
 --   :box           seconds of work that the pop may take
 --   :retry_after   seconds of a lease
 --   :token         token of this pop
-WITH done AS MATERIALIZED (
-    SELECT number::bigint AS row_seq, holder
-    FROM json_each(:acks::json) AS h(holder, numbers)
-    CROSS JOIN json_array_elements_text(h.numbers) AS n(number)
+WITH held AS MATERIALIZED (
+    SELECT job_id, split_part(receipt, ':', 1)::bigint AS row_seq, receipt
+    FROM json_each_text(:receipts::json) AS a(receipt, job_id)
     ORDER BY row_seq
+), live AS MATERIALIZED (
+    SELECT j.id
+    FROM held h
+    CROSS JOIN LATERAL (
+        SELECT j.id
+        FROM flask_jobs j
+        WHERE j.id = h.job_id
+            AND (j.seq || ':' || j.token = h.receipt AND j.state = 2) IS TRUE
+        FOR UPDATE
+    ) AS j
 ), gone AS (
     DELETE FROM flask_jobs j
-    USING done d
-    WHERE j.seq = ANY (ARRAY (SELECT row_seq FROM done))
-        AND j.seq = d.row_seq
-        AND j.token = d.holder
-        AND (j.state = 2) IS TRUE
+    WHERE j.id = ANY (ARRAY (SELECT id FROM live))
     RETURNING j.id, j.pushed_at, 'ack ' || j.seq || ':' || j.token AS settlement
 ), noted AS (
     INSERT INTO flask_jobs_ended (id, settlement, at, until)
@@ -1344,25 +1354,30 @@ ORDER BY t.nth;
 
 -- exchange: acknowledges jobs without ties, then pops one job.
 -- [SingleRoundTrip._exchange_one]
---   :acks          JSON: for each pop by its token, the numbers of the rows that are done
+--   :receipts      JSON: the job id of each reservation, by its receipt
 --   :remember_ids  seconds for which an id is remembered from its push
 --   :queues        JSON: names of the queues
 --   :limit         how many rows at most
 --   :means         JSON: expected seconds for each name of a job
 --   :retry_after   seconds of a lease
 --   :token         token of this pop
-WITH done AS MATERIALIZED (
-    SELECT number::bigint AS row_seq, holder
-    FROM json_each(:acks::json) AS h(holder, numbers)
-    CROSS JOIN json_array_elements_text(h.numbers) AS n(number)
+WITH held AS MATERIALIZED (
+    SELECT job_id, split_part(receipt, ':', 1)::bigint AS row_seq, receipt
+    FROM json_each_text(:receipts::json) AS a(receipt, job_id)
     ORDER BY row_seq
+), live AS MATERIALIZED (
+    SELECT j.id
+    FROM held h
+    CROSS JOIN LATERAL (
+        SELECT j.id
+        FROM flask_jobs j
+        WHERE j.id = h.job_id
+            AND (j.seq || ':' || j.token = h.receipt AND j.state = 2) IS TRUE
+        FOR UPDATE
+    ) AS j
 ), gone AS (
     DELETE FROM flask_jobs j
-    USING done d
-    WHERE j.seq = ANY (ARRAY (SELECT row_seq FROM done))
-        AND j.seq = d.row_seq
-        AND j.token = d.holder
-        AND (j.state = 2) IS TRUE
+    WHERE j.id = ANY (ARRAY (SELECT id FROM live))
     RETURNING j.id, j.pushed_at, 'ack ' || j.seq || ':' || j.token AS settlement
 ), noted AS (
     INSERT INTO flask_jobs_ended (id, settlement, at, until)
@@ -1458,20 +1473,25 @@ ORDER BY t.nth;
 
 -- exchange, settle: acknowledges jobs with ties, and returns the live ones.
 -- [SingleRoundTrip._end_each]
---   :acks          JSON: for each pop by its token, the numbers of the rows that are done
+--   :receipts      JSON: the job id of each reservation, by its receipt
 --   :remember_ids  seconds for which an id is remembered from its push
-WITH done AS MATERIALIZED (
-    SELECT number::bigint AS row_seq, holder
-    FROM json_each(:acks::json) AS h(holder, numbers)
-    CROSS JOIN json_array_elements_text(h.numbers) AS n(number)
+WITH held AS MATERIALIZED (
+    SELECT job_id, split_part(receipt, ':', 1)::bigint AS row_seq, receipt
+    FROM json_each_text(:receipts::json) AS a(receipt, job_id)
     ORDER BY row_seq
+), live AS MATERIALIZED (
+    SELECT j.id
+    FROM held h
+    CROSS JOIN LATERAL (
+        SELECT j.id
+        FROM flask_jobs j
+        WHERE j.id = h.job_id
+            AND (j.seq || ':' || j.token = h.receipt AND j.state = 2) IS TRUE
+        FOR UPDATE
+    ) AS j
 ), gone AS (
     DELETE FROM flask_jobs j
-    USING done d
-    WHERE j.seq = ANY (ARRAY (SELECT row_seq FROM done))
-        AND j.seq = d.row_seq
-        AND j.token = d.holder
-        AND (j.state = 2) IS TRUE
+    WHERE j.id = ANY (ARRAY (SELECT id FROM live))
     RETURNING j.id, j.pushed_at, 'ack ' || j.seq || ':' || j.token AS settlement
 ), noted AS (
     INSERT INTO flask_jobs_ended (id, settlement, at, until)
@@ -1561,20 +1581,25 @@ WHERE (SELECT entries FROM start) IS NOT NULL;
 
 -- settle: acknowledges jobs without ties, and says how many of them were reserved.
 -- [SingleRoundTrip._ack]
---   :acks          JSON: for each pop by its token, the numbers of the rows that are done
+--   :receipts      JSON: the job id of each reservation, by its receipt
 --   :remember_ids  seconds for which an id is remembered from its push
-WITH done AS MATERIALIZED (
-    SELECT number::bigint AS row_seq, holder
-    FROM json_each(:acks::json) AS h(holder, numbers)
-    CROSS JOIN json_array_elements_text(h.numbers) AS n(number)
+WITH held AS MATERIALIZED (
+    SELECT job_id, split_part(receipt, ':', 1)::bigint AS row_seq, receipt
+    FROM json_each_text(:receipts::json) AS a(receipt, job_id)
     ORDER BY row_seq
+), live AS MATERIALIZED (
+    SELECT j.id
+    FROM held h
+    CROSS JOIN LATERAL (
+        SELECT j.id
+        FROM flask_jobs j
+        WHERE j.id = h.job_id
+            AND (j.seq || ':' || j.token = h.receipt AND j.state = 2) IS TRUE
+        FOR UPDATE
+    ) AS j
 ), gone AS (
     DELETE FROM flask_jobs j
-    USING done d
-    WHERE j.seq = ANY (ARRAY (SELECT row_seq FROM done))
-        AND j.seq = d.row_seq
-        AND j.token = d.holder
-        AND (j.state = 2) IS TRUE
+    WHERE j.id = ANY (ARRAY (SELECT id FROM live))
     RETURNING j.id, j.pushed_at, 'ack ' || j.seq || ':' || j.token AS settlement
 ), noted AS (
     INSERT INTO flask_jobs_ended (id, settlement, at, until)
@@ -1632,6 +1657,27 @@ DELETE FROM flask_jobs
 WHERE flask_jobs.seq IN (:seq0::BIGINT, :seq1::BIGINT)
     AND flask_jobs.token = :holder::VARCHAR
     AND flask_jobs.state + 0 = 2;
+
+-- settle, renew: locks the rows of live reservations in order.
+-- [PostgresqlSettlementWriter._lock_live]
+--   :receipts  JSON: the job id of each reservation, by its receipt
+WITH held AS MATERIALIZED (
+    SELECT job_id, split_part(receipt, ':', 1)::bigint AS row_seq, receipt
+    FROM json_each_text(:receipts::json) AS a(receipt, job_id)
+    ORDER BY row_seq
+), live AS MATERIALIZED (
+    SELECT j.id
+    FROM held h
+    CROSS JOIN LATERAL (
+        SELECT j.id
+        FROM flask_jobs j
+        WHERE j.id = h.job_id
+            AND (j.seq || ':' || j.token = h.receipt AND j.state = 2) IS TRUE
+        FOR UPDATE
+    ) AS j
+)
+SELECT count(*)
+FROM live;
 
 -- settle: notes that a job was released.
 -- [SettlementWriter._record_release]

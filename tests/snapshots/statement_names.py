@@ -72,7 +72,8 @@ STATEMENTS: Mapping[str, str] = {
     "RowLocks._lock_live": "settle, recover: locks the rows that the pop still holds, and gives their numbers.",
     "SettlementWriter._record_ends": "settle: notes jobs as acknowledged.",
     "SettlementWriter._remove_all": "settle: removes acknowledged jobs.",
-    "PostgresqlSettlementWriter._end_each": "settle: acknowledges jobs with ties, and gives those that were applied.",
+    "PostgresqlSettlementWriter._lock_live": "settle, renew: locks the rows of live reservations in order.",
+    "PostgresqlSettlementWriter._end_each": "settle: acknowledges jobs, and returns those that were applied.",
     "SettlementWriter._record_release": "settle: notes that a job was released.",
     "SettlementWriter._put_back": "settle: puts a released job back.",
     "SettlementWriter._record_end": "settle: notes that a job has failed.",
@@ -263,7 +264,6 @@ NOT_SENT: Mapping[str, set[str]] = {
 """Statements of shared classes that a dialect never sends, because it has a better alternative."""
 
 ARGUMENTS: Mapping[str, str] = {
-    "acks": "JSON: for each pop by its token, the numbers of the rows that are done",
     "after": "the last id or name of the page before, '' for the first page",
     "age": "seconds since the end",
     "stopping": "a pattern for the ties of a job that stops its partition",
@@ -380,6 +380,7 @@ ARGUMENTS: Mapping[str, str] = {
     "new_text": "the signed content of the record",
     "releases": "releases so far",
     "releases_then": "releases from now on",
+    "receipts": "JSON: the job id of each reservation, by its receipt",
     "remember_ids": "seconds for which an id is remembered from its push",
     "reopens": "number of the first slice that may have room once the slice is given back",
     "retried_from": "id of the failed job in whose place the job was pushed, or NULL",

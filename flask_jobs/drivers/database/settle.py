@@ -6,7 +6,7 @@ The receipt acts as a fencing token against late settlements. Each settlement is
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import cache, cached_property, partial
 from typing import Any
 
@@ -65,11 +65,10 @@ class SettlementWriter:
         """
         acks = [settlement for settlement in settlements if isinstance(settlement, Ack)]
         plain = [ack for ack in acks if ack.reservation.envelope.ties is None]
-        rows = rows_by_token(plain)
         # A single statement locks its rows in `seq` order, but a series of statements does not.
-        if len(settlements) > 1 and (len(plain) < len(settlements) or len(rows) > 1):
-            self._row_locks.lock_in_order(transaction, [row_number(one.reservation) for one in settlements])
-        acked = self._ack(transaction, rows)
+        if len(settlements) > 1 and (len(plain) < len(settlements) or len(rows_by_token(plain)) > 1):
+            self.lock_in_order(transaction, [one.reservation for one in settlements])
+        acked = self._ack(transaction, plain)
         stale: list[Settlement] = []
         ended: list[Ack | Fail] = []
         if tied := [ack for ack in acks if ack.reservation.envelope.ties is not None]:
@@ -100,10 +99,14 @@ class SettlementWriter:
 
         return settled
 
-    def _ack(self, transaction: OwnTransaction, rows: Mapping[str, Sequence[int]]) -> list[Callable[[], int]]:
-        """Acknowledge the jobs in `rows` that are still reserved. Return callables that report the row counts."""
+    def lock_in_order(self, transaction: OwnTransaction, reservations: Sequence[Reservation]) -> None:
+        """Lock the reserved rows in `seq` order, before changing them with several statements."""
+        self._row_locks.lock_in_order(transaction, [row_number(one) for one in reservations])
+
+    def _ack(self, transaction: OwnTransaction, acks: Sequence[Ack]) -> list[Callable[[], int]]:
+        """Acknowledge the jobs that are still reserved. Return callables that report the row counts."""
         counts: list[Callable[[], int]] = []
-        for holder, numbers in rows.items():
+        for holder, numbers in rows_by_token(acks).items():
             for chunk in in_chunks("seq", sorted(numbers)):
                 parameters = {"holder": holder, **chunk}
                 counts.append(transaction.run_later(self._record_ends(len(chunk)), parameters))
@@ -116,7 +119,7 @@ class SettlementWriter:
         for holder, numbers in rows_by_token(acks).items():
             live |= {f"{seq}:{holder}" for seq in self._row_locks.lock_live(transaction, holder, numbers)}
         ended = [ack for ack in acks if ack.reservation.receipt in live]
-        self._ack(transaction, rows_by_token(ended))
+        self._ack(transaction, ended)
         return ended
 
     def unapplied(self, transaction: OwnTransaction, acks: Sequence[Ack]) -> list[Settlement]:
@@ -201,6 +204,8 @@ def _record(compile_: Compiler) -> sa.Insert:
 class Leases(DatabaseBase, Renewable, TracksProgress):
     """Renews leases, updates running jobs, and returns reserved jobs to their queues."""
 
+    settlement_writer: SettlementWriter
+
     @retry_on_conflict
     def renew(self, reservations: Sequence[Reservation]) -> list[Reservation]:
         """Extend unexpired leases to `retry_after` from now, and return the reservations that were lost."""
@@ -209,7 +214,7 @@ class Leases(DatabaseBase, Renewable, TracksProgress):
         statements = self._lease_statements
         with self.writing() as transaction:
             if len(reservations) > 1:
-                statements.row_locks.lock_in_order(transaction, [row_number(one) for one in reservations])
+                self.settlement_writer.lock_in_order(transaction, reservations)
             renewed = [
                 transaction.run_later(
                     statements.renew, {**receipt_parameters(one), "seconds": self.retry_after + index * LEASE_STEP}

@@ -14,6 +14,7 @@ from flask_jobs._internal.ids import new_id
 from flask_jobs.driver.envelope import Ack, After, Room
 from flask_jobs.driver.stored import State
 from flask_jobs.drivers.database import DatabaseDriver
+from flask_jobs.drivers.database.schema import jobs
 from flask_jobs.drivers.database.servers.postgresql.sessions import transaction_settings
 from flask_jobs.testing.contract.batches import batch, member
 from flask_jobs.testing.contract.chains import chain
@@ -122,10 +123,8 @@ def run_workflows(driver):
 @pytest.fixture
 def filled(engine, driver, request):
     amounts, analyzed = request.param
-    # Make the statistics describe empty tables. VACUUM does not always give up the pages that earlier tests have used.
+    # Make the statistics describe empty tables.
     empty(engine)
-    with engine.begin() as connection:
-        connection.exec_driver_sql("TRUNCATE flask_jobs")
     analyze(engine)
     fill(driver, *amounts)
     driver.push([job() for _ in range(150)])
@@ -190,6 +189,39 @@ def test_plans_for_empty_tables_also_use_indexes(server, driver):
     recorded.dispose()
 
     assert found["index"] > 20
+    assert set(found) == {"index"}
+
+
+@pytest.mark.parametrize("server", [POSTGRESQL], ids=["postgresql"], indirect=True)
+@pytest.mark.parametrize("was_analyzed_with_jobs", [False, True])
+def test_a_backlog_is_not_scanned_after_a_drained_queue_was_analyzed(server, driver, was_analyzed_with_jobs):
+    """Without VACUUM the table keeps its pages, so the planner expects no rows however much the table grows."""
+    recorded, statements = recording_engine(driver.engine.url)
+    with recorded.connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
+        jobs.drop(connection)  # TRUNCATE would keep the column statistics
+        jobs.create(connection)
+        driver.push([job() for _ in range(40)])
+        if was_analyzed_with_jobs:
+            connection.exec_driver_sql("ANALYZE flask_jobs")
+        connection.exec_driver_sql("DELETE FROM flask_jobs")
+        connection.exec_driver_sql("ANALYZE flask_jobs")
+        connection.exec_driver_sql(
+            "INSERT INTO flask_jobs (id, name, queue, state, at, pushed_at, body) "
+            "SELECT md5(n::text), 'later', 'default', 1, 1e10 + n, 0, '' FROM generate_series(1, 20000) AS n"
+        )
+    driver.push([job() for _ in range(20)])
+    held = driver.pop(["default"], new_id(), Room(20, 1.0, {"shop.send-invoice": 0.001})).reservations
+    worker = DatabaseDriver(recorded)
+    statements.clear()
+
+    worker.renew(held)
+    worker.settle([Ack(held[0])])
+    worker.exchange([Ack(held[1])], ["default"], new_id(), Room())
+    worker.settle([fail(held[2]), *map(Ack, held[3:])])
+    found = plans(server, recorded, statements)
+    worker.close()
+    recorded.dispose()
+
     assert set(found) == {"index"}
 
 

@@ -26,7 +26,7 @@ def held(driver):
 
 def reserve(driver, amount=2):
     jobs = [job() for _ in range(amount)]
-    driver.push(jobs)
+    driver.push(sorted(jobs, key=lambda one: one.envelope.id, reverse=True))  # so that id order is not row order
     means = {jobs[0].envelope.name: 0.0001}
     return driver.pop(["default"], new_id(), Room(limit=amount, box=1.0, means=means)).reservations
 
@@ -64,6 +64,17 @@ def test_rows_are_locked_in_a_consistent_order(app_engine, driver, held, step):
     waiting.join(30)
 
     assert not waiting.is_alive()
+
+
+def test_an_ack_that_waits_for_a_lease_renewal_is_applied(app_engine, driver, held):
+    with holding(app_engine, held[0]) as other:
+        other.exec_driver_sql("UPDATE flask_jobs SET at = at + 1")
+        waiting = Thread(target=acknowledge, args=(driver, *held))
+        waiting.start()
+        wait_until(lambda: has_waiting_session(app_engine))
+    waiting.join(30)
+
+    assert count(driver, "flask_jobs") == 0
 
 
 def test_jobs_of_several_pops_are_acked_in_row_order(app_engine, driver):

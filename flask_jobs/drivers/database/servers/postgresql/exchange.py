@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import cast
 
-from .....driver.envelope import Ack, Popped, Room, Settled, Settlement
+from .....driver.envelope import Ack, Popped, Reservation, Room, Settled, Settlement
 from ...base import DatabaseBase
 from ...compiler import Compiler
 from ...notifier import QueueNotifier
 from ...pop import MANY_QUEUES, JobReserver, QueueState, ReadEach, queue_state
 from ...receipts import EndedJobs
 from ...rows import JobRow
-from ...settle import SettlementWriter, rows_by_token, settlement_parameters
+from ...settle import SettlementWriter, settlement_parameters
 from ...statements import OwnTransaction, Row
 from ...workflows import Workflows
 from ..dialect import Parameters, Statement
@@ -58,7 +58,8 @@ class SingleRoundTrip:
     def settle(self, settlements: Sequence[Settlement]) -> Settled:
         """Acknowledge the jobs, and return the stale settlements."""
         acks = cast("Sequence[Ack]", settlements)
-        ack_count = self._database.run_autocommit(self._ack, self._ack_parameters(acks), durable=True).rows[0][0]
+        parameters = _ack_parameters(acks, self._ended_jobs)
+        ack_count = self._database.run_autocommit(self._ack, parameters, durable=True).rows[0][0]
         return self._settled(acks, ack_count)
 
     def exchange(
@@ -71,7 +72,7 @@ class SingleRoundTrip:
         """
         acks = cast("Sequence[Ack]", settlements)
         parameters = {
-            **self._ack_parameters(acks),
+            **_ack_parameters(acks, self._ended_jobs),
             **self._queue_parameters(queues, cursors),
             "token": token,
             "limit": room.limit,
@@ -125,9 +126,6 @@ class SingleRoundTrip:
         asked = [{"queue": name, "due_first": due_first.get(name, False), **cursors.get(name, {})} for name in queues]
         return {"queues": json.dumps(asked)}
 
-    def _ack_parameters(self, acks: Sequence[Ack]) -> dict[str, object]:
-        return {"acks": json.dumps(rows_by_token(acks)), "remember_ids": self._ended_jobs.remember_ids}
-
     def _settled(self, acks: Sequence[Ack], ack_count: int) -> Settled:
         self._ended_jobs.prune_in_own_transaction(self._database, len(acks))
         if ack_count == len(acks):
@@ -137,18 +135,25 @@ class SingleRoundTrip:
 
 
 class PostgresqlSettlementWriter(SettlementWriter):
-    """Acknowledges all jobs with ties in one statement."""
+    """Locks or acknowledges any number of jobs in one statement, which finds them by `id`."""
 
     def __init__(
         self, compile_: Compiler, ended_jobs: EndedJobs, notifier: QueueNotifier, workflows: Workflows
     ) -> None:
         super().__init__(compile_, ended_jobs, notifier, workflows)
-        self._remember_ids = ended_jobs.remember_ids
+        self._lock_live = text_statement(sql.LOCK_LIVE, local_clock=compile_.local_clock)
         self._end_each = text_statement(sql.ACK_EACH, local_clock=compile_.local_clock)
+
+    def lock_in_order(self, transaction: OwnTransaction, reservations: Sequence[Reservation]) -> None:
+        """Lock the rows of live reservations in `seq` order."""
+        transaction.run_later(self._lock_live, {"receipts": _dump_receipts(reservations)})
+
+    def _ack(self, transaction: OwnTransaction, acks: Sequence[Ack]) -> list[Callable[[], int]]:
+        return [transaction.run_later(self._end_each, _ack_parameters(acks, self._ended_jobs))] if acks else []
 
     def end_with_ties(self, transaction: OwnTransaction, acks: Sequence[Ack]) -> Sequence[Ack]:
         """Acknowledge live reservations of jobs with ties, and return the acks that were applied."""
-        params = {"acks": json.dumps(rows_by_token(acks)), "remember_ids": self._remember_ids}
+        params = _ack_parameters(acks, self._ended_jobs)
         ended = {settlement for (settlement,) in transaction.rows(self._end_each, params)}
         return [ack for ack in acks if settlement_parameters("ack", ack.reservation)["settlement"] in ended]
 
@@ -165,3 +170,11 @@ class PostgresqlJobReserver(JobReserver):
             return super()._read_states(read_each, queues)
         (rows,) = read_each([(self._read_many, {"queue_names": ",".join(queues)})])
         return [queue_state(*row) for row in rows]
+
+
+def _dump_receipts(reservations: Sequence[Reservation]) -> str:
+    return json.dumps({one.receipt: one.envelope.id for one in reservations})
+
+
+def _ack_parameters(acks: Sequence[Ack], ended_jobs: EndedJobs) -> dict[str, object]:
+    return {"receipts": _dump_receipts([ack.reservation for ack in acks]), "remember_ids": ended_jobs.remember_ids}

@@ -127,22 +127,35 @@ index, and serializable transactions that write other records on that page would
 deleted, the statement inserts a placeholder with the old token. The caller must delete the placeholder.
 """
 
-# Deletes the live reservations in `acks` and records their settlements. Sorted, because renewals lock in that order.
-_ACKNOWLEDGE = """
-done AS MATERIALIZED (
-    SELECT number::bigint AS row_seq, holder
-    FROM json_each(%(acks)s::json) AS h(holder, numbers) CROSS JOIN json_array_elements_text(h.numbers) AS n(number)
+# Locks the live reservations in `receipts`, in `seq` order like every other transaction. Rows are found by `id`, which
+# only one index contains. To find a `seq` in a table that it believes to be empty, the planner may scan all of
+# `ix_flask_jobs_next`.
+_LIVE = """
+held AS MATERIALIZED (
+    SELECT job_id, split_part(receipt, ':', 1)::bigint AS row_seq, receipt
+    FROM json_each_text(%(receipts)s::json) AS a(receipt, job_id)
     ORDER BY row_seq
 ),
+live AS MATERIALIZED (
+    SELECT j.id FROM held h CROSS JOIN LATERAL (
+        SELECT j.id FROM flask_jobs j
+        WHERE j.id = h.job_id AND (j.seq || ':' || j.token = h.receipt AND j.state = 2) IS TRUE FOR UPDATE
+    ) AS j
+)"""
+
+LOCK_LIVE = f"WITH {_LIVE} SELECT count(*) FROM live"
+"""Locks the rows of live reservations until the transaction ends."""
+
+# Deletes the live reservations and records their settlements. Deleting by `ctid` would miss a row whose lease was
+# renewed after the statement began.
+_ACKNOWLEDGE = f"""{_LIVE},
 gone AS (
-    DELETE FROM flask_jobs j USING done d
-    WHERE j.seq = ANY (ARRAY (SELECT row_seq FROM done)) AND j.seq = d.row_seq AND j.token = d.holder
-        AND (j.state = 2) IS TRUE
+    DELETE FROM flask_jobs j WHERE j.id = ANY (ARRAY (SELECT id FROM live))
     RETURNING j.id, j.pushed_at, 'ack ' || j.seq || ':' || j.token AS settlement
 ),
 noted AS (
     INSERT INTO flask_jobs_ended (id, settlement, at, until)
-    SELECT id, settlement, {now}, pushed_at + %(remember_ids)s FROM gone
+    SELECT id, settlement, {{now}}, pushed_at + %(remember_ids)s FROM gone
     RETURNING seq
 )"""
 
