@@ -41,10 +41,12 @@ from .servers.postgresql.exchange import PostgresqlJobReserver, PostgresqlSettle
 from .servers.postgresql.partitions import PostgresqlPartitions
 from .servers.postgresql.push import PostgresqlJobInserter
 from .servers.postgresql.store import PostgresqlStore
+from .servers.postgresql.watch import NotificationWatch
 from .servers.sqlite import Sqlite
 from .settle import Leases, SettlementWriter
 from .statements import PARAMETER_STYLES
 from .store import DatabaseStore
+from .throttle import CheckThrottle
 from .workflows import WorkflowOperations, Workflows, jobs_by_line, partitions_of
 
 PARTITION_SCAN_INTERVAL = 5.0
@@ -110,6 +112,7 @@ class TableDriver(Leases, WorkflowOperations, AdminQueries, FailedJobs, Notes, K
         self._write_nothing = self.compile(sa.delete(paused).where(paused.c.queue == parameter("queue", sa.String)))
         self._watch_lock = threading.Lock()
         self._watch: Watch | None = None
+        self._throttle = CheckThrottle()
 
     @retry_on_conflict
     def push(self, pushes: Sequence[Push]) -> list[Pushed]:
@@ -155,6 +158,7 @@ class TableDriver(Leases, WorkflowOperations, AdminQueries, FailedJobs, Notes, K
         self._advance_stopped_partitions()
         settled, popped = self._exchange(settlements, names, token, room)
         self._was_empty = not popped.reservations
+        self._throttle.record_pop(is_empty=not popped.reservations)
         return Exchange(settled, popped)
 
     def wait(self, queues: Sequence[str], *, timeout: float, stopping: Callable[[], bool]) -> None:
@@ -267,12 +271,18 @@ class TableDriver(Leases, WorkflowOperations, AdminQueries, FailedJobs, Notes, K
 
     def _wait(self, queues: Sequence[str], deadline: float, stopping: Callable[[], bool]) -> None:
         watch, seen, single = self._current_watch(), None, self._single_round_trip
+
+        def summarize() -> QueueSummary:
+            return (single.cursors.summarize(queues) if single else None) or self._summarize(queues)
+
         while not stopping() and (remaining := deadline - clocks.monotonic()) > 0:
             # Read the change counter first, so that a commit between the two reads is detected on the next iteration.
             count = watch.count(queues)
-            if count is not None and count != seen:
+            if isinstance(watch, NotificationWatch) and (delay := self._throttle.delay()):
+                remaining = min(remaining, delay)
+            elif count is not None and count != seen:
                 seen = count
-                summary = (single.cursors.summarize(queues) if single else None) or self._summarize(queues)
+                summary = self._throttle.check(summarize)
                 if summary.has_work:
                     # Let the next pop skip its check for empty queues.
                     self._was_empty = False

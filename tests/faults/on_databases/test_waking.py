@@ -339,6 +339,64 @@ class TestListening:
         assert wake_latency(producer, worker) < WOKEN
 
 
+class TestThrottling:
+    """On PostgreSQL, a worker that has lost a job to another process limits how often it checks for work."""
+
+    @pytest.fixture
+    def server(self):
+        return POSTGRESQL
+
+    @pytest.fixture(autouse=True)
+    def frozen_clock(self, monkeypatch):
+        self.now = clock.monotonic()
+        monkeypatch.setattr(clock, "monotonic", lambda: self.now)
+
+    def finds_work(self, worker):
+        """Whether the first iteration of a wait finds a job."""
+        stop_answers = [True, False]
+        worker.wait(["default"], timeout=0.001, stopping=stop_answers.pop)
+        return bool(stop_answers)
+
+    def race(self, worker, *, winner):
+        winner.push([job()])
+        assert self.finds_work(worker)
+        assert winner.pop(["default"], new_id(), Room()).reservations
+        assert not worker.pop(["default"], new_id(), Room()).reservations
+
+    def push_after_empty_checks(self, worker, checks):
+        for _ in range(checks):
+            assert not self.finds_work(worker)
+        worker.push([job()])
+
+    def test_a_worker_that_lost_a_job_delays_frequent_checks_by_at_most_150_ms(self, driver, open_driver):
+        self.race(driver, winner=open_driver())
+        self.push_after_empty_checks(driver, 10)
+
+        assert not self.finds_work(driver)
+        self.now += 0.15
+        assert self.finds_work(driver)
+
+    def test_occasional_checks_are_not_delayed(self, driver, open_driver):
+        self.race(driver, winner=open_driver())
+        self.push_after_empty_checks(driver, 2)
+
+        assert self.finds_work(driver)
+
+    def test_reserving_a_job_lifts_the_limit(self, driver, open_driver):
+        self.race(driver, winner=open_driver())
+        self.push_after_empty_checks(driver, 10)
+        driver.pop(["default"], new_id(), Room())
+        driver.push([job()])
+
+        assert self.finds_work(driver)
+
+    def test_a_lone_worker_is_never_delayed(self, driver):
+        self.race(driver, winner=driver)
+        self.push_after_empty_checks(driver, 10)
+
+        assert self.finds_work(driver)
+
+
 def listeners(engine):
     with engine.connect() as connection:
         return connection.execute(
