@@ -53,14 +53,14 @@ def read_plain_rows(session: Session, mapper: Mapper[Any], keys: Sequence[object
     engine = session.get_bind(mapper=mapper)
     if not isinstance(engine, sa.Engine) or internals.has_connection_listeners(engine):
         return {}
-    rows = {}
+    rows: dict[object, object] = {}
     for columns in _read(engine, queries, keys):
         values = dict(zip(queries.names, columns, strict=True))
         key, row = values[queries.key_name], mapper.class_manager.new_instance()
         state = instance_state(row)
         state.dict.update(values)
         state.key = mapper.identity_key_from_primary_key((key,))
-        rows[key] = row
+        rows.setdefault(key, row)  # if a view repeats a key, the session also takes the first row
     return rows
 
 

@@ -160,6 +160,14 @@ def test_a_session_that_is_bound_to_a_connection_loads_its_own_rows(engine):
         assert not is_plain(model, Session(connection))
 
 
+def test_the_first_row_is_read_if_a_key_is_not_unique(engine):
+    model = store_row(define_model(__mapper_args__={"primary_key": ["kind"]}), engine)
+    with engine.begin() as connection:
+        connection.execute(sa.insert(model.__table__).values(id=2, kind="thing"))
+
+    assert read_plain_rows(Session(engine), orm.class_mapper(model), ["thing"])["thing"].id == 1
+
+
 @pytest.fixture
 def open_worker(open_shop):
     def open_(kind="flask_sqlalchemy"):
