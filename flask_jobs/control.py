@@ -9,6 +9,7 @@ import datetime as dt
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass
+from enum import Enum, auto
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, ParamSpec, Protocol, TypeVar, cast, overload
 
 from werkzeug.local import LocalProxy
@@ -125,13 +126,30 @@ class Steps(Protocol):
     def update_meta(self, meta: object) -> None: ...
 
 
+class Pause(Enum):
+    """How an attempt has paused."""
+
+    YIELD = auto()
+    """At a checkpoint, because the worker is stopping or the time limit is near. The job did not ask for it."""
+
+    WAIT = auto()
+    """At a wait, with its work half done."""
+
+    IDLE = auto()
+    """At a new wait, before it has done any work."""
+
+    CHECK = auto()
+    """At the wait from which it was woken, without having done anything but check it."""
+
+
 class Run(Protocol):
     """The interface through which middleware accesses the running attempt.
 
     Functions in `cleanups` are called in reverse order after each attempt, when the job's sessions are removed. The
     job's time limit does not apply to them. Functions in `undo` are called when the attempt ends, unless the job is
     released. Errors in these functions are logged and ignored. `line_limit` is set by the lock that the job waited in
-    line for. `held_locks` has the store and the key of each lock that the attempt has acquired.
+    line for. `held_locks` has the store and the key of each lock that the attempt has acquired. `pause` is set
+    once the job has yielded or begun to wait.
     """
 
     reservation: Reservation
@@ -140,6 +158,7 @@ class Run(Protocol):
     undo: list[Callable[[], object]]
     line_limit: int | None
     held_locks: list[tuple[Store, str]]
+    pause: Pause | None
 
     @property
     def has_started(self) -> bool:
@@ -168,6 +187,12 @@ class Run(Protocol):
 
         If `surely` is true, ignore a first step that may not have been committed.
         """
+
+    def has_only(self) -> str | None:
+        """Return "slept" or "waited" if earlier attempts did nothing else, so that the job is not half done."""
+
+    def warn(self, kind: str, message: str) -> None:
+        """Log a warning about a job that pauses, and keep it in its record. A job gets one warning of each kind."""
 
     def has_yielded(self) -> bool:
         """Whether this attempt resumes a job that previously yielded at a checkpoint."""
@@ -268,7 +293,8 @@ class JobContext:
     def step(self, name: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         """Call the function, commit the app's session and store the result. Later attempts reuse the stored result.
 
-        If the function raises, the session is rolled back. For a coroutine function, await the step. Before a new step,
+        If the function raises, the session is rolled back. If the job catches that error and moves on, later attempts
+        raise it again instead of calling the function. For a coroutine function, await the step. Before a new step,
         the job may yield to the worker, in which case `handle()` later runs again from the beginning.
         """
         return cast("T", self.run.open_checkpoints().step(name, function, args=args, kwargs=kwargs))
@@ -286,18 +312,23 @@ class JobContext:
 
     @overload
     def wait_until(
-        self, name: str, check: Callable[[], Awaitable[T]], *, timeout: Duration | dt.datetime, every: Duration = 600
+        self,
+        name: str,
+        check: Callable[[], Awaitable[T]],
+        *,
+        timeout: Duration | dt.datetime | None,
+        every: Duration = 600,
     ) -> Awaitable[T | None]: ...
 
     @overload
     def wait_until(
-        self, name: str, check: Callable[[], T], *, timeout: Duration | dt.datetime, every: Duration = 600
+        self, name: str, check: Callable[[], T], *, timeout: Duration | dt.datetime | None, every: Duration = 600
     ) -> T | None: ...
 
     def wait_until(
-        self, name: str, check: Callable[[], object], *, timeout: Duration | dt.datetime, every: Duration = 600
+        self, name: str, check: Callable[[], object], *, timeout: Duration | dt.datetime | None, every: Duration = 600
     ) -> object:
-        """Pause the job until `check()` returns a truthy value, and return it. Return None after `timeout`.
+        """Pause the job until `check()` returns a truthy value, and return it. Return None after `timeout`, if any.
 
         The outcome is stored like a step's. Between checks the job yields, for one second at first and for up to
         `every` seconds later on. `Jobs.run_now` triggers a check. For a coroutine function, await the call.

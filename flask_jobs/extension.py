@@ -546,8 +546,9 @@ class Jobs:
         `attempt` is the attempt number, which lets a test simulate the last attempt. `scheduled_for` is the scheduled
         time that `current_job` reports, as if a schedule had dispatched the job.
 
-        `resume` makes the job yield at every checkpoint. `crash_at` aborts one attempt just before the named step or
-        cursor is stored. In both cases the job continues in a fresh context.
+        `resume` makes the job yield wherever a worker could, and replays it when it begins a wait. The test fails if
+        the job then takes another path. `crash_at` aborts one attempt just before the named step or cursor is stored.
+        In both cases the job continues in a fresh context.
         """
         from .testing.run import run_once
 

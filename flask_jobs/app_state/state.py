@@ -40,8 +40,8 @@ from ..job import Job, Middleware
 from ..middleware.rate_limited import RateLimited
 from ..middleware.services import AppServices, LocalServices
 from ..records import endings
-from ..records.checkpoints import Simulation
 from ..records.meta import meta_option
+from ..records.replay import Simulation
 from ..records.resumption import Resumption
 from ..records.service import AppRecords
 from ..records.waits import CheckpointsWithWaits

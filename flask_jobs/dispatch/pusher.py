@@ -16,6 +16,7 @@ from ..errors import CapabilityMissing, JobsError
 from ..events import JobEvents, has_dispatch_listeners
 from ..serializer.serializer import Serializer
 from ..sessions import transactions
+from ..sessions.write_tracker import current_tracker
 from .builder import NamedConnection
 from .duplicates import Duplicate, DuplicateWarnings
 from .resending import send
@@ -109,6 +110,8 @@ class Pusher:
                     self._report_if_cancelled(push)
             for duplicate in push.duplicates:
                 self.duplicate_warnings.check(duplicate, connection=push.app_connection)
+        if (tracker := current_tracker.get()) is not None and any(push.stored for push in pending):
+            tracker.has_effects = True
         if not has_dispatch_listeners():
             return
         for push in pending:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 from ..driver import RunsBatches
 from ..driver.envelope import fast_dataclass
 from ..driver.stored import StoredBatch
-from ..errors import BatchNotFound
+from ..errors import BatchNotFound, CheckpointError
 from ..job import Job
 
 if TYPE_CHECKING:
@@ -127,6 +127,7 @@ class Batch:
         report_cancelled: Callable[[str], None] = lambda batch_id: None,
     ) -> None:
         self._result = answer
+        self._has_ids = True
         self._driver = driver
         self._add_jobs = add_jobs
         self._require_free_lock = require_room
@@ -145,11 +146,13 @@ class Batch:
     @property
     def job_ids(self) -> Sequence[str]:
         """The ids of the members, in order. Like `callback_ids`, it is only set on the result of `Jobs.batch`."""
+        self._require_ids()
         return self._result.job_ids
 
     @property
     def callback_ids(self) -> Mapping[str, str]:
         """The ids of the callbacks, under "then", "catch" and "finally"."""
+        self._require_ids()
         return self._result.callback_ids
 
     @property
@@ -206,6 +209,13 @@ class Batch:
         self._require_writable()
         return self._add_jobs(self.id, jobs)
 
+    def _require_ids(self) -> None:
+        if not self._has_ids:
+            raise CheckpointError(
+                f"The batch {self.id} was stored without its job ids, because it is too large or an older worker ran "
+                "the job. Use is_finished, state() or jobs.results(within=batch.id)."
+            )
+
     def _require_writable(self) -> None:
         if self.status in (Status.DEFERRED, Status.DISCARDED):
             raise BatchNotFound(
@@ -215,3 +225,11 @@ class Batch:
 
     def __repr__(self) -> str:
         return f"<Batch {self.id}>"
+
+
+def restore_ids(batch: Batch, ids: tuple[Sequence[str], Mapping[str, str]] | None) -> None:
+    """Give a batch from a stored value its job ids and callback ids. With None, reading them raises."""
+    if ids is None:
+        batch._has_ids = False
+    else:
+        batch._result.job_ids, batch._result.callback_ids = list(ids[0]), dict(ids[1])

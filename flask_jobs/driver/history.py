@@ -30,6 +30,11 @@ CAUSES = 20
 YIELDED = "yielded at a checkpoint"
 """The reason recorded in a job's history when it yields. If the job waits, a comma and a description follow."""
 
+WITHOUT_TIMEOUT = "without a timeout"
+"""How the description of a wait ends if it has no deadline."""
+
+_CRASHES = {Event.WORKER_DIED, Event.LEASE_EXPIRED, Event.INTERRUPTED, Event.TIMED_OUT}
+
 _EVENTS = {event.value for event in Event}
 
 _FAILURES = {Event.ERROR, Event.TIMED_OUT, Event.WORKER_DIED}
@@ -125,6 +130,16 @@ def first_start(job: Reservation | StoredJob | FailedJob) -> float | None:
 def since_wait(history: Sequence[Entry]) -> Sequence[Entry]:
     """Return the entries that follow the job's latest wait. The job has recovered from any earlier failure."""
     return history[max((index + 1 for index, entry in enumerate(history) if _wait_of(entry)), default=0) :]
+
+
+def has_paused(history: Sequence[Entry]) -> bool:
+    """Whether one of these attempts yielded or waited."""
+    return any(entry.event is Event.RELEASED and entry.reason.startswith(YIELDED) for entry in history)
+
+
+def has_crashed(history: Sequence[Entry]) -> bool:
+    """Whether one of these attempts was cut off, so that its record may not show all that it did."""
+    return any(entry.event in _CRASHES for entry in history)
 
 
 def current_wait(history: Sequence[Entry]) -> str:

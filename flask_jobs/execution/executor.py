@@ -119,13 +119,17 @@ class Executor:
         """Rebuild the job, check whether it may start, and run it. Returns the error that ended the attempt."""
         reservation = run.reservation
         run.writes = self._app.track_writes()
-        # Check the record first, because a finished job may have deleted its rows or used its last attempt.
-        if self._app.record_options(reservation.envelope) and (outcome := run.open_checkpoints().start()):
-            run.end(outcome)
-            return getattr(outcome, "error", None)
         overrides = options_of(reservation.envelope)
         try:
-            reason = run.skip_rules.find_reason(overrides.get("expires_at"), now)
+            # Check the record first, because a finished job may have deleted its rows or used its last attempt. A job
+            # that has paused needs its record even if it returns before any step.
+            has_paused = reservation.history and run.skip_rules.has_paused()
+            has_record = has_paused or self._app.record_options(reservation.envelope)
+            if has_record and (outcome := run.open_checkpoints().start()):
+                run.end(outcome)
+                return getattr(outcome, "error", None)
+            has_only_waited = bool(has_paused and run.has_only())
+            reason = run.skip_rules.find_reason(overrides.get("expires_at"), now, has_only_waited=has_only_waited)
         except (ConnectionLost, StoreRefused, JobInterrupted) as error:
             run.end(Interrupted(f"it is unknown whether its batch was cancelled or it has expired: {error}"))
             return error
@@ -133,7 +137,7 @@ class Executor:
             run.end(Skipped(reason))
             return None
         try:
-            run.job = self._rebuild(reservation.envelope, run.has_checkpoint)
+            run.job = self._rebuild(reservation.envelope, run.can_run_without)
             run.options = override(self._resolve(run.job, defaults), overrides)
         except BaseException as error:  # rebuilding runs the application's code: models, codecs, upcasters
             run.redactor = self._start_redacting(reservation.envelope)
@@ -152,11 +156,11 @@ class Executor:
         self._events.processing(reservation, job=run.job, now=now)
         return run.run()
 
-    def _rebuild(self, envelope: Envelope, has_checkpoint: Callable[[], bool]) -> Job:
+    def _rebuild(self, envelope: Envelope, can_run_without: Callable[[ModelNotFound], bool]) -> Job:
         try:
             return self._loader.decode(envelope)
-        except ModelNotFound:
-            if not has_checkpoint():
+        except ModelNotFound as error:
+            if not can_run_without(error):
                 raise
         return self._app.resumption.decode(envelope)
 
@@ -190,7 +194,7 @@ class Executor:
         envelope, fields = reservation.envelope, log_fields(reservation)
         self._start_redacting(envelope)
         try:
-            job = self._rebuild(envelope, partial(self._app.resumption.has_checkpoint, driver, reservation))
+            job = self._rebuild(envelope, lambda _: self._app.resumption.has_checkpoint(driver, reservation))
         except Exception:  # without the job there is no hook to call; `job_failed` is still sent
             message = "Job %s (%s) cannot be rebuilt; its failed() is not called."
             log.exception(logger, message, envelope.id, envelope.name, fields=fields)

@@ -18,7 +18,17 @@ from .. import clock
 from .._internal import log
 from .._internal.cron import time_zone
 from .._internal.redaction import Redactor, redact
-from ..control import DiscardJob, FailJob, JobInterrupted, JobStopped, JobTimeout, MiddlewareServices, ReleaseJob, Steps
+from ..control import (
+    DiscardJob,
+    FailJob,
+    JobInterrupted,
+    JobStopped,
+    JobTimeout,
+    MiddlewareServices,
+    Pause,
+    ReleaseJob,
+    Steps,
+)
 from ..driver import Driver, HoldsKeys, RunsLines
 from ..driver.envelope import Envelope, Event, Progress, Reservation
 from ..driver.locks import Store
@@ -29,6 +39,7 @@ from ..job import Job, Middleware, TaskJob, advice_on_missing_field, body_of
 from ..registry.options import JobOptions, RecordOptions, WorkerDefaults
 from ..scoreboard.writer import NullWriter
 from ..serializer.metadata import tick_of
+from ..serializer.records import Only
 from .coroutines import await_result, close_coroutine
 from .outcome import Done, Interrupted, Outcome, Raised, Released, Skipped, TimedOut, Unretryable
 from .skipping import Resumer, SkipRules, missing_row_reason
@@ -72,7 +83,10 @@ class AttemptRecord(Steps, Protocol):
     """The checkpoints and the result of an attempt. Implemented by `records.checkpoints.Checkpoints`."""
 
     steps_run: list[str]
+    can_dry_run: bool
 
+    @property
+    def only(self) -> str | None: ...
     @property
     def is_half_done(self) -> bool: ...
     @property
@@ -81,6 +95,8 @@ class AttemptRecord(Steps, Protocol):
     def call_body(self, body: Callable[[], object]) -> object: ...
     def reject_running_step(self) -> None: ...
     def body_returned(self, value: object) -> None: ...
+    def body_raised(self, error: BaseException) -> None: ...
+    def warn(self, kind: str, message: str) -> None: ...
     def conclude(self, outcome: Outcome) -> Outcome: ...
     def has_finished_despite(self, outcome: Outcome) -> bool: ...
     def result(self) -> object: ...
@@ -132,12 +148,14 @@ class JobRun:
     redactor: Redactor | None = None
     progress: Progress | None = None
     line_limit: int | None = None
+    pause: Pause | None = None
     checkpoints: AttemptRecord | None = None
     writes: WriteTracker | None = None
     _body_error: BaseException | None = None
     _outer_context: Context | None = None
     _deadline = math.inf
     _innermost = ""
+    _has_missing_row = False
     _interruption: JobTimeout | JobInterrupted | None = None
 
     def __init__(
@@ -212,6 +230,18 @@ class JobRun:
         """Whether an earlier attempt reached a checkpoint. See `Resumption.has_checkpoint` for `surely`."""
         return self.skip_rules.has_checkpoint(surely=surely)
 
+    def has_only(self) -> str | None:
+        """Return "slept" or "waited" if earlier attempts did nothing else, so that the job is not half done."""
+        return None if self.checkpoints is None else self.checkpoints.only
+
+    def can_run_without(self, error: ModelNotFound) -> bool:
+        """Whether the job goes on although a row is missing. `delete_when_missing` ends a job that has only waited."""
+        return self.has_checkpoint() and not (error.quietly and self.has_only())
+
+    def warn(self, kind: str, message: str) -> None:
+        """Log a warning about a job that pauses, and keep it in its record. A job gets one warning of each kind."""
+        self.open_checkpoints().warn(kind, message)
+
     def has_yielded(self) -> bool:
         """Whether this attempt resumes an attempt that yielded."""
         return self.skip_rules.has_yielded()
@@ -226,7 +256,8 @@ class JobRun:
         try:
             reload()
         except ModelNotFound as error:
-            if not self.has_checkpoint():
+            if not self.can_run_without(error):
+                self._has_missing_row = True
                 raise DiscardJob(missing_row_reason(error)) if error.quietly else FailJob(error) from error
 
     @contextlib.contextmanager
@@ -346,6 +377,8 @@ class JobRun:
                 self.line_limit = max(ties.line.limit, _UNLOCKED_LINE_LIMIT)
         self.has_started = True
         self._worker.scoreboard.body_started()
+        if self.writes is not None:
+            self.writes.has_effects = False  # middleware is meant to run in every attempt
         try:
             if self.checkpoints is not None:
                 result = self.checkpoints.call_body(lambda: self._await(job.handle()))
@@ -355,6 +388,8 @@ class JobRun:
             self._body_error = error
             if isinstance(error, JobTimeout | JobInterrupted):
                 self._interruption = error
+            if self.checkpoints is not None:
+                self.checkpoints.body_raised(error)
             raise
         if self.checkpoints is not None:
             self.checkpoints.body_returned(result)
@@ -408,6 +443,8 @@ class JobRun:
             self._worker.scoreboard.timer_stopped()
 
     def _reject_skip_after_checkpoint(self, skipped: Skipped) -> Outcome:
+        if self._has_missing_row or self.has_only() == Only.SLEPT:
+            return skipped
         try:
             skip_error = self.skip_rules.find_skip_error(self._innermost)
         except JobInterrupted as error:

@@ -6,7 +6,7 @@ from typing import Protocol
 
 from .._internal.redaction import redact
 from ..control import JobInterrupted
-from ..driver import Driver, RunsBatches
+from ..driver import Driver, RunsBatches, history
 from ..driver.envelope import Envelope, Reservation
 from ..errors import CheckpointError, ConnectionLost, ModelNotFound, StoreRefused
 from ..job import Job
@@ -33,16 +33,22 @@ class SkipRules:
         self._resumer = resumer
         self._has_checkpoint: dict[bool, bool] = {}
 
-    def find_reason(self, expires_at: object, now: float) -> str | None:
+    def find_reason(self, expires_at: object, now: float, *, has_only_waited: bool) -> str | None:
         """Return a skip reason if the job has expired or its batch was cancelled. Called before rebuilding the job."""
         if isinstance(expires_at, int | float) and now > expires_at and self._is_new() and not self.has_checkpoint():
             return EXPIRED
         ties = self._reservation.envelope.ties
         if ties is None or ties.batch is None or ties.is_callback or not isinstance(self._driver, RunsBatches):
             return None
-        batch = self._driver.batch(ties.batch) if self._is_new() else None
-        is_cancelled = batch is not None and batch.cancelled_at is not None and not self.has_checkpoint()
+        is_idle = has_only_waited and self._reservation.envelope.retried_from is None
+        batch = self._driver.batch(ties.batch) if is_idle or self._is_new() else None
+        is_cancelled = batch is not None and batch.cancelled_at is not None and (is_idle or not self.has_checkpoint())
         return f"its batch {ties.batch} was cancelled" if is_cancelled else None
+
+    def has_paused(self) -> bool:
+        """Whether an earlier attempt yielded or waited. If the history no longer says, any checkpoint counts."""
+        entries = self._reservation.history
+        return history.has_paused(entries) or (len(entries) >= history.ENTRIES and self.has_checkpoint(surely=True))
 
     def find_skip_error(self, middleware: str) -> CheckpointError | None:
         """Return the error to fail the job with if middleware skipped it after a checkpoint, otherwise None."""

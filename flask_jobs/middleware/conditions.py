@@ -7,12 +7,13 @@ from typing import Any
 
 from ..control import DiscardJob, FailJob, running
 from ..errors import InvalidArgument
+from ..serializer.records import Only
 
 Condition = bool | Callable[[Any], bool]
 
 
 class Skip:
-    """Skips a job when a condition is true, unless the job has passed a checkpoint."""
+    """Skips a job when a condition is true, unless the job has passed a checkpoint other than a sleep."""
 
     def __init__(self, condition: Condition, reason: str = "") -> None:
         self._condition = condition
@@ -44,7 +45,16 @@ class Skip:
             if _has_checkpoint(surely=False):
                 return False
             raise
-        return is_met and not _has_checkpoint(surely=True)
+        if not is_met or not _has_checkpoint(surely=True):
+            return is_met
+        run = running.get()
+        if run.has_only() == Only.WAITED:
+            run.warn(
+                "skip",
+                "Skip does not end it after wait_until(), because the condition may be the awaited event. To end it, "
+                "test the condition in the job and call current_job.delete().",
+            )
+        return run.has_only() == Only.SLEPT
 
 
 def _has_checkpoint(*, surely: bool) -> bool:

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from ..driver import Driver, KeepsRecords
-from ..driver.envelope import Envelope, Event, Reservation
+from ..driver import Driver, KeepsRecords, history
+from ..driver.envelope import Envelope, Reservation
 from ..errors import MalformedEnvelope, NewerVersion
 from ..job import Job
 from .service import AppRecords
-
-_CRASHES = frozenset({Event.WORKER_DIED, Event.LEASE_EXPIRED, Event.INTERRUPTED, Event.TIMED_OUT})
 
 
 class Resumption:
@@ -35,7 +33,7 @@ class Resumption:
             return True
         # A job without record options claims its record only when it needs it.
         has_begun = not data.is_status_only and (data.name is not None or records.options_for(envelope) is None)
-        has_crashed = has_begun and any(entry.event in _CRASHES for entry in reservation.history)
+        has_crashed = has_begun and history.has_crashed(reservation.history)
         may_have_committed = (has_crashed or data.has_committed) and (not surely or envelope.retried_from is not None)
         return data.belongs_to(reservation) and bool(data.steps or data.cursors or data.finished or may_have_committed)
 

@@ -26,6 +26,7 @@ from ..sessions.write_tracker import current_tracker
 from .atomic import AtomicRequirements, keep_transaction_open
 from .context import RecordContext
 from .meta import dispatched_meta, tracks_status
+from .step_values import restore_dispatches
 
 _CLAIMS_PER_SWEEP, _SWEEP_LIMIT = 100, 200
 
@@ -93,7 +94,9 @@ class AppRecords:
         """Decode the result of a job that has ended, or raise `NoResult`."""
         if name is not None and data.has_value:
             body = body_of(self.context.registry.job_class(name))
-            return self.values.decode(data.value, body, f"the result of {name}", load=self._reload_rows)
+            value = self.values.decode(data.value, body, f"the result of {name}", load=self._reload_rows)
+            restore_dispatches(value, data)
+            return value
         options = None if name is None else self.options_of(name)
         if options is not None and options.keep_result is not None:
             raise NoResult(f"{name} has no result: it did not run to completion, or its result has expired.")

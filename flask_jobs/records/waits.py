@@ -4,35 +4,32 @@ from __future__ import annotations
 
 import datetime as dt
 import inspect
-import logging
+import sys
 import time
-import zlib
-from collections.abc import Awaitable, Callable, Generator
+from collections.abc import Awaitable, Callable, Generator, Iterator, Mapping
+from contextlib import contextmanager, nullcontext
 from dataclasses import replace
 from functools import partial
-from itertools import dropwhile, takewhile
-from traceback import walk_stack
-from types import FrameType
 from typing import Any
 
-from .._internal import log
-from .._internal.redaction import redact
 from ..clock import utc_text
-from ..control import ReleaseJob
-from ..driver import validation
+from ..control import Cursor, Pause
+from ..driver import history, validation
 from ..driver.envelope import instant
 from ..errors import InvalidArgument
 from ..execution.outcome import Yielded
-from ..serializer.records import WAIT_PREFIX, RecordData, StoredWait
-from .checkpoints import Checkpoints
-
-logger = logging.getLogger(__name__)
+from ..serializer.records import NO_DEADLINE, WAIT_PREFIX, Only, RecordData, StoredWait, WaitKind
+from ..sessions import transactions
+from .replay import CLOCK_MARGIN, SAME_PATH, quote
+from .steps import CheckpointsWithSteps
 
 # A webhook may call `run_now` before the job has yielded, so the first checks follow each other closely.
 _FIRST_INTERVAL = 1.0
 
-# A job only estimates the store's time. If it wakes up to this many seconds early, it does not yield again.
-_CLOCK_MARGIN = 0.05
+# A job fails once it has left this many waits in a row without working. As many unreached waits keep their deadlines.
+_MAX_MISSES = 10
+
+_LATEST_DEADLINE = dt.datetime.max.replace(microsecond=0, tzinfo=dt.UTC).timestamp()
 
 
 class _Awaitable:
@@ -50,22 +47,23 @@ class _Awaitable:
         return False
 
 
-class CheckpointsWithWaits(Checkpoints):
+class CheckpointsWithWaits(CheckpointsWithSteps):
     """Adds `sleep` and `wait_until` to the checkpoints of an attempt."""
 
-    _call_site = 0
-    _has_moved_cursor = False
-    # The waits that this attempt reached before it moved a cursor. A woken job would reach them again.
-    _reachable_sites: frozenset[int] = frozenset()
+    # Whether the attempt has reached a `wait_until` since it opened a cursor, and whether it moved a cursor without.
+    _has_reached_check = False
+    _waits_after_pages = False
+    # The name that the job gave its latest sleep, and how many times in a row it has used that name.
+    _latest_sleep = "", 0
 
     def sleep(self, name: str, duration: object) -> object:
         """Return once the sleep is over, and yield until then. Does not pause with the `sync` driver."""
         self._reject_unawaited()
-        self._note_call_site()
+        name = self._number_repeated_sleep(name)
         if not self._has_completed(name):
-            start, deadline = self._begin_wait(name, duration, what="duration")
+            wait = self._begin_wait(name, WaitKind.SLEEP, duration)
             if not self._record.acquire().driver.runs_inline:
-                self._yield_until(name, start, deadline, every=None)
+                self._yield_until(name, wait, every=None)
             self._complete_wait(name, None, None)
         # A needless `await` would otherwise fail only when the job wakes, which may be days later.
         return _Awaitable(_do_nothing, self._reject_unawaited)
@@ -78,13 +76,12 @@ class CheckpointsWithWaits(Checkpoints):
                 "order.paid, ...)."
             )
         call, interval = partial(check), self._interval(every)
-        self._note_call_site()
+        self._has_reached_check = True
 
-        def conclude(start: float, deadline: float, value: object) -> object:
+        def conclude(wait: StoredWait, value: object) -> object:
             if not (value := value or None):
-                self._roll_back_sessions()
-                self._writes.reset()
-                self._yield_until(name, start, deadline, every=interval)
+                self._discard_check(name)
+                self._yield_until(name, wait, every=interval)
             self._complete_wait(name, call.func, value)
             return value
 
@@ -92,8 +89,8 @@ class CheckpointsWithWaits(Checkpoints):
             self._unawaited.pop(name, None)
             if self._has_completed(name):
                 return self._decode(self._data.steps[name], call.func, f"the wait {name!r}")
-            with self._inside_step(name):
-                return conclude(*self._begin_wait(name, timeout, what="timeout"), await call())
+            with self._inside_check(name, timeout) as wait:
+                return conclude(wait, await call())
 
         if inspect.iscoroutinefunction(call):
             pending = self._expect_await(name, await_check())
@@ -101,33 +98,54 @@ class CheckpointsWithWaits(Checkpoints):
         self._reject_unawaited()
         if self._has_completed(name):
             return self._decode(self._data.steps[name], call.func, f"the wait {name!r}")
-        with self._inside_step(name):
-            return conclude(*self._begin_wait(name, timeout, what="timeout"), call())
+        with self._inside_check(name, timeout) as wait:
+            return conclude(wait, call())
 
-    def _checkpoint(self, name: str, data: RecordData, *, advances: bool = True) -> None:
-        if name not in data.steps and (advances or name in data.waits):  # a cursor moves, or a wait begins
-            self._reject_bypassed_wait()
-            self._has_moved_cursor |= advances
-        super()._checkpoint(name, data, advances=advances)
+    def cursor(self, name: str, start: object) -> Cursor[Any]:
+        """Return the cursor at its stored position, or at `start`."""
+        self._has_reached_check = self._waits_after_pages = False
+        return super().cursor(name, start)
 
-    def _finished_with(self, value: object) -> RecordData:
-        self._reject_bypassed_wait()
-        return super()._finished_with(value)
+    def _number_repeated_sleep(self, name: str) -> str:
+        """Give each turn of a back-off loop a sleep of its own. Such a loop completes nothing between its sleeps."""
+        previous, count = self._latest_sleep
+        is_repeated = name == previous and self._last_passed == _numbered(name, count)
+        self._latest_sleep = name, (count + 1 if is_repeated else 1)
+        return _numbered(*self._latest_sleep)
 
-    def _reject_bypassed_wait(self) -> None:
-        """Fail the job if a cursor has made it resume after a wait that it has not finished."""
-        for name, wait in self._data.waits.items():
-            if wait.follows_cursor and name not in self._data.steps and name not in self._used_names:
-                self._reject(
-                    f"The job resumed from its cursor and went past the unfinished wait {name!r}. In a loop, wait at "
-                    "the top, before the work and cursor.commit(), and include the cursor's value in the wait's name. "
-                    "After a loop, put no condition around the wait."
-                )
+    @contextmanager
+    def _inside_check(self, name: str, timeout: object) -> Iterator[StoredWait]:
+        kind, context = WaitKind.GATE if self._waits_after_pages else WaitKind.CHECK, self._context
+        holding = transactions.holding_back(context.dispatcher) if context.sessions.can_defer else nullcontext()
+        with self._inside_step(name), holding:
+            yield self._begin_wait(name, kind, timeout)
 
-    def _note_call_site(self) -> None:
-        self._call_site = _find_call_site()
-        if not self._has_moved_cursor:
-            self._reachable_sites |= {self._call_site}
+    def _discard_check(self, name: str) -> None:
+        if self._writes.has_effects:
+            self._replay.report_repeated_effect(f"in the unmet check of {quote(name)}")
+        self._roll_back_sessions()
+        self._writes.reset()
+
+    def _move_cursor(self, name: str, data: RecordData) -> RecordData:
+        if name in self._record.claimed.cursors and not self._simulation.is_dry_run:
+            self._reject_bypassed_gate()
+        self._waits_after_pages |= not self._has_reached_check
+        # A back-off belongs to its page, so the next page may use its name again.
+        waits = {key: wait for key, wait in data.waits.items() if not (wait.retries and self._replay.has_elapsed(wait))}
+        return super()._move_cursor(name, _with_waits(data, waits))
+
+    def _reject_bypassed_gate(self) -> None:
+        """Fail a job whose loop has resumed past a `wait_until`. Running on without an approval would be worse."""
+        name = self._replay.unreached
+        if name is None or (wait := self._record.claimed.waits.get(name)) is None:
+            return
+        if wait.kind == WaitKind.GATE or (wait.follows_cursor and not self._replay.has_elapsed(wait)):
+            self._reject(
+                f"The job resumed from its cursor and went past the unfinished wait {quote(name)}. In a loop, wait at "
+                "the top, before the work and cursor.commit(), and include the cursor's value in the wait's name. If "
+                "the wait follows the loop, fix the loop's last key in a step before it, as in last_id = "
+                'current_job.step("last id", find_last_id).'
+            )
 
     def _interval(self, every: object) -> float:
         try:
@@ -136,64 +154,107 @@ class CheckpointsWithWaits(Checkpoints):
             self._record.fail(error)
         return seconds or self._record.fail(InvalidArgument("every must be more than 0 seconds."))
 
-    def _begin_wait(self, name: str, length: object, *, what: str) -> tuple[float, float]:
-        """Return the start and the deadline of the wait, on the store's clock. A negative `length` has passed."""
-        self._yield_if_due()
-        if (stored := self._data.waits.get(name)) is not None:
-            return stored.start, stored.deadline
-        now, seconds = self._run.store_time(), length.total_seconds() if isinstance(length, dt.timedelta) else length
-        if isinstance(seconds, int | float) and seconds < 0:
-            return now, now
-        # Count from the latest time that the store can have, so that a slow fetch does not shorten the wait.
-        latest = now + self._run.max_clock_lag if seconds else now
+    def _begin_wait(self, name: str, kind: WaitKind, length: object) -> StoredWait:
+        """Return the stored wait, or a new one. A check that timed out while the job bypassed it starts afresh."""
+        if self._simulation.is_dry_run:
+            self._replay.judge(f"wait for {quote(name)}")
+        self._yield_if_due(name)
+        stored, now = self._data.waits.get(name), self._run.store_time()
+        if stored is not None and (kind is WaitKind.SLEEP or name == self._data.pending_wait or stored.deadline > now):
+            return stored
         try:
-            return now, instant(validation.when(length, what=what), latest)
+            deadline = self._find_deadline(length, now, what="duration" if kind is WaitKind.SLEEP else "timeout")
         except InvalidArgument as error:
             self._record.fail(error)
+        retries = sorted(set(self._caught.failed_in_a_row)) if kind is WaitKind.SLEEP else []
+        return StoredWait(now, deadline, kind=kind, retries=retries)
 
-    def _yield_until(self, name: str, start: float, deadline: float, *, every: float | None) -> None:
+    def _find_deadline(self, length: object, now: float, *, what: str) -> float:
+        """Return the end of a wait on the store's clock. A negative `length` has passed."""
+        if length is None and what == "timeout":
+            return NO_DEADLINE
+        seconds = length.total_seconds() if isinstance(length, dt.timedelta) else length
+        if isinstance(seconds, int | float) and seconds < 0:
+            return now
+        if not (isinstance(seconds, int | float) and seconds > _LATEST_DEADLINE):
+            # Count from the latest time that the store can have, so that a slow fetch does not shorten the wait.
+            latest = now + self._run.max_clock_lag if seconds else now
+            if (deadline := instant(validation.when(length, what=what), latest)) <= _LATEST_DEADLINE:
+                return deadline
+        raise InvalidArgument(f"{what} must be finite, and end before the year 10000. wait_until takes timeout=None.")
+
+    def _yield_until(self, name: str, wait: StoredWait, *, every: float | None) -> None:
         """Store the wait and end the attempt. Returns only if the deadline has passed."""
-        data, is_stored = self._data, name in self._data.waits
-        if (left := deadline - self._run.store_time()) <= (_CLOCK_MARGIN if is_stored else 0):
+        is_stored = self._data.waits.get(name) == wait
+        if (left := wait.deadline - self._run.store_time()) <= (CLOCK_MARGIN if is_stored else 0):
             time.sleep(max(0.0, left))
             return
-        if not is_stored or self._run.progress not in (None, data.progress):
-            self._end_other_waits(name)
-            cursors = {key: value for key, value in data.cursors.items() if not key.startswith(WAIT_PREFIX)}
-            new = StoredWait(start, deadline, self._call_site, self._call_site not in self._reachable_sites)
-            cursors[WAIT_PREFIX + name] = [*data.waits.get(name, new)]
-            self._checkpoint(name, replace(data, cursors=cursors), advances=False)
+        pause = self._store_wait(name, wait, Only.SLEPT if every is None else Only.WAITED)
+        # The replay of a back-off would repeat the call that has just been refused.
+        self.can_dry_run = not is_stored and (every is not None or sys.exception() is None)
         now = self._run.store_time()
-        delay = max(0.0, deadline - now)
+        delay = max(0.0, wait.deadline - now)
         if every is not None:
-            delay = min(delay, every, max(_FIRST_INTERVAL, now - start))
-        description = f"waiting for {redact(name)!r} until {utc_text(deadline)}"
-        self._record.end(Yielded(delay, description), ReleaseJob(delay, description))
+            delay = min(delay, every, max(_FIRST_INTERVAL, now - wait.start))
+        end = f"until {utc_text(wait.deadline)}" if wait.has_deadline else history.WITHOUT_TIMEOUT
+        self._record.pause(pause, Yielded(delay, f"waiting for {quote(name)} {end}"))
 
-    def _end_other_waits(self, name: str) -> None:
-        """Give up any wait that the woken job has not reached, unless this is the same wait under a new name."""
-        for other in self._data.waits.keys() - self._data.steps.keys() - {name}:
-            if self._data.waits[other].call_site == self._call_site:
-                self._reject(
-                    f"The wait {other!r} is unfinished, and the same code now waits for {name!r}. A woken job starts "
-                    "from the top, and must reach its wait under the same name. Loop over fixed values or a cursor."
-                )
-            message = "Job %s woke and did not reach its unfinished wait %r, which is therefore over."
-            log.write(logger, logging.WARNING, message, self._run.reservation.envelope.id, redact(other))
+    def _store_wait(self, name: str, wait: StoredWait, only: Only) -> Pause:
+        """Make this wait the resume point. A wake that has only checked writes nothing."""
+        is_new, misses = name != self._record.claimed.resume_point, self._count_misses()
+        self._replay.judge(f"wait for {quote(name)}", is_stuck=misses > 0)
+        if misses >= _MAX_MISSES:
+            self._reject(f"The job left {misses} waits in a row unfinished, and now begins {quote(name)}. {SAME_PATH}")
+        data = _with_waits(self._data, {**self._unreached_waits(name), name: wait._replace(misses=misses)})
+        data = self._with_caught_errors(replace(data, paused_at=name, only=self._only_after(only)))
+        if data != self._data or self._run.progress not in (None, data.progress):
+            self._checkpoint(name, data, advances=False)
+        if not (is_new or self._replay.has_worked or self._replay.has_effects):
+            return Pause.CHECK
+        return Pause.WAIT if data.only is None else Pause.IDLE
+
+    def _count_misses(self) -> int:
+        """Count the waits that the job has left one after the other without completing anything."""
+        left = self._record.claimed.waits.get(self._replay.unreached or "")
+        return 0 if left is None or self._has_advanced else left.misses + 1
+
+    def _unreached_waits(self, besides: str) -> dict[str, StoredWait]:
+        """Return the waits that may still be reached, for example after one that a deploy has put above them."""
+        unfinished = [
+            each for each in self._data.waits.items() if each[0] != besides and each[0] not in self._data.steps
+        ]
+        if self._replay.has_worked:
+            unfinished = [(name, wait) for name, wait in unfinished if not self._replay.has_elapsed(wait)]
+        return dict(unfinished[-_MAX_MISSES:])
+
+    def _only_after(self, wait: Only) -> Only | None:
+        """Return what the job will have done after this wait, if that is nothing but waiting."""
+        data = self._data
+        has_effects = self._replay.has_effects or self._writes.has_effects or data.has_committed
+        if has_effects or history.has_crashed(self._run.reservation.history):
+            return None
+        if data.only is None and (data.steps or data.cursors):
+            return None
+        return Only.WAITED if data.only == Only.WAITED else wait
 
     def _complete_wait(self, name: str, function: object, value: object) -> None:
         self.steps_run.append(name)
-        self._complete_step(name, function, value)
+        self._rows_of_step, session = None, self._context.sessions.existing()
+        only = self._only_after(Only.SLEPT if function is None else Only.WAITED)
+        if session is not None and (
+            transactions.has_uncommitted_work(session) or transactions.queued_for(session, self._context.dispatcher)
+        ):
+            only = None  # the check has done some work
+        self._complete_step(name, function, value, only=only)
 
 
-def _find_call_site() -> int:
-    """Return a checksum of the lines through which the job's code has called the library."""
+def _numbered(name: str, count: int) -> str:
+    return name if count == 1 else f"{name} #{count}"
 
-    def is_ours(entry: tuple[FrameType, int]) -> bool:
-        return str(entry[0].f_globals.get("__name__")).partition(".")[0] == "flask_jobs"
 
-    frames = takewhile(lambda entry: not is_ours(entry), dropwhile(is_ours, walk_stack(inspect.currentframe())))
-    return zlib.crc32(repr([(frame.f_code.co_name, line) for frame, line in frames]).encode())
+def _with_waits(data: RecordData, waits: Mapping[str, StoredWait]) -> RecordData:
+    cursors = {name: value for name, value in data.cursors.items() if not name.startswith(WAIT_PREFIX)}
+    return replace(data, cursors=cursors | {WAIT_PREFIX + name: list(wait) for name, wait in waits.items()})
 
 
 async def _do_nothing() -> None:

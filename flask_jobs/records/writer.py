@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import logging
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, NoReturn
 
-from ..control import DiscardJob, FailJob, JobInterrupted, ReleaseJob
+from .._internal import log
+from ..control import DiscardJob, FailJob, JobInterrupted, Pause, ReleaseJob
 from ..driver import UNFINISHED_RECORD, history
 from ..errors import (
     CapabilityMissing,
@@ -18,6 +20,7 @@ from ..errors import (
     SchemaMissing,
     UnrebuildableJob,
 )
+from ..events import log_fields
 from ..execution.executor import outcome_of_rebuilding
 from ..execution.outcome import Done, Interrupted, NewerThanWorker, Outcome, Raised, Unretryable, Yielded
 from ..execution.pipeline import JobRun
@@ -34,17 +37,20 @@ if TYPE_CHECKING:
     import sqlalchemy as sa
     from sqlalchemy.orm import Session
 
+logger = logging.getLogger(__name__)
+
 
 class RecordWriter:
     """Writes the record for an attempt.
 
     If a method ends the attempt, `ending` holds the outcome and the exception raised. That outcome applies even if the
     job catches the exception. `unsaved` is a checkpoint that has not been stored although its work has been committed.
-    `is_committing` is true while the library itself is committing.
+    `is_committing` is true while the library itself is committing. `claimed` is the record as the attempt found it.
     """
 
     ending: tuple[Outcome, BaseException] | None = None
     unsaved: RecordData | None = None
+    claimed = RecordData()
     is_committing = False
     earlier_seconds = 0.0
     _claim: Claim | None = None
@@ -58,6 +64,7 @@ class RecordWriter:
         self.options = records.options_for(run.reservation.envelope) or RecordOptions()
         self._meta = records.meta_of(run.reservation.envelope)
         self._meta_updates: dict[str, JSON] = {}
+        self._warnings: dict[str, str] = {}
 
     @property
     def data(self) -> RecordData:
@@ -81,6 +88,7 @@ class RecordWriter:
             self.end(NewerThanWorker(error), FailJob(error))
         except ConfigurationError as error:
             self.end(Raised(error), FailJob(error))
+        self.claimed = self.data
         self.earlier_seconds = self.data.run_seconds if self.data.steps or self.data.cursors else 0.0
         if self.data.finished:
             self.end(Done(), DiscardJob("an earlier attempt finished the job"))
@@ -108,9 +116,18 @@ class RecordWriter:
         if not self.options.atomic and not self._records.context.sessions.holds_sqlite_lock():
             self.write(self._status())
 
-    def save_meta(self) -> None:
-        """Store any remaining updates of the metadata once the job's code has finished."""
-        if not self._meta_updates.items() <= self.data.meta_updates.items():
+    def warn(self, kind: str, message: str) -> None:
+        """Log a warning about the job, unless it has had one of this kind. The next write stores it."""
+        if kind in self._warnings or kind in self.data.warnings:
+            return
+        self._warnings[kind], reservation = message, self._run.reservation
+        names = reservation.envelope.id, self._name
+        log.write(logger, logging.WARNING, "Job %s (%s): %s", *names, message, fields=log_fields(reservation))
+
+    def save_status(self) -> None:
+        """Store any remaining warnings and updates of the metadata once the job's code has finished."""
+        has_new_meta = not self._meta_updates.items() <= self.data.meta_updates.items()
+        if has_new_meta or self._warnings.keys() - self.data.warnings.keys():
             claims.roll_back(self._records.context.sessions.existing())  # it may hold SQLite's lock
             self.write_after_time_limit(self._status())
 
@@ -162,7 +179,13 @@ class RecordWriter:
     def yield_job(self) -> None:
         """End the attempt at its latest checkpoint. Does nothing with the `sync` driver, which cannot resume jobs."""
         if not self.acquire().driver.runs_inline:
-            self.end(Yielded(), ReleaseJob(0, history.YIELDED))
+            self.pause(Pause.YIELD, Yielded())
+
+    def pause(self, pause: Pause, outcome: Yielded) -> NoReturn:
+        """End the attempt so that the job resumes later."""
+        if self.ending is None:
+            self._run.pause = pause
+        self.end(outcome, ReleaseJob(outcome.delay, outcome.wait or history.YIELDED))
 
     def fail(self, error: Exception) -> NoReturn:
         """Fail the job permanently."""
@@ -202,6 +225,7 @@ class RecordWriter:
             run_seconds=self.earlier_seconds + max(0.0, run.store_time() - run.started_at),
             meta=self._meta,
             meta_updates={**self.data.meta_updates, **self._meta_updates},
+            warnings={**self.data.warnings, **self._warnings},
             name=self._name,
             pushed_at=self._run.reservation.pushed_at,
             is_sensitive=data.is_sensitive or bool(self._run.job is not None and self._run.job.sensitive),
@@ -212,8 +236,10 @@ class RecordWriter:
 
     def _retention(self, data: RecordData) -> float:
         if not data.finished:
-            deadline = max((wait.deadline for wait in data.waits.values()), default=0.0)
+            deadline = max((wait.deadline for wait in data.waits.values() if wait.has_deadline), default=0.0)
             return UNFINISHED_RECORD + max(0.0, deadline - self._run.store_time())
+        if self.options.keep_result is None and (self._warnings or data.warnings):
+            return UNFINISHED_RECORD  # the job may be half done, which somebody should be able to look up
         keep = self.options.keep_result or (
             STATUS_RETENTION if self._meta or self._meta_updates or data.meta_updates else 0
         )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any, NamedTuple
 
 from ..driver.validation import is_reload, job_name
@@ -20,7 +21,7 @@ class CarriedValue(NamedTuple):
 
 
 class CarriedValues:
-    """The registered values. `read` collects them at dispatch, and `restore` sets them in the job's context."""
+    """The registered values. `read` collects them at dispatch, and `restorers` set them in the job's context."""
 
     def __init__(self) -> None:
         self.by_name: dict[str, CarriedValue] = {}
@@ -59,12 +60,10 @@ class CarriedValues:
             values[name] = value
         return values
 
-    def restore(self, metadata: object) -> None:
-        """Restore the values from a stored job's metadata. Unregistered names are ignored."""
+    def restorers(self, metadata: object) -> dict[str, Callable[[], object]]:
+        """Return a function that restores each value in a stored job's metadata. Unregistered names are ignored."""
         values = stored_values(metadata)
-        for name, carried in self.by_name.items():
-            if name in values:
-                carried.restore(values[name])
+        return {name: partial(each.restore, values[name]) for name, each in self.by_name.items() if name in values}
 
 
 def stored_values(metadata: object) -> Mapping[str, object]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import astuple, dataclass, field
+from enum import StrEnum
 from typing import Any, NamedTuple, cast
 
 from ..driver.envelope import Progress, Reservation
@@ -27,19 +28,51 @@ RECORD_SALT = b"flask_jobs.record"
 WAIT_PREFIX = "$wait:"
 """The name prefix of a wait's cursor. A wait is not a field, because earlier releases drop unknown fields."""
 
+MAX_CHECKPOINTS = 65_536
+"""The size limit of a job's steps and cursors together, in bytes. Caught errors and batch ids each have the same."""
+
+NO_DEADLINE = 2.0**33
+"""The deadline of a wait without a timeout. Version 0.3.0 needs a number, and reads this as the year 2242."""
+
 _dumps = json.JSONEncoder(separators=(",", ":")).encode
 
 
-class StoredWait(NamedTuple):
-    """A wait's times on the store's clock, and a checksum of the code that began it.
+class WaitKind(StrEnum):
+    """What began a wait. A `GATE` is a `wait_until` that follows a cursor's commit, and could be bypassed."""
 
-    `follows_cursor` means that a cursor was committed just before the wait, so the woken job may resume past it.
+    SLEEP = "sleep"
+    CHECK = "check"
+    GATE = "gate"
+
+
+class Only(StrEnum):
+    """All that a job has done so far. A job that has slept and waited has `WAITED`."""
+
+    SLEPT = "slept"
+    WAITED = "waited"
+
+
+class StoredWait(NamedTuple):
+    """A wait, stored as a list. Its times are on the store's clock.
+
+    - `unused` and `follows_cursor` are written by version 0.3.0, which finds no fault with their defaults.
+    - `misses`: how many waits in a row the job left just before this one, without doing any work.
+    - `kind`: a `WaitKind`, or None if version 0.3.0 began the wait.
+    - `retries`: the steps that raised just before this sleep, and that run again when it is over.
     """
 
     start: float
     deadline: float
-    call_site: int = 0
+    unused: int = 0
     follows_cursor: bool = False
+    misses: int = 0
+    kind: str | None = None
+    retries: Sequence[str] = ()
+
+    @property
+    def has_deadline(self) -> bool:
+        """Whether the wait has a timeout."""
+        return self.deadline != NO_DEADLINE
 
 
 @dataclass(frozen=True)
@@ -54,6 +87,16 @@ class RecordData:
     record was written before any step began. `end_reason` says why a job ended without running to completion.
     `run_seconds` adds up the attempts that reached checkpoints. `step_times` says when the last of the `steps` ended;
     earlier releases drop it.
+
+    Version 0.3.0 drops the remaining fields, and the job then behaves as it did there:
+
+    - `paused_at`: the wait, step or cursor at which the job paused, or "" if it has passed a checkpoint since.
+    - `only`: an `Only`, if the job has done nothing but wait.
+    - `errors`: the errors that the job has caught, by step. See `records.caught`.
+    - `paged_steps`: how many steps had completed when a cursor last moved.
+    - `step_rows`: a checksum of the rows that each step was called with.
+    - `batch_ids`: the job ids and callback ids of the batches in stored values, by batch.
+    - `warnings`: the warnings about this job, by kind.
     """
 
     name: str | None = None
@@ -78,12 +121,31 @@ class RecordData:
     end_reason: str | None = None
     run_seconds: float = 0.0
     step_times: Sequence[float] = ()
+    paused_at: str | None = None
+    only: str | None = None
+    errors: Mapping[str, Sequence[JSON]] = field(default_factory=dict)
+    paged_steps: int | None = None
+    step_rows: Mapping[str, int] = field(default_factory=dict)
+    batch_ids: Mapping[str, JSON] = field(default_factory=dict)
+    warnings: Mapping[str, str] = field(default_factory=dict)
 
     @property
     def waits(self) -> dict[str, StoredWait]:
-        """The latest wait that has made the job yield, by name."""
+        """The latest waits that have made the job yield, by name, the newest last."""
         stored = {key: cast("list[Any]", each) for key, each in self.cursors.items() if key.startswith(WAIT_PREFIX)}
-        return {key.removeprefix(WAIT_PREFIX): StoredWait(*value[:4]) for key, value in stored.items()}
+        known = len(StoredWait._fields)
+        return {key.removeprefix(WAIT_PREFIX): StoredWait(*value[:known]) for key, value in stored.items()}
+
+    @property
+    def pending_wait(self) -> str | None:
+        """The name of the latest wait, unless it has ended."""
+        name = next(reversed(self.waits), None)
+        return None if name in self.steps else name
+
+    @property
+    def resume_point(self) -> str | None:
+        """The wait, step or cursor that the job must come back to, or None."""
+        return self.pending_wait if self.paused_at is None else self.paused_at or None
 
     def belongs_to(self, job: Reservation | StoredJob | FailedJob) -> bool:
         """Whether the record belongs to this job rather than to an earlier job with the same id."""

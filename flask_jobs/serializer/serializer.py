@@ -18,6 +18,7 @@ from ..job import Job, TaskJob, fields_of, is_set, rebuild
 from ..registry.carried import stored_values
 from ..registry.options import read_or_default
 from ..registry.registry import Registry
+from ..sessions.transaction_settings import restore_and_remember
 from .annotations import Annotations
 from .codec import JSON, InvalidValue, LoadRows
 from .decoding import Decoder, are_plain, references_in
@@ -151,7 +152,8 @@ class Serializer:
         payload = payload or self.read_payload(envelope)
         name, version, fields = payload["job"], payload["jv"], payload["fields"]
         if restores and self._registry.carried.by_name:
-            self._registry.carried.restore(payload.get("meta"))
+            for carried, restore in self._registry.carried.restorers(payload.get("meta")).items():
+                restore_and_remember(carried, restore)
         cls = self._registry.job_class(name)
         if version > cls.version:
             raise NewerVersion(

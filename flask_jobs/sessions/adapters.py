@@ -84,6 +84,8 @@ class ScopedSessions(Sessions):
 class FactorySessions(ScopedSessions):
     """Adapter for a `sessionmaker`. The library loads rows in its own session, which is hidden from the app."""
 
+    can_defer = False
+
     def __init__(self, factory: sessionmaker[Session]) -> None:
         super().__init__(scoped_session(factory))
 

@@ -23,7 +23,9 @@ SESSION_SETUP_ADVICE = (
 
 
 class Sessions(ABC):
-    """Access to an app's sessions from the current context."""
+    """Access to an app's sessions from the current context. `can_defer` means that `for_deferral` does not raise."""
+
+    can_defer = True
 
     @abstractmethod
     def current(self) -> Session:
@@ -106,6 +108,8 @@ class Sessions(ABC):
 
 class NoSessions(Sessions):
     """A null object for apps with no known sessions. It only raises an error if a job needs a session."""
+
+    can_defer = False
 
     def current(self) -> Session:
         """Raise `ConfigurationError`, explaining how to configure a session."""

@@ -50,6 +50,7 @@ class TransactionState:
     - `app_context`: the id of the app context in which the session last connected.
     - `began_unwatched`: the transaction began before the session was watched, so it may have written to any engine.
     - `effects`: the effects of its statements, except those that `after_begin` listeners ran.
+    - `setting_count`: how many of those statements may have changed a setting of the transaction.
     - `streams`: the streamed queries.
     - `error`: the latest statement error.
     - `unflushed_changes`: descriptions of the changes that were still in the session when it was closed.
@@ -59,6 +60,7 @@ class TransactionState:
 
     app_context: int | None = None
     began_unwatched = False
+    setting_count = 0
     streams: Sequence[weakref.ref[DefaultExecutionContext]] = ()
     error: BaseException | None = None
     unflushed_changes: Sequence[str] = ()
@@ -154,6 +156,8 @@ class TransactionState:
         # Ignore statements run while the session connects. They come from listeners that run for every transaction.
         if self.is_active:
             self.effects.add(effect)
+            if effect.pins and not effect.locks:
+                self.setting_count += 1
 
     def record_stream(self, context: DefaultExecutionContext) -> None:
         """Record a streamed query, without keeping its result alive."""

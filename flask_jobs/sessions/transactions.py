@@ -29,13 +29,16 @@ Item = TypeVar("Item")
 
 _deferring: ContextVar[tuple[object, ...]] = ContextVar("flask_jobs.deferring", default=())
 
+_holding_back: ContextVar[object] = ContextVar("flask_jobs.holding_back", default=None)
+
 _POSTPONED = "flask_jobs.postponed_calls"
 """The key in `Session.info` of the functions that wait for the end of the session's transaction."""
 
 
 def is_commit_ahead(session: Session | None, handler: CommitHandler[Item]) -> bool:
     """Whether the handler's jobs can be deferred, either to the open transaction or to a future one."""
-    return (session is not None and session.in_transaction()) or handler in _deferring.get()
+    is_open = session is not None and session.in_transaction()
+    return is_open or handler in _deferring.get() or handler is _holding_back.get()
 
 
 def must_wait(session: Session | None, handler: CommitHandler[Item], *, call: bool | None, default: bool) -> bool:
@@ -46,7 +49,7 @@ def must_wait(session: Session | None, handler: CommitHandler[Item], *, call: bo
     """
     if call is False:
         return False
-    if handler in _deferring.get():
+    if handler in _deferring.get() or (handler is _holding_back.get() and (call or default)):
         return True
     if session is None or not session.in_transaction():
         return False
@@ -130,6 +133,16 @@ def deferring(handler: CommitHandler[Item]) -> Iterator[None]:
         yield
     finally:
         _deferring.reset(token)
+
+
+@contextmanager
+def holding_back(handler: CommitHandler[Item]) -> Iterator[None]:
+    """Within this block, defer the handler's jobs as a lock would: a rollback discards them, and a close does not."""
+    token = _holding_back.set(handler)
+    try:
+        yield
+    finally:
+        _holding_back.reset(token)
 
 
 def has_written(session: Session) -> bool:

@@ -7,9 +7,10 @@ every transaction that ends without a commit, whatever the cause.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass
+from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Protocol
 
 from .commit_queue import QUEUE, CommitQueue
@@ -97,6 +98,8 @@ class WriteTracker:
 
     - `open_sessions`: the sessions with an open transaction. `is_used`: any session has had a transaction.
     - `has_committed`: the job has committed changes since `reset`.
+    - `has_effects`: since `reset`, a commit has really changed data, or a job has been stored.
+    - `carried_settings`: the functions that restore carried values, for `transaction_settings`.
     - `is_strict`: a loss fails the job, so detecting it is worth a query.
     - `has_ended`: the job's code has returned, and its losses have been reported.
     - `reject_commit`: set while an atomic job runs, and raises unless the library is committing.
@@ -107,6 +110,8 @@ class WriteTracker:
     is_strict = False
     has_ended = False
     has_committed = False
+    has_effects = False
+    carried_settings: Mapping[str, Callable[[], object]] = MappingProxyType({})
     reject_commit: Callable[[], None] | None = None
 
     def __init__(self, sessions: AppSessions) -> None:
@@ -134,11 +139,12 @@ class WriteTracker:
             self.reject_commit()
 
     def on_transaction_end(self, session: Session, queue: CommitQueue) -> None:
-        """Record a loss if the session was closed with changes or jobs that needed a commit."""
+        """Record a commit's effects, or a loss if the session was closed with changes or jobs that needed one."""
         self.open_sessions.pop(session, None)
         state = queue.state
-        is_closed = state.is_open and not state.frames[0].is_committed
-        if is_closed and (state.has_changed_data or (queue.queued() and queue.reason_to_discard())):
+        if state.frames[0].is_committed:
+            self.has_effects |= state.has_changed_data
+        elif state.is_open and (state.has_changed_data or (queue.queued() and queue.reason_to_discard())):
             self.add(CLOSED)
 
     def on_write(self, statement: str) -> None:
@@ -220,6 +226,7 @@ class WriteTracker:
     def reset(self) -> None:
         """Clear the tracked state after a checkpoint, or after a rollback to the last checkpoint."""
         self._losses, self._changed_rows, self._updated_tables, self.has_committed = {}, [], set(), False
+        self.has_effects = False
         self._keep_detached(lambda state: _is_alive(state) and not _is_unsaved(state))
 
     def _keep_detached(self, is_kept: Callable[[InstanceState[Any]], bool]) -> None:

@@ -16,6 +16,7 @@ from ..config import ConnectionSettings
 from ..dispatch.pusher import PendingPush, leading_pushes
 from ..driver import Driver
 from ..driver.envelope import Room, instant
+from ..driver.history import WITHOUT_TIMEOUT
 from ..driver.pushes import BatchPush, ChainPush, Push
 from ..driver.stored import FailedJob
 from ..driver.validation import did_you_mean, when
@@ -254,12 +255,15 @@ class FakeQueue:
         failed = [job for driver in self._drivers.values() for job in driver.failed(limit=driver.count_failed())]
         return sorted(failed, key=lambda job: job.failed_at)
 
-    def drain(self, *, travel: bool = False, limit: int = 1_000) -> list[Result]:
+    def drain(self, *, travel: bool = False, limit: int = 1_000, resume: bool = False) -> list[Result]:
         """Run all due jobs and their retries as a worker would, and return the results.
 
         The test's clock decides which jobs are due. With `travel`, the fake's own clock jumps to the next due time when
         no job is due. To catch jobs that are released endlessly, the test fails if jobs are still due after `limit`
-        attempts. Attempts that end in `sleep` or `wait_until` do not count.
+        attempts. Attempts that end in `sleep` or `wait_until` do not count, unless `travel` would never end.
+
+        With `resume`, a job that begins a wait is replayed once, without running a step or check. The test fails if it
+        takes another path, or repeats a commit or dispatch.
         """
         results: list[Result] = []
         waits = 0
@@ -274,8 +278,9 @@ class FakeQueue:
                     raise AssertionError(
                         f"drain() has run {limit} attempts, and there are still jobs due:\n{self._waiting()}"
                     )
-                results.append(run_attempt(self._state, driver, job, connection))
-                waits += isinstance(outcome := results[-1].outcome, Yielded) and bool(outcome.wait)
+                results.append(run_attempt(self._state, driver, job, connection, replay=resume))
+                if isinstance(outcome := results[-1].outcome, Yielded) and outcome.wait:
+                    waits += not (travel and outcome.wait.endswith(WITHOUT_TIMEOUT))
         return results
 
     def travel(self, to: float | timedelta | datetime) -> None:

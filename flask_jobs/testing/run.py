@@ -24,6 +24,7 @@ from ..driver.validation import count, when
 from ..driver.validation import seconds as as_seconds
 from ..drivers.fake import FakeDriver
 from ..drivers.memory.driver import MemoryDriver
+from ..drivers.memory.store import MemoryStore
 from ..errors import ConnectionLost, InvalidArgument, StoreRefused
 from ..execution.executor import Executor
 from ..execution.inline import InlineWorker
@@ -31,7 +32,7 @@ from ..execution.outcome import Interrupted, Outcome, Raised, Skipped, Yielded
 from ..execution.runner import HeldJob
 from ..execution.timeouts import SignalTimer
 from ..job import Job, require_job
-from ..records.checkpoints import Simulation
+from ..records.replay import Simulation
 from ..registry.options import WorkerDefaults, check, deadline, read_option
 from ..serializer.metadata import JobTick
 from ..serializer.records import RecordData
@@ -134,11 +135,18 @@ class Result:
 
 
 def run_attempt(
-    state: AppState, driver: Driver, held_job: HeldJob, connection: str, *, executor: Executor | None = None
+    state: AppState,
+    driver: Driver,
+    held_job: HeldJob,
+    connection: str,
+    *,
+    executor: Executor | None = None,
+    replay: bool = False,
 ) -> Result:
     """Run and settle the reserved job as a worker does, including logs and signals, and return the result.
 
-    Ctrl-C interrupts the job without using up an attempt, and is re-raised.
+    Ctrl-C interrupts the job without using up an attempt, and is re-raised. With `replay`, a job that begins a wait
+    gets a dry run, and `AssertionError` is raised if that breaks a replay rule.
     """
     defaults = _worker_defaults(state.connections.settings(connection), driver)
     with state.set_session_aside(), SignalTimer() as timer:
@@ -149,13 +157,26 @@ def run_attempt(
         if isinstance(stop, KeyboardInterrupt):
             attempt = replace(attempt, outcome=Interrupted("KeyboardInterrupt"))
         finished = worker.runner.decide(held_job, attempt)
+        dry_run, settlement = Simulation(is_dry_run=True), finished.settlement
+        if replay and isinstance(settlement, Release) and attempt.checkpoints and attempt.checkpoints.can_dry_run:
+            scratch = MemoryStore()  # so that it uses no lock or limit
+            executor = state.new_executor(connection, lambda name: scratch, dry_run)
+            replayer = InlineWorker(driver, executor, state.events(connection), timer=timer, defaults=defaults)
+            job = held_job.reservation
+            replayer.runner.attempt(HeldJob(replace(job, history=(*job.history, settlement.entry))))
         worker.settle(finished)
     if isinstance(stop, KeyboardInterrupt):
         raise stop
     name, outcome, checkpoints = held_job.reservation.envelope.name, finished.attempt.outcome, attempt.checkpoints
+    _assert_no_breach(name, dry_run)
     if checkpoints is None:
         return Result(name, outcome, finished.settlement, [], partial(state.records.result_of, name, RecordData()))
     return Result(name, outcome, finished.settlement, checkpoints.steps_run, checkpoints.result)
+
+
+def _assert_no_breach(name: str, simulation: Simulation) -> None:
+    if simulation.breach is not None:
+        raise AssertionError(f"{name} cannot be resumed safely. {simulation.breach}")
 
 
 def _worker_defaults(settings: ConnectionSettings, driver: Driver) -> WorkerDefaults:
@@ -242,7 +263,8 @@ def run_once(
     try:
         while True:
             pending_crash = simulation.crash_at
-            result = run_attempt(state, driver, HeldJob(reservation), settings.name, executor=executor)
+            result = run_attempt(state, driver, HeldJob(reservation), settings.name, executor=executor, replay=resume)
+            _assert_no_breach(name, simulation)
             steps += result.steps
             resumes = result.outcome == Yielded() or simulation.crash_at != pending_crash
             if not resumes or not isinstance(result.settlement, Release):

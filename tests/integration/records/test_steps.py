@@ -397,7 +397,7 @@ def test_the_first_step_runs_with_the_settings_and_locks_taken_before_it(shop, j
     ("atomic", "options", "rows", "attempts"),
     [
         (False, {}, "h01", 1),
-        (False, {"resume": True}, "h01", 5),
+        (False, {"resume": True}, "h01", 4),
         (False, {"crash_at": "pages"}, "h001", 2),
         (False, {"crash_at": "header"}, "hh01", 2),
         (True, {"crash_at": "pages"}, "h01", 2),

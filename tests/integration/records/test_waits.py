@@ -364,11 +364,11 @@ async def ready():
         (lambda: current_job.wait_until("paid", False, timeout=1), CheckpointError, "needs a function"),
         (lambda: current_job.wait_until("paid", ready, timeout=1) and None, CheckpointError, "not awaited"),
         (lambda: current_job.wait_until("paid", lambda: ready(), timeout=1), CheckpointError, "awaitable"),
-        (lambda: current_job.wait_until("paid", bool, timeout=None), InvalidArgument, "timeout must be"),
+        (lambda: current_job.wait_until("paid", bool, timeout="1h"), InvalidArgument, "timeout must be"),
         (lambda: current_job.wait_until("paid", bool, timeout=1, every=0), InvalidArgument, "every must be"),
         (lambda: current_job.sleep("nap", dt.datetime(2030, 1, 1)), InvalidArgument, "without a time zone"),
         (lambda: current_job.sleep("nap", float("inf")), InvalidArgument, "finite"),
-        (lambda: [current_job.sleep("nap", 0) for _ in range(2)], CheckpointError, "used twice"),
+        (lambda: [current_job.sleep(name, 0) for name in "aba"], CheckpointError, "used twice"),
         (lambda: current_job.step("outer", current_job.sleep, "nap", 1), CheckpointError, "one at a time"),
     ],
 )
@@ -378,10 +378,11 @@ def test_a_mistake_fails_the_job_permanently(jobs, body, error, message):
 
 @pytest.mark.parametrize("stages", [1, 3])
 @pytest.mark.parametrize("name", ["gate", "gate {}"])
-@pytest.mark.parametrize(
-    "wait", [lambda name: current_job.sleep(name, DAY), lambda name: current_job.wait_until(name, bool, timeout=DAY)]
-)
-def test_a_job_whose_cursor_would_bypass_its_wait_fails(shop, jobs, wait, name, stages):
+@pytest.mark.parametrize("is_sleep", [True, False])
+def test_a_job_whose_cursor_bypasses_its_wait_fails_or_is_reported(shop, jobs, caplog, is_sleep, name, stages):
+    def wait(name):
+        return current_job.sleep(name, DAY) if is_sleep else current_job.wait_until(name, bool, timeout=DAY)
+
     @jobs.task("stages")
     def run_stages():
         cursor = current_job.cursor("stage", start=0)
@@ -394,8 +395,14 @@ def test_a_job_whose_cursor_would_bypass_its_wait_fails(shop, jobs, wait, name, 
     jobs.work_one()
     jobs.run_now(sent)
 
-    jobs.work_one().assert_failed_with(CheckpointError, "went past the unfinished wait")
-    assert committed(shop) == ["0"]
+    result = jobs.work_one()
+
+    if is_sleep or stages == 1:
+        assert result.error is None
+        assert "did not reach its unfinished wait 'gate" in caplog.text
+    else:
+        result.assert_failed_with(CheckpointError, "went past the unfinished wait")
+        assert committed(shop) == ["0"]
 
 
 @on("fake")
@@ -454,12 +461,13 @@ def test_a_wait_that_the_code_no_longer_needs_is_over(shop, jobs, order):
     "wait", [lambda name: current_job.sleep(name, DAY), lambda name: current_job.wait_until(name, bool, timeout=DAY)]
 )
 def test_a_wait_whose_name_changes_between_wakes_fails_the_job(jobs, wait):
-    numbers = iter(range(2))
+    numbers = iter(range(11))
     sent = jobs.dispatch(jobs.task("renaming")(lambda: wait(f"pause {next(numbers)}"))())
-    jobs.work_one()
-    jobs.run_now(sent)
+    for _ in range(10):
+        jobs.work_one().assert_released()
+        jobs.run_now(sent)
 
-    jobs.work_one().assert_failed_with(CheckpointError, "'pause 0' is unfinished")
+    jobs.work_one().assert_failed_with(CheckpointError, "10 waits in a row")
 
 
 def test_a_wait_that_was_passed_over_is_logged_and_forgotten(shop, jobs, order, travel, caplog):

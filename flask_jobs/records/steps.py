@@ -1,0 +1,223 @@
+"""Steps and cursors: runs them, or replays what the record has of them."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Awaitable, Coroutine, Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+from functools import partial
+from typing import Any, NoReturn
+
+from ..control import Cursor, running
+from ..execution.coroutines import close_coroutine
+from ..job import Job, Task
+from ..serializer.records import Only, RecordData
+from ..sessions import transactions
+from . import rules, step_values
+from .checkpoints import Checkpoints
+from .replay import quote
+
+
+class CheckpointsWithSteps(Checkpoints):
+    """Adds `step` and `cursor` to the checkpoints of an attempt."""
+
+    # The step or wait that returned last, unless a cursor has moved since.
+    _last_passed: str | None = None
+    _rows_of_step: int | None = None
+
+    def step(self, name: str, function: object, *, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        """Return the step's stored value, or call the function and store its result."""
+        if isinstance(function, Task) or (isinstance(function, Job) and not callable(function)):
+            self._reject(
+                f"The step {name!r} needs a function, not a task or job. Use step({name!r}, task.call, ...) to run a "
+                f"task here, or step({name!r}, jobs.dispatch, job) to queue a job."
+            )
+        if not callable(function):  # step("charge", charge(order)) would charge again on every retry
+            self._reject(
+                f"The step {name!r} needs a function, not {type(function).__name__}. Pass the function without "
+                f"calling it: step({name!r}, function, *args)."
+            )
+        call = partial(function, *args, **kwargs)
+        if inspect.iscoroutinefunction(call):
+            return self._expect_await(name, self._async_step(name, call))
+        # A decorated coroutine function may either return its coroutine or run it. The only way to tell is to call it.
+        may_be_async = inspect.iscoroutinefunction(inspect.unwrap(call.func))
+        if not may_be_async:
+            self._reject_unawaited()
+        if self._has_completed(name):
+            value = self._replay_step(name, call)
+            return _ready(value) if may_be_async and name not in self._data.blocking else value
+        self._begin_step(name, call)
+        with self._inside_step(name):
+            value = call()
+            if may_be_async and inspect.isawaitable(value):
+                return self._expect_await(name, self._await_step(name, call.func, value), value)
+            self._complete_step(name, call.func, value, is_blocking=may_be_async)
+        return value
+
+    def cursor(self, name: str, start: object) -> Cursor[Any]:
+        """Return the cursor at its stored position, or at `start`."""
+        self._declare(name)
+        self._replay.open_cursor()
+        what = f"the cursor {name!r}"
+        source = tuple(map(type, start)) if isinstance(start, tuple) else type(start)
+        initial = self._encode(start, source, what)
+
+        def commit(value: object) -> None:
+            before = self._data.cursors
+            with self._rolling_back(is_page=True):
+                self._reject_unawaited()
+                self._reject_if(rules.find_open_stream(self._context.sessions.existing(), name))
+                self._flush(what)
+                self._caught.move_on()
+                encoded = self._encode(value, source, what)
+                data = replace(self._data, cursors={**before, name: encoded}, only=None)
+                advances = encoded != before.get(name, initial)
+                self._checkpoint(name, self._move_cursor(name, data) if advances else data, advances=advances)
+            self._yield_if_due(name)
+
+        stored = self._data.cursors
+        return Cursor(self._decode(stored[name], source, what) if name in stored else start, commit)
+
+    def _move_cursor(self, name: str, data: RecordData) -> RecordData:
+        """Note that the cursor moves, and return the record to store."""
+        self._replay.begin_work(f"move the cursor {quote(name)}")
+        self._pass(None)
+        return replace(data, paged_steps=len(data.steps))
+
+    def _expect_await(self, name: str, step: Coroutine[Any, Any, Any], *inner: object) -> Coroutine[Any, Any, Any]:
+        self._unawaited[name] = [step, *inner]
+        return step
+
+    async def _async_step(self, name: str, call: partial[Any]) -> Any:
+        self._unawaited.pop(name, None)
+        if self._has_completed(name):
+            return self._replay_step(name, call)
+        self._begin_step(name, call)
+        with self._inside_step(name):
+            self._complete_step(name, call.func, value := await call())
+        return value
+
+    async def _await_step(self, name: str, function: object, awaitable: Awaitable[object]) -> Any:
+        self._reject_overlap(name)
+        del self._unawaited[name]
+        with self._inside_step(name):
+            self._complete_step(name, function, value := await awaitable)
+        return value
+
+    def _reject_overlap(self, name: str) -> None:
+        if self._open_step is not None:
+            self._reject(f"The step {name!r} started while {self._open_step!r} was running. Run steps one at a time.")
+
+    def _has_completed(self, name: str) -> bool:
+        """Whether the step or wait has a stored value. Raises its stored error, if the job has moved on from one."""
+        self._reject_overlap(name)
+        self._declare(name)
+        if self._caught.has_failed_before(name):
+            self._raise_again(name)
+        if name not in self._data.steps:
+            return False
+        self._pass(name)
+        return True
+
+    def _raise_again(self, name: str) -> None:
+        """Raise the step's stored error. Returns if the step must run instead."""
+        if self._replay.is_due_for_retry(name) and self._caught.begin_retry(name):
+            return
+        if (error := self._caught.restore(name, partial(self._restart_for_attribute, name))) is not None:
+            self._used_names.discard(name)
+            raise error
+        self._warn_of_rerun(name, "that cannot be stored")
+
+    def _restart_for_attribute(self, name: str, attribute: str) -> NoReturn:
+        """Yield and run the step again, because the job needs a part of its error that was not stored."""
+        if not self._is_in_body or running.get(None) is not self._run:
+            raise AttributeError(f"The attribute {attribute!r} of this error was not stored.")
+        if self._record.ending is None:
+            self._replay.end_dry_run()
+            self._warn_of_rerun(name, f"whose attribute {attribute!r} cannot be stored")
+            self._caught.give_up(name)
+            self._roll_back_sessions()
+            self._record.write(self._with_caught_errors(self._data))
+        self._record.yield_job()
+        raise AssertionError("a job that runs inline has no stored errors")
+
+    def _warn_of_rerun(self, name: str, problem: str) -> None:
+        self._record.warn(
+            "error",
+            f"It catches an error {problem}, so the step {quote(name)} runs again each time the job resumes. Catch the "
+            "error inside the step, and return a value.",
+        )
+
+    def _replay_step(self, name: str, call: partial[Any]) -> object:
+        stored = self._data.step_rows.get(name)
+        if stored is not None and step_values.digest_rows(call) not in (stored, None):
+            self._record.warn(
+                "rows",
+                f"Its step {quote(name)} has run for other rows, and does not run again for these. Put the row's key "
+                "in the name of the step, or use a cursor.",
+            )
+        return self._decode(self._data.steps[name], call.func, f"the step {name!r}")
+
+    def _begin_step(self, name: str, call: partial[Any]) -> None:
+        self._replay.begin_work(f"run the step {quote(name)}", is_retry=name in self._record.claimed.errors)
+        self._yield_if_due(name)
+        self._store_caught_errors()
+        self._rows_of_step = step_values.digest_rows(call)
+        self.steps_run.append(name)
+
+    def _store_caught_errors(self) -> None:
+        """Store new errors before the next step. If that is a fallback, a crash in it must not revive its primary."""
+        if self._caught.stored == self._data.errors:
+            return
+        data, session = self._with_caught_errors(self._data), self._context.sessions.existing()
+        if session is None or not session.in_transaction() or not transactions.holds_server_state(session):
+            self._commit(data)
+        elif not self._options.atomic:  # a commit would release the job's locks; an atomic step fails as a whole
+            self._record.write(data)
+
+    @contextmanager
+    def _inside_step(self, name: str) -> Iterator[None]:
+        self._open_step = name
+        try:
+            with self._rolling_back():
+                yield
+        except BaseException as error:
+            self._caught.on_failure(name, error)
+            self._used_names.discard(name)  # the job may try it again
+            raise
+        finally:
+            self._open_step = None
+
+    def _complete_step(
+        self, name: str, function: object, value: object, *, is_blocking: bool = False, only: Only | None = None
+    ) -> None:
+        if inspect.isawaitable(value):
+            close_coroutine(value)
+            self._reject(f"The step {name!r} returned an awaitable. Pass the async function itself to step().")
+        what, before, rows = f"the step {name!r}", self._data, self._rows_of_step
+        self._flush(what)
+        data = replace(
+            before,
+            steps={**before.steps, name: self._encode(value, function, what)},
+            blocking=[*before.blocking, name] if is_blocking else before.blocking,
+            step_times=[*before.step_times, round(self._run.store_time(), 3)],
+            step_rows=before.step_rows if rows is None else {**before.step_rows, name: rows},
+            batch_ids=step_values.add_batch_ids(before.batch_ids, value),
+            only=only,
+        )
+        was_deferred = step_values.has_deferred_dispatch(value)
+        self._caught.on_success(name)
+        self._checkpoint(name, data)
+        self._pass(name)
+        if was_deferred:  # only the commit has decided whether the job is stored or a duplicate
+            self._commit(replace(self._data, steps={**self._data.steps, name: self._encode(value, function, what)}))
+
+    def _pass(self, name: str | None) -> None:
+        self._last_passed = name
+        self._caught.failed_in_a_row.clear()
+
+
+async def _ready(value: object) -> object:
+    return value

@@ -1,0 +1,93 @@
+"""Converts the error of a step to JSON and back, without pickle, an import or the app's constructor.
+
+A stored error is ``[module, class, message, parts]``. Its parts are its attributes, and each is one of
+``["value", encoded]``, ``["error", stored]``, ``["tuple", parts]`` and None, for what cannot be stored.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial, reduce
+from typing import Any, NoReturn
+
+from ..errors import UnserializableJob
+from ..serializer.codec import JSON
+from ..serializer.records import size_of
+from .service import AppRecords
+
+_MAX_PART = 2_048
+
+# How many levels of errors within errors are stored.
+_MAX_DEPTH = 2
+
+OnMissing = Callable[[str], NoReturn]
+
+
+def encode_error(records: AppRecords, error: BaseException, depth: int = 0) -> JSON:
+    """Return the stored form of an error, or None if it has none."""
+    cls = type(error)
+    if depth > _MAX_DEPTH or any(vars(base).get("__slots__") for base in cls.__mro__):
+        return None
+    with suppress(Exception):  # the app's `__str__` may raise anything
+        args = OSError.__reduce__(error)[1] if isinstance(error, OSError) else error.args  # with the file name
+        attributes = {**vars(error), "args": args, "__cause__": error.__cause__}
+        parts = {name: _encode_part(records, value, depth) for name, value in attributes.items()}
+        return [cls.__module__, cls.__qualname__, str(error)[:_MAX_PART], parts]
+    return None
+
+
+def _encode_part(records: AppRecords, value: object, depth: int) -> JSON:
+    if isinstance(value, BaseException):
+        return ["error", encode_error(records, value, depth + 1)]
+    if type(value) is tuple and any(isinstance(each, BaseException) for each in value):
+        return ["tuple", [_encode_part(records, each, depth) for each in value]]
+    with suppress(UnserializableJob):
+        if size_of(encoded := records.values.encode(value, object, "an error")) <= _MAX_PART:
+            return ["value", encoded]
+    return None
+
+
+def rebuild_error(records: AppRecords, stored: JSON, on_missing: OnMissing) -> Exception | None:
+    """Rebuild an error, or return None. Reading an attribute that was not stored calls `on_missing` with its name."""
+    with suppress(Exception):  # a deploy may have changed the class, and an extension type may refuse to be built
+        return _rebuild(records, stored, on_missing)
+    return None
+
+
+def _rebuild(records: AppRecords, stored: JSON, on_missing: OnMissing) -> Exception:
+    module, name, message, parts = stored
+    cls: Any = reduce(getattr, name.split("."), sys.modules[module])
+    if not issubclass(cls, Exception):
+        raise TypeError("not an error class")
+    attributes = {}
+    for key, part in parts.items():
+        with suppress(Exception):  # for the same reasons; the attribute is then missing
+            attributes[key] = _decode_part(records, part, on_missing)
+    # Tracebacks read the special attributes, and must not count as the job's reads.
+    missing = [key for key in parts if key not in attributes and not key.startswith("__")]
+    if missing:
+        members = {key: property(partial(_read_missing, on_missing, key)) for key in missing}
+        identity = {"__module__": module, "__qualname__": name, "__str__": lambda self: message}
+        cls = type(cls.__name__, (cls,), {**members, **identity})
+    builtin = next(base for base in cls.__mro__ if base.__module__ == "builtins")
+    args = attributes.pop("args", (message,))
+    error: Exception = builtin.__new__(cls, *args)
+    builtin.__init__(error, *args)
+    error.__cause__ = attributes.pop("__cause__", None)
+    vars(error).update(attributes)
+    return error
+
+
+def _decode_part(records: AppRecords, part: JSON, on_missing: OnMissing) -> Any:
+    kind, content = part
+    if kind == "error":
+        return _rebuild(records, content, on_missing)
+    if kind == "tuple":
+        return tuple(_decode_part(records, each, on_missing) for each in content)
+    return records.values.decode(content, object, "an error", load=records.load_rows)
+
+
+def _read_missing(on_missing: OnMissing, name: str, error: object) -> NoReturn:
+    on_missing(name)
