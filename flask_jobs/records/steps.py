@@ -75,7 +75,7 @@ class CheckpointsWithSteps(Checkpoints):
                 data = replace(self._data, cursors={**before, name: encoded}, only=None)
                 advances = encoded != before.get(name, initial)
                 self._checkpoint(name, self._move_cursor(name, data) if advances else data, advances=advances)
-            self._yield_if_due(name)
+            self._yield_if_due(self._open_step or name)
 
         stored = self._data.cursors
         return Cursor(self._decode(stored[name], source, what) if name in stored else start, commit)

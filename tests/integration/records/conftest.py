@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import datetime as dt
+import logging
 from contextlib import ExitStack
 from types import SimpleNamespace
 
@@ -8,13 +9,14 @@ import pytest
 import sqlalchemy as sa
 import time_machine
 
-from flask_jobs import clock
+from flask_jobs import clock, current_job
 from flask_jobs.cli import jobs_cli
 from flask_jobs.execution import pipeline
 from tests.support.apps import InProcessShop, Order
 from tests.support.databases import MARIADB, POSTGRESQL
 from tests.support.servers import own_prefix, required_redis
 
+DAY = 86_400
 SERVERS = {"postgresql": POSTGRESQL, "mariadb": MARIADB}
 SQL = ("sqlite", *SERVERS)
 STORES = (*SQL, "redis")
@@ -86,6 +88,23 @@ def use_half_the_timeout(monkeypatch):
 def drain(jobs):
     """Run all due jobs, and return the result of each attempt."""
     return list(iter(jobs.work_one, None))
+
+
+def wake(jobs, sent, times=1):
+    """Run all due jobs and then make this one due again, several times. Return the result of each attempt."""
+    results = []
+    for _ in range(times):
+        results += drain(jobs)
+        jobs.run_now(sent)
+    return results
+
+
+def wait_for_ever():
+    current_job.wait_until("never", bool, timeout=None)
+
+
+def warnings_in(caplog):
+    return [record.getMessage() for record in caplog.records if record.levelno >= logging.WARNING]
 
 
 def add(shop: InProcessShop, state: object) -> Order:

@@ -1,0 +1,291 @@
+"""A step whose error the job has caught does not run again, unless the job asks for that."""
+
+import json
+import subprocess
+from contextlib import suppress
+
+import pytest
+import sqlalchemy as sa
+
+from flask_jobs import JobInterrupted, current_job
+from tests.integration.records.conftest import DAY, QUEUED, SQL, drain, on, wait_for_ever, wake, warnings_in
+from tests.support.apps import Order
+
+pytestmark = pytest.mark.usefixtures("travel")
+
+
+class Declined(Exception):
+    def __init__(self, code, *, response=None):
+        super().__init__(f"declined: {code}")
+        self.code, self.response = code, response
+
+
+class Gateway:
+    """Declines the first `refusals` charges."""
+
+    def __init__(self, refusals=1_000):
+        self.refusals, self.calls = refusals, 0
+
+    def charge(self):
+        self.calls += 1
+        if self.calls <= self.refusals:
+            raise Declined(402, response=object())
+        return "charged"
+
+
+def fail_with(error):
+    raise error
+
+
+@on(*QUEUED)
+def test_a_caught_step_runs_once_in_five_wakes(jobs, caplog):
+    gateway, seen = Gateway(refusals=1), []
+
+    @jobs.task("collect")
+    def collect():
+        try:
+            current_job.step("charge", gateway.charge)
+        except Declined as error:
+            seen.append((str(error), error.code))
+            wait_for_ever()
+
+    wake(jobs, jobs.dispatch(collect()), 5)
+
+    assert (gateway.calls, seen, warnings_in(caplog)) == (1, [("declined: 402", 402)] * 5, [])
+
+
+@on(*QUEUED)
+@pytest.mark.parametrize("ending", [JobInterrupted("crash"), OSError("outage")], ids=["crash", "error"])
+def test_a_primary_does_not_run_again_once_its_fallback_has_begun(jobs, travel, ending):
+    gateway, endings = Gateway(refusals=1), [ending]
+
+    @jobs.task("collect", keep_result=60, backoff=0)
+    def collect():
+        try:
+            return current_job.step("charge", gateway.charge)
+        except Declined:
+            return current_job.step("fallback", lambda: fail_with(endings.pop()) if endings else "invoiced")
+
+    jobs.dispatch(collect())
+
+    assert (drain(jobs)[-1].value, gateway.calls) == ("invoiced", 1)
+
+
+def test_an_async_step_is_not_run_again_either(jobs):
+    gateway = Gateway()
+
+    async def charge():
+        gateway.charge()
+
+    @jobs.task("collect")
+    async def collect():
+        with suppress(Declined):
+            await current_job.step("charge", charge)
+        wait_for_ever()
+
+    wake(jobs, jobs.dispatch(collect()), 3)
+
+    assert gateway.calls == 1
+
+
+@pytest.mark.parametrize(
+    ("error", "attribute"),
+    [
+        (FileNotFoundError(2, "No such file", "a.csv"), "filename"),
+        (KeyError("id"), "args"),
+        (json.JSONDecodeError("Expecting value", "x", 0), "pos"),
+        (subprocess.CalledProcessError(3, ["convert"]), "returncode"),
+        (UnicodeDecodeError("utf-8", b"\xff", 0, 1, "invalid"), "reason"),
+        (ConnectionError(TimeoutError("slow")), "errno"),
+    ],
+)
+def test_an_error_is_raised_again_as_it_was(jobs, caplog, error, attribute):
+    seen = []
+
+    @jobs.task("read")
+    def read():
+        try:
+            current_job.step("read", fail_with, error)
+        except Exception as caught:
+            seen.append(caught)
+        wait_for_ever()
+
+    wake(jobs, jobs.dispatch(read()), 2)
+
+    first, again = [(type(each), str(each), getattr(each, attribute)) for each in seen]
+    assert (again, warnings_in(caplog)) == (first, [])
+    assert seen[1] is not error
+
+
+@on(*SQL)
+@pytest.mark.parametrize("atomic", [False, True])
+def test_a_caught_database_error_is_raised_again(shop, jobs, caplog, atomic):
+    key, seen = shop.add_order().id, set()
+
+    @jobs.task("insert", atomic=atomic)
+    def insert():
+        try:
+            current_job.step("insert", shop.session.add, Order(id=key))
+        except sa.exc.IntegrityError as error:
+            seen.add((str(error), str(error.orig)))
+        wait_for_ever()
+
+    results = wake(jobs, jobs.dispatch(insert()), 2)
+
+    assert ([each.steps for each in results], len(seen), warnings_in(caplog)) == ([["insert"], []], 1, [])
+
+
+@on(*QUEUED)
+@pytest.mark.parametrize("problem", ["attribute", "class"])
+def test_a_step_runs_again_with_one_warning_if_its_error_cannot_be_stored(jobs, caplog, problem):
+    class Local(Declined):
+        pass
+
+    responses = []
+
+    @jobs.task("collect", max_attempts=1)
+    def collect():
+        try:
+            current_job.step("charge", fail_with, (Local if problem == "class" else Declined)(402, response=object()))
+        except Declined as error:
+            responses.append(type(error.response))
+        wait_for_ever()
+
+    wake(jobs, sent := jobs.dispatch(collect()), 3)
+
+    assert (jobs.find_job(sent).state, responses) == ("waiting", [object] * 3)
+    assert ["cannot be stored" in each for each in warnings_in(caplog)] == [True]
+
+
+@on(*QUEUED)
+def test_a_sleep_right_after_an_error_retries_the_step_when_it_is_over(jobs, travel, caplog):
+    gateway = Gateway(refusals=1)
+
+    @jobs.task("patient", keep_result=60, max_attempts=1)
+    def patient():
+        try:
+            return current_job.step("charge", gateway.charge)
+        except Declined:
+            current_job.sleep("back off", DAY)
+            raise
+
+    wake(jobs, jobs.dispatch(patient()), 3)
+    assert gateway.calls == 1
+    travel(DAY + 60)
+
+    assert (jobs.work_one().value, warnings_in(caplog)) == ("charged", [])
+
+
+@on(*QUEUED)
+@pytest.mark.parametrize("refusals", [2, 4])
+@pytest.mark.parametrize("in_step", [True, False])
+def test_a_loop_backs_off_as_often_as_a_page_is_refused(jobs, travel, caplog, refusals, in_step):
+    gateways, results = [Gateway(0), Gateway(refusals), Gateway(refusals)], []
+
+    @jobs.task("copy", max_attempts=1)
+    def copy():
+        cursor = current_job.cursor("page", start=0)
+        while (page := cursor.value) < 3:
+            try:
+                current_job.step(f"page {page}", gateways[page].charge) if in_step else gateways[page].charge()
+            except Declined:
+                current_job.sleep(f"pause {page}", DAY)
+                continue
+            cursor.commit(page + 1)
+
+    jobs.dispatch(copy())
+    while (result := jobs.work_one()) is not None:
+        results.append(result)
+        travel(DAY + 60)
+
+    results[-1].assert_done()
+    assert ([each.calls for each in gateways], warnings_in(caplog)) == ([1, refusals + 1, refusals + 1], [])
+    assert not in_step or len(results) == 2 * refusals + 1
+
+
+def test_a_job_can_call_a_failed_step_again_after_a_wait(jobs, caplog):
+    gateway, has_new_card = Gateway(refusals=1), []
+
+    @jobs.task("collect", max_attempts=1)
+    def collect():
+        try:
+            current_job.step("charge", gateway.charge)
+        except Declined:
+            current_job.wait_until("new card", lambda: has_new_card, timeout=DAY)
+            current_job.step("charge", gateway.charge)
+        wait_for_ever()
+
+    wake(jobs, sent := jobs.dispatch(collect()), 2)
+    has_new_card.append(True)
+    wake(jobs, sent, 3)[-1].assert_released()
+
+    assert (gateway.calls, warnings_in(caplog)) == (2, [])
+
+
+ENDINGS = {
+    "raise": lambda: int("x"),
+    "release": lambda: current_job.release(),
+    "later step": lambda: current_job.step("last", int, "x"),
+}
+
+
+@on(*QUEUED)
+@pytest.mark.parametrize(("ending", "calls"), [("raise", 2), ("release", 2), ("later step", 1)])
+def test_caught_steps_are_retried_only_if_the_job_itself_gives_up(jobs, ending, calls):
+    gateway = Gateway()
+
+    @jobs.task("collect", backoff=0, max_attempts=2)
+    def collect():
+        with suppress(Declined):
+            current_job.step("charge", gateway.charge)
+        current_job.step("next", int)
+        ENDINGS[ending]()
+
+    jobs.dispatch(collect())
+    drain(jobs)[-1].assert_failed()
+
+    assert gateway.calls == calls
+
+
+def test_an_unrelated_error_during_a_replay_retries_no_step(jobs):
+    gateway, outages = Gateway(), [None, OSError("lost connection")]
+
+    @jobs.task("collect", backoff=0)
+    def collect():
+        with suppress(Declined):
+            current_job.step("charge", gateway.charge)
+        if outages and (error := outages.pop(0)):
+            raise error
+        wait_for_ever()
+
+    wake(jobs, jobs.dispatch(collect()), 3)
+
+    assert gateway.calls == 1
+
+
+def test_a_step_is_retried_if_a_deploy_has_removed_its_handler(jobs):
+    gateway, handled = Gateway(refusals=1), [Declined]
+
+    @jobs.task("collect", backoff=0)
+    def collect():
+        with suppress(*handled):
+            current_job.step("charge", gateway.charge)
+        wait_for_ever()
+
+    wake(jobs, sent := jobs.dispatch(collect()))
+    handled.clear()
+
+    assert (wake(jobs, sent)[-1].error, gateway.calls) == (None, 2)
+
+
+def test_a_caught_step_does_not_run_again_after_a_yield(jobs):
+    gateway = Gateway()
+
+    @jobs.task("collect")
+    def collect():
+        with suppress(Declined):
+            current_job.step("charge", gateway.charge)
+        for name in "abc":
+            current_job.step(name, int)
+
+    assert jobs.run(collect(), resume=True).steps == ["charge", "a", "b", "c"]
