@@ -6,7 +6,8 @@ raises the nth error, and the call after the last runs the step, or returns its 
 
 from __future__ import annotations
 
-from collections import Counter
+import sys
+from collections import Counter, deque
 from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property
 from typing import NamedTuple
@@ -17,6 +18,9 @@ from ..serializer.records import MAX_CHECKPOINTS, size_of
 from .service import AppRecords
 from .stored_errors import OnMissing, encode_error, rebuild_error
 from .writer import RecordWriter
+
+# How many errors a job can be handling at once. An error keeps its frames alive, so older ones are dropped.
+_MAX_NESTED = 20
 
 
 class _Failure(NamedTuple):
@@ -32,11 +36,12 @@ class CaughtErrors:
         self._records = records
         self._record = record
         self._failed_calls: Counter[str] = Counter()
-        self._raised_again: list[Exception] = []
+        self._recent: deque[_Failure] = deque(maxlen=_MAX_NESTED)
+        self._replaced: set[str] = set()
         # The latest error, until it is known whether the job has caught it.
         self._failure: _Failure | None = None
         # The steps that this attempt has retried after a sleep, each with its new error until that is raised again.
-        self._retried: dict[str, Exception | None] = {}
+        self._retried: dict[str, BaseException | None] = {}
         self._changes: dict[str, Sequence[JSON]] = {}
 
     @property
@@ -55,15 +60,14 @@ class CaughtErrors:
         self._retried[name] = None
         return True
 
-    def restore(self, name: str, on_missing: OnMissing) -> Exception | None:
+    def restore(self, name: str, on_missing: OnMissing) -> BaseException | None:
         """Return the error that the current call must raise again, or None if that error was not stored."""
         if (error := self._retried.get(name)) is not None:
             self._retried[name] = None
         else:
             error = rebuild_error(self._records, self._errors_of(name)[self._failed_calls[name]], on_missing)
         if error is not None:
-            self._raised_again.append(error)
-            self._count_failure(name)
+            self._count_failure(name, error)
         return error
 
     def give_up(self, name: str) -> None:
@@ -82,7 +86,7 @@ class CaughtErrors:
     def move_on(self) -> None:
         """Record that the job has reached another step, wait or cursor, so it has caught the latest error."""
         failure, self._failure = self._failure, None
-        if failure is None or not isinstance(failure.error, Exception):
+        if failure is None:
             return
         name, error = failure.name, failure.error
         errors, index = list(self._errors_of(name)), self._failed_calls[name]
@@ -94,25 +98,40 @@ class CaughtErrors:
         else:
             errors[index : index + 1] = [encoded]
         self._changes[name] = errors
-        self._count_failure(name)
+        self._count_failure(name, error)
+
+    def on_pass(self) -> None:
+        """Record that a step or wait has returned, or that a cursor has moved."""
+        self.failed_in_a_row.clear()
+
+    def on_step_returned(self) -> None:
+        """Record that a step has returned. Inside the `except` block of another step, it may be a fallback."""
+        self._replaced |= self._steps_behind(sys.exception())
 
     def on_job_error(self, error: BaseException, *, has_resumed: bool) -> None:
-        """Forget the errors if the job's own code has raised, failed or released, which asks for another try.
+        """Forget the errors for which the job asks for another try, by raising, failing or releasing.
 
-        An unrelated error on the way back to where the job paused, such as a lost connection, asks for nothing.
+        It asks for those that it is handling. Unless it is handling the error of a later step, it also asks for the
+        others that have no fallback. An error on its way back to where it paused, such as a lost connection, does not.
         """
-        if self._failure is not None and self._failure.error is error:
+        latest = None if self._failure is None else self._failure.error
+        if error is latest or not isinstance(error, Exception | FailJob | ReleaseJob):
             return
-        is_caused_by_step = any(cause is each for cause in _causes(error) for each in self._raised_again)
-        is_own_error = isinstance(error, Exception) and (has_resumed or is_caused_by_step)
-        if is_own_error or isinstance(error, FailJob | ReleaseJob):
-            self._changes |= {name: [] for name in self.stored if name not in self._record.data.steps}
+        retried = self._steps_behind(error)
+        is_deliberate = has_resumed or not isinstance(error, Exception)
+        if is_deliberate and not any(cause is latest for cause in _causes(error)):
+            retried |= self._failed_calls.keys() - self._replaced
+        self._changes |= {name: [] for name in retried if name not in self._record.data.steps}
+
+    def _steps_behind(self, error: BaseException | None) -> set[str]:
+        """Return the steps whose caught errors have led to this one."""
+        return {each.name for cause in _causes(error) for each in self._recent if each.error is cause}
 
     @cached_property
     def _room(self) -> int:
         return MAX_CHECKPOINTS - size_of(self._record.claimed.errors)
 
-    def _encode(self, error: Exception) -> JSON:
+    def _encode(self, error: BaseException) -> JSON:
         encoded = encode_error(self._records, error)
         self._room -= size_of(encoded)
         return encoded if self._room >= 0 else None
@@ -120,7 +139,8 @@ class CaughtErrors:
     def _errors_of(self, name: str) -> Sequence[JSON]:
         return self._changes.get(name, self._record.claimed.errors.get(name, ()))
 
-    def _count_failure(self, name: str) -> None:
+    def _count_failure(self, name: str, error: BaseException) -> None:
+        self._recent.append(_Failure(name, error))
         self._failed_calls[name] += 1
         self.failed_in_a_row.append(name)
 

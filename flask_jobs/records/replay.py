@@ -107,7 +107,7 @@ class Replay:
         has_abandoned_work = not self.visited and claimed.only is None
         if self.unreached is not None and (skipped or is_stuck or has_abandoned_work or not self._may_bypass()):
             self._report_departure(action)
-        elif skipped and (claimed.waits or claimed.errors):
+        elif skipped and (claimed.waits or claimed.errors) and not self._simulation.is_dry_run:
             self._record.warn("path", f"It resumed and skipped its completed step {quote(skipped)}. {SAME_PATH}")
         self.end_dry_run()
 

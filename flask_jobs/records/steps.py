@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Awaitable, Coroutine, Iterator
+from collections.abc import Awaitable, Coroutine, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
+from itertools import pairwise
 from typing import Any, NoReturn
 
 from ..control import Cursor, running
@@ -18,13 +19,18 @@ from . import rules, step_values
 from .checkpoints import Checkpoints
 from .replay import quote
 
+_PAGES_COMPARED = 3
+
 
 class CheckpointsWithSteps(Checkpoints):
     """Adds `step` and `cursor` to the checkpoints of an attempt."""
 
     # The step or wait that returned last, unless a cursor has moved since.
     _last_passed: str | None = None
+    # The step that began last, and the checksum of its rows.
+    _latest_step: str | None = None
     _rows_of_step: int | None = None
+    _steps_reached = 0
 
     def step(self, name: str, function: object, *, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         """Return the step's stored value, or call the function and store its result."""
@@ -63,6 +69,7 @@ class CheckpointsWithSteps(Checkpoints):
         what = f"the cursor {name!r}"
         source = tuple(map(type, start)) if isinstance(start, tuple) else type(start)
         initial = self._encode(start, source, what)
+        step_counts = [self._steps_reached]
 
         def commit(value: object) -> None:
             before = self._data.cursors
@@ -75,10 +82,23 @@ class CheckpointsWithSteps(Checkpoints):
                 data = replace(self._data, cursors={**before, name: encoded}, only=None)
                 advances = encoded != before.get(name, initial)
                 self._checkpoint(name, self._move_cursor(name, data) if advances else data, advances=advances)
+            if len(step_counts) <= _PAGES_COMPARED:
+                step_counts.append(self._steps_reached)
+                self._warn_of_step_after_commit(name, step_counts)
             self._yield_if_due(self._open_step or name)
 
         stored = self._data.cursors
         return Cursor(self._decode(stored[name], source, what) if name in stored else start, commit)
+
+    def _warn_of_step_after_commit(self, cursor: str, step_counts: Sequence[int]) -> None:
+        """Warn if the loop's steps follow its commit, which shows in that every page has them except the first."""
+        first, *later = (after - before for before, after in pairwise(step_counts))
+        if len(step_counts) > _PAGES_COMPARED and first == 0 and all(later):
+            self.warn(
+                "loop",
+                f"It seems to run a step after each commit of the cursor {quote(cursor)}. After a yield or crash, it "
+                "would resume past that step. Make cursor.commit() the last statement of the loop.",
+            )
 
     def _move_cursor(self, name: str, data: RecordData) -> RecordData:
         """Note that the cursor moves, and return the record to store."""
@@ -144,16 +164,18 @@ class CheckpointsWithSteps(Checkpoints):
         raise AssertionError("a job that runs inline has no stored errors")
 
     def _warn_of_rerun(self, name: str, problem: str) -> None:
-        self._record.warn(
+        self.warn(
             "error",
             f"It catches an error {problem}, so the step {quote(name)} runs again each time the job resumes. Catch the "
             "error inside the step, and return a value.",
         )
 
     def _replay_step(self, name: str, call: partial[Any]) -> object:
+        self._steps_reached += 1
+        self._caught.on_step_returned()
         stored = self._data.step_rows.get(name)
         if stored is not None and step_values.digest_rows(call) not in (stored, None):
-            self._record.warn(
+            self.warn(
                 "rows",
                 f"Its step {quote(name)} has run for other rows, and does not run again for these. Put the row's key "
                 "in the name of the step, or use a cursor.",
@@ -164,7 +186,8 @@ class CheckpointsWithSteps(Checkpoints):
         self._replay.begin_work(f"run the step {quote(name)}", is_retry=name in self._record.claimed.errors)
         self._yield_if_due(name)
         self._store_caught_errors()
-        self._rows_of_step = step_values.digest_rows(call)
+        self._latest_step, self._rows_of_step = name, step_values.digest_rows(call)
+        self._steps_reached += 1
         self.steps_run.append(name)
 
     def _store_caught_errors(self) -> None:
@@ -196,7 +219,9 @@ class CheckpointsWithSteps(Checkpoints):
         if inspect.isawaitable(value):
             close_coroutine(value)
             self._reject(f"The step {name!r} returned an awaitable. Pass the async function itself to step().")
-        what, before, rows = f"the step {name!r}", self._data, self._rows_of_step
+        what, before = f"the step {name!r}", self._data
+        is_wait = name != self._latest_step
+        rows = None if is_wait else self._rows_of_step
         self._flush(what)
         data = replace(
             before,
@@ -211,12 +236,14 @@ class CheckpointsWithSteps(Checkpoints):
         self._caught.on_success(name)
         self._checkpoint(name, data)
         self._pass(name)
+        if not is_wait:
+            self._caught.on_step_returned()
         if was_deferred:  # only the commit has decided whether the job is stored or a duplicate
             self._commit(replace(self._data, steps={**self._data.steps, name: self._encode(value, function, what)}))
 
     def _pass(self, name: str | None) -> None:
         self._last_passed = name
-        self._caught.failed_in_a_row.clear()
+        self._caught.on_pass()
 
 
 async def _ready(value: object) -> object:

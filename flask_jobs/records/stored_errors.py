@@ -1,7 +1,8 @@
 """Converts the error of a step to JSON and back, without pickle, an import or the app's constructor.
 
 A stored error is ``[module, class, message, parts]``. Its parts are its attributes, and each is one of
-``["value", encoded]``, ``["error", stored]``, ``["tuple", parts]`` and None, for what cannot be stored.
+``["value", encoded]``, ``["error", stored]``, ``["tuple", parts]``, ``["list", parts]`` and None, for what cannot be
+stored.
 """
 
 from __future__ import annotations
@@ -41,12 +42,16 @@ def encode_error(records: AppRecords, error: BaseException, depth: int = 0) -> J
 def _encode_part(records: AppRecords, value: object, depth: int) -> JSON:
     if isinstance(value, BaseException):
         return ["error", encode_error(records, value, depth + 1)]
-    if type(value) is tuple and any(isinstance(each, BaseException) for each in value):
-        return ["tuple", [_encode_part(records, each, depth) for each in value]]
+    if isinstance(value, tuple | list) and _has_errors(value):
+        return ["tuple" if isinstance(value, tuple) else "list", [_encode_part(records, each, depth) for each in value]]
     with suppress(UnserializableJob):
         if size_of(encoded := records.values.encode(value, object, "an error")) <= _MAX_PART:
             return ["value", encoded]
     return None
+
+
+def _has_errors(value: object) -> bool:
+    return isinstance(value, BaseException) or (isinstance(value, tuple | list) and any(map(_has_errors, value)))
 
 
 def rebuild_error(records: AppRecords, stored: JSON, on_missing: OnMissing) -> Exception | None:
@@ -84,8 +89,9 @@ def _decode_part(records: AppRecords, part: JSON, on_missing: OnMissing) -> Any:
     kind, content = part
     if kind == "error":
         return _rebuild(records, content, on_missing)
-    if kind == "tuple":
-        return tuple(_decode_part(records, each, on_missing) for each in content)
+    if kind in ("tuple", "list"):
+        members = [_decode_part(records, each, on_missing) for each in content]
+        return tuple(members) if kind == "tuple" else members
     return records.values.decode(content, object, "an error", load=records.load_rows)
 
 

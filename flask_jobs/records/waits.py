@@ -239,7 +239,7 @@ class CheckpointsWithWaits(CheckpointsWithSteps):
 
     def _complete_wait(self, name: str, function: object, value: object) -> None:
         self.steps_run.append(name)
-        self._rows_of_step, session = None, self._context.sessions.existing()
+        session = self._context.sessions.existing()
         only = self._only_after(Only.SLEPT if function is None else Only.WAITED)
         if session is not None and (
             transactions.has_uncommitted_work(session) or transactions.queued_for(session, self._context.dispatcher)

@@ -1,5 +1,6 @@
 """A step whose error the job has caught does not run again, unless the job asks for that."""
 
+import asyncio
 import json
 import subprocess
 from contextlib import suppress
@@ -93,6 +94,7 @@ def test_an_async_step_is_not_run_again_either(jobs):
     [
         (FileNotFoundError(2, "No such file", "a.csv"), "filename"),
         (KeyError("id"), "args"),
+        (ExceptionGroup("several", [KeyError("id")]), "message"),
         (json.JSONDecodeError("Expecting value", "x", 0), "pos"),
         (subprocess.CalledProcessError(3, ["convert"]), "returncode"),
         (UnicodeDecodeError("utf-8", b"\xff", 0, 1, "invalid"), "reason"),
@@ -222,7 +224,15 @@ def test_a_job_can_call_a_failed_step_again_after_a_wait(jobs, caplog):
     assert (gateway.calls, warnings_in(caplog)) == (2, [])
 
 
+def release_after_later_step():
+    try:
+        current_job.step("last", int, "x")
+    except ValueError:
+        current_job.release()
+
+
 ENDINGS = {
+    "handled step": release_after_later_step,
     "raise": lambda: int("x"),
     "release": lambda: current_job.release(),
     "later step": lambda: current_job.step("last", int, "x"),
@@ -230,7 +240,7 @@ ENDINGS = {
 
 
 @on(*QUEUED)
-@pytest.mark.parametrize(("ending", "calls"), [("raise", 2), ("release", 2), ("later step", 1)])
+@pytest.mark.parametrize(("ending", "calls"), [("raise", 2), ("release", 2), ("later step", 1), ("handled step", 1)])
 def test_caught_steps_are_retried_only_if_the_job_itself_gives_up(jobs, ending, calls):
     gateway = Gateway()
 
@@ -289,3 +299,37 @@ def test_a_caught_step_does_not_run_again_after_a_yield(jobs):
             current_job.step(name, int)
 
     assert jobs.run(collect(), resume=True).steps == ["charge", "a", "b", "c"]
+
+
+@pytest.mark.parametrize("ending", ["raise", "release"])
+@pytest.mark.parametrize(("where", "calls"), [("in the handler", 3), ("later", 1)])
+def test_a_step_with_a_completed_fallback_is_retried_only_from_its_handler(jobs, ending, where, calls):
+    gateway = Gateway()
+
+    @jobs.task("collect", backoff=0, max_attempts=3)
+    def collect():
+        try:
+            current_job.step("charge", gateway.charge)
+        except Declined:
+            current_job.step("fallback", int)
+            if where == "in the handler":
+                ENDINGS[ending]()
+        ENDINGS[ending]()
+
+    jobs.dispatch(collect())
+    drain(jobs)[-1].assert_failed()
+
+    assert gateway.calls == calls
+
+
+def test_a_step_that_asyncio_has_cancelled_is_reported_as_running_again(jobs, caplog):
+    @jobs.task("impatient")
+    async def impatient():
+        with suppress(TimeoutError):
+            async with asyncio.timeout(0):
+                await current_job.step("slow", asyncio.sleep, DAY)
+        wait_for_ever()
+
+    wake(jobs, jobs.dispatch(impatient()), 2)
+
+    assert ["'slow' runs again" in each for each in warnings_in(caplog)] == [True]

@@ -105,6 +105,23 @@ def test_a_yield_in_a_loop_inside_a_step_is_no_other_path(jobs, caplog):
     assert warnings_in(caplog) == []
 
 
+@pytest.mark.parametrize("place", ["top", "bottom"])
+def test_a_step_after_the_commit_of_a_loop_is_reported(jobs, caplog, place):
+    @jobs.task("pages")
+    def pages():
+        cursor = current_job.cursor("pages", start=0)
+        while cursor.value < 5:
+            if place == "top":
+                current_job.step(f"notify {cursor.value}", int)
+            cursor.commit(cursor.value + 1)
+            if place == "bottom":
+                current_job.step(f"notify {cursor.value}", int)
+
+    jobs.run(pages()).assert_done()
+
+    assert ("would resume past that step" in caplog.text) is (place == "bottom")
+
+
 def run_resuming(jobs, job, helper):
     with jobs.fake() as queue:
         if helper == "run":
