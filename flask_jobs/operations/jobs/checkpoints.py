@@ -30,7 +30,7 @@ _ENDINGS = {
 
 @dataclass(frozen=True, slots=True)
 class RecordSummary:
-    """A job's steps, cursors, metadata and result, as text. If the record is unreadable, `problem` says why."""
+    """A job's steps, cursors, metadata, result and warnings, as text. If they are unreadable, `problem` says why."""
 
     name: str | None = None
     steps: Sequence[str] = ()
@@ -44,10 +44,12 @@ class RecordSummary:
     started_at: float | None = None
     run_seconds: float = 0.0
     progress: Progress | None = None
+    warnings: Mapping[str, str] = field(default_factory=dict)
 
     def facts(self) -> list[tuple[str, str]]:
         """Return labels and values for display, or nothing if the job has no record."""
         facts = [
+            *(("warning", text) for text in self.warnings.values()),
             ("completed steps", ", ".join(self.steps)),
             *((f"cursor {name}", value) for name, value in self.cursors.items()),
             *((f"meta {name}", value) for name, value in self.meta.items()),
@@ -62,7 +64,8 @@ class RecordSummary:
 
     def document(self) -> dict[str, Any]:
         """Return the "record" entry of the job's JSON document, or an empty dict if there is no record."""
-        status = {key: value for key, value in (("meta", self.meta), ("reason", self.end_reason)) if value}
+        optional = {"meta": self.meta, "reason": self.end_reason, "warnings": self.warnings}
+        status = {key: value for key, value in optional.items() if value}
         if self.name is None and self.problem is None:
             return status
         checkpoints = {"steps": list(self.steps), "cursors": dict(self.cursors)}
@@ -111,6 +114,7 @@ def summarize_record(bound: BoundConnection, job: AnyJob | str, *, hide_values: 
         started_at=data.started_at,
         run_seconds=data.run_seconds,
         progress=data.progress,
+        warnings=data.warnings,  # the worker has redacted the names in them
     )
 
 
