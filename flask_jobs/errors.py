@@ -124,7 +124,7 @@ class MissingCommit(JobsError):
 
 
 class NoResult(JobsError):
-    """The job has no stored return value, because it has not succeeded or does not set `keep_result`."""
+    """The job has no stored return value, because it has not succeeded, lacks `keep_result`, or the value expired."""
 
 
 class BatchNotFound(JobsError):

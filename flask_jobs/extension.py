@@ -477,20 +477,33 @@ class Jobs:
         """Iterate over the results of one task or class in a chain or batch, in dispatch order.
 
         `within` is the id of the chain or batch, and defaults to the running job's chain or batch. Jobs that have not
-        succeeded are omitted. Raises `InvalidArgument` if `of` does not set `keep_result`.
+        succeeded are omitted. Raises `InvalidArgument` if `of` does not set `keep_result`. Iterating raises `NoResult`
+        if results of a batch's members have expired.
         """
         from .operations.jobs.status import JobLookup
 
         return JobLookup(self.state.records, of).results(within=within, connection=connection)
 
     def find_batch(self, batch_id: str, *, connection: str | None = None) -> Batch | None:
-        """Return the batch with this id, or None if there is none or it was pruned."""
-        return self.state.workflows.find_batch(batch_id, Options(connection=connection))
+        """Return the batch with this id, or None if there is none or it was pruned.
+
+        Without `connection`, a running job searches its own connection and then the default one.
+        """
+        for name in self.state.connections_to_search(connection):
+            if (batch := self.state.find_batch(name, batch_id)) is not None:
+                return batch
+        return None
 
     def find_chain(self, chain_id: str, *, connection: str | None = None) -> StoredChain | None:
-        """Return the chain with this id, including its current and remaining jobs, or None if it has finished."""
-        driver = self.state.connections.driver(connection, chain_id)
-        return driver.chain(chain_id) if isinstance(driver, RunsChains) else None
+        """Return the chain with this id, including its current and remaining jobs, or None if it has finished.
+
+        Without `connection`, a running job searches its own connection and then the default one.
+        """
+        for name in self.state.connections_to_search(connection):
+            driver = self.state.connections.driver(name, chain_id)
+            if isinstance(driver, RunsChains) and (chain := driver.chain(chain_id)) is not None:
+                return chain
+        return None
 
     def push_again(self, error: StoreError, *, connection: str | None = None) -> list[Dispatched]:
         """Retry the pushes and cancellations that failed during a dispatch or a commit.

@@ -40,6 +40,7 @@ from ..job import Job, Middleware
 from ..middleware.rate_limited import RateLimited
 from ..middleware.services import AppServices, LocalServices
 from ..records import endings
+from ..records.batches import BatchRecords
 from ..records.meta import meta_option
 from ..records.replay import Simulation
 from ..records.resumption import Resumption
@@ -63,7 +64,7 @@ if TYPE_CHECKING:
 
 EXTENSION = "flask_jobs"
 
-_in_job = ContextVar("flask_jobs.in_job", default=False)
+_job_connection: ContextVar[str | None] = ContextVar("flask_jobs.job_connection", default=None)
 
 
 class AppState:
@@ -102,7 +103,9 @@ class AppState:
         self._no_timer = SignalTimer()
         self.config = config.read(app.config, lambda driver: drivers.factory(driver, factories).keys)
         self.connections = Connections(self.config, self._create_driver, self._has_limit)
-        self.dispatcher = Dispatcher(
+        self.records: AppRecords = AppRecords(self)
+        batches = BatchRecords(self.records)
+        self.dispatcher: Dispatcher = Dispatcher(
             serializer=self.serializer_for,
             connections=self.connections,
             sessions=lambda: self.sessions,
@@ -110,10 +113,10 @@ class AppState:
             check=self.check_job,
             encode_meta=lambda meta: meta_option(self.records.values, meta),
             find_rollback_fixture=self.find_rollback_fixture,
+            count_members=batches.count_members,
             on_missing_commit=self.config.on_missing_commit,
         )
-        self.records: AppRecords = AppRecords(self)
-        self.workflows = WorkflowDispatcher(self.dispatcher, self.events)
+        self.workflows: WorkflowDispatcher = WorkflowDispatcher(self.dispatcher, self.events, batches.inherited_options)
 
     @property
     def sessions(self) -> Sessions:
@@ -241,7 +244,7 @@ class AppState:
             retry_options=lambda envelope: self.serializer.retry_options(envelope),
         )
         scope = AttemptScope(
-            new_context=self.job_context if self.config.base_url is None else self._attempt_context,
+            new_context=partial(self._attempt_context, connection),
             remove_sessions=lambda: self.sessions.remove(),
             holds_sqlite_lock=lambda: self.sessions.holds_sqlite_lock(),
             run_in_span=None if tracing is None else partial(tracing.run, lambda each: self.serializer.metadata(each)),
@@ -295,6 +298,14 @@ class AppState:
         """Return the batch with this id, or None if it is not stored or the id is None."""
         return None if batch_id is None else self.workflows.find_batch(batch_id, Options(connection=connection))
 
+    def connections_to_search(self, connection: str | None) -> list[str]:
+        """Return where to look for a chain or batch: on `connection`, or else on the running job's and the default."""
+        if connection is not None:
+            return [connection]
+        own, default = _job_connection.get(), self.config.default
+        # A job may have pushed the context of an app with other connections.
+        return [own, default] if own is not None and own != default and own in self.config.connections else [default]
+
     def job_context(self) -> AbstractContextManager[object]:
         """Create an app context like the one a job runs in. External URLs use JOBS_BASE_URL if it is set."""
         context = self.app.app_context()
@@ -302,8 +313,8 @@ class AppState:
             _bind_urls(context, self.config.base_url)
         return context
 
-    def _attempt_context(self) -> AbstractContextManager[object]:
-        _in_job.set(True)  # needs no reset: each attempt has its own `contextvars.Context`
+    def _attempt_context(self, connection: str) -> AbstractContextManager[object]:
+        _job_connection.set(connection)  # needs no reset: each attempt has its own `contextvars.Context`
         return self.app.app_context()
 
     @contextmanager
@@ -393,5 +404,5 @@ def _bind_urls(context: AppContext, base_url: str) -> None:
 
 def apply_base_url(app: Flask, **_: object) -> None:
     """Apply JOBS_BASE_URL to the attempt's app context, and to any context that the job pushes itself."""
-    if _in_job.get() and not has_request_context():
+    if _job_connection.get() is not None and not has_request_context():
         _bind_urls(app_ctx, app.extensions[EXTENSION].config.base_url)

@@ -33,6 +33,9 @@ from ..serializer.metadata import JobTick, Metadata, options_of, tick_of
 from ..serializer.serializer import Serializer
 from .results import Options
 
+MEMBER_PARTS = range(FIRST_MEMBER_PART, FIRST_MEMBER_PART + 20)
+"""The numbers of the first members of a batch with metadata. Added members copy it from one that was not skipped."""
+
 
 @fast_dataclass
 class NamedConnection:
@@ -156,7 +159,7 @@ class EnvelopeBuilder:
             for role, job in callbacks.items()
             if job is not None
         }
-        first_ids = [] if options.meta is None else [part_id(id_, FIRST_MEMBER_PART)]
+        first_ids = [] if options.meta is None else [part_id(id_, number) for number in MEMBER_PARTS]
         members = self.build_members(jobs, id_, connection, options, first_ids)
         return BatchPush(id_, members, name, callback_pushes, allow_failures)
 
@@ -195,7 +198,7 @@ class EnvelopeBuilder:
             )
         queue = read_option(job, "queue") or (None if options.queue is None else queue_name(options.queue))
         overrides = _expiry_option(expires, due, connection)
-        if options.meta is not None:
+        if options.meta is not None or options.overrides:
             overrides = {**overrides, **self._status_options(connection, options)}
         envelope, layers = self._envelope(job, connection, queue, ties, id_, overrides)
         push = _require_order(Push(envelope, due, retry_until=deadline(job), has_new_id=True))

@@ -40,7 +40,7 @@ from ..sessions.discovery import named_session
 from . import cancellation, missing_commit
 from .builder import EnvelopeBuilder, NamedConnection
 from .cancellation import Pending, PendingCancel, separate
-from .pusher import PendingPush, Pusher, as_deferred, id_of, leading_pushes, new_result, unique_key_of
+from .pusher import CountMembers, PendingPush, Pusher, as_deferred, id_of, leading_pushes, new_result, unique_key_of
 from .recovery import Failure, add_lost, combine_failures, is_only_logged, log_for_recovery
 from .resending import retry_once
 from .results import Cancellation, CancelStatus, Dispatched, Options, Status
@@ -75,13 +75,14 @@ class Dispatcher:
         check: Callable[[Job, NamedConnection], Sequence[Middleware]],
         encode_meta: Callable[[object], Mapping[str, object]],
         find_rollback_fixture: Callable[[], RollbackFixture | None],
+        count_members: CountMembers,
         on_missing_commit: OnMissingCommit,
     ) -> None:
         self._on_missing_commit = on_missing_commit
         self._sessions = sessions
         self._events = events
         self.builder = EnvelopeBuilder(connections, serializer, check, encode_meta)
-        self.pusher = Pusher(events, find_rollback_fixture, serializer)
+        self.pusher = Pusher(events, find_rollback_fixture, serializer, count_members=count_members)
 
     def dispatch(self, job: Job, options: Options) -> Dispatched:
         """Push the job, immediately or when the current transaction commits."""

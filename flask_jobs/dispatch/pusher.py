@@ -28,6 +28,9 @@ if TYPE_CHECKING:
 
     from .rollback_fixtures import RollbackFixture
 
+CountMembers = Callable[[Driver, str, Sequence[Push]], None]
+"""Called with the driver, the id of a batch and its new members, once they are committed."""
+
 
 class Pusher:
     """Pushes jobs to their drivers. `events` maps a connection name to that connection's events."""
@@ -37,7 +40,10 @@ class Pusher:
         events: Callable[[str], JobEvents],
         find_rollback_fixture: Callable[[], RollbackFixture | None],
         serializer: Callable[[Driver], Serializer],
+        *,
+        count_members: CountMembers,
     ) -> None:
+        self._count_members = count_members
         self.duplicate_warnings = DuplicateWarnings(serializer)
         self._events = events
         self._find_rollback_fixture = find_rollback_fixture
@@ -110,6 +116,8 @@ class Pusher:
                     self._report_if_cancelled(push)
             for duplicate in push.duplicates:
                 self.duplicate_warnings.check(duplicate, connection=push.app_connection)
+            if type(push.package) is BatchPush and not _awaits_outer_commit(push):
+                self._count_members(push.connection.driver, push.package.id, push.stored)
         if (tracker := current_tracker.get()) is not None and any(push.stored for push in pending):
             tracker.has_effects = True
         if not has_dispatch_listeners():
@@ -271,6 +279,11 @@ def unique_key_of(package: Package) -> Key | None:
     """Return the package's unique key. Batches return None, because their members acquire keys individually."""
     ties = None if isinstance(package, BatchPush) else leading_pushes(package)[0].envelope.ties
     return None if ties is None else ties.key
+
+
+def _awaits_outer_commit(pending: PendingPush) -> bool:
+    """Whether the jobs were stored in a transaction that is still open, and may roll back or hold SQLite's lock."""
+    return pending.app_connection is not None and pending.app_connection.in_transaction()
 
 
 def _push_workflow(driver: Driver, package: Package, _: Sequence[Push]) -> list[Pushed]:

@@ -202,7 +202,7 @@ class Batch:
         return is_cancelled
 
     def add(self, jobs: Iterable[Job]) -> int:
-        """Add jobs to the batch immediately, and return how many were stored.
+        """Add jobs to the batch immediately, and return how many were stored. They get the batch's `meta`.
 
         Raises `InvalidArgument` if the batch has finished. It can also raise the same errors as `cancel`.
         """

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import replace
 
 from .._internal.ids import new_id
 from ..control import running
-from ..driver import RunsBatches, RunsChains
+from ..driver import Driver, RunsBatches, RunsChains
 from ..driver.pushes import BatchPush, Push, Pushed, Role
 from ..errors import CapabilityMissing, InvalidArgument
 from ..events import JobEvents
 from ..job import Job, require_job
+from ..serializer.metadata import Metadata
 from . import results
 from .builder import NamedConnection
 from .dispatcher import Dispatcher
@@ -22,10 +24,17 @@ from .results import Dispatched, Options, Status
 class WorkflowDispatcher:
     """Dispatches an app's chains and batches through its `Dispatcher`.
 
-    `events` maps a connection name to that connection's events.
+    `events` maps a connection name to that connection's events. `inherited_options` returns the options that a member
+    gets from the batch with this id.
     """
 
-    def __init__(self, dispatcher: Dispatcher, events: Callable[[str], JobEvents]) -> None:
+    def __init__(
+        self,
+        dispatcher: Dispatcher,
+        events: Callable[[str], JobEvents],
+        inherited_options: Callable[[Driver, str], Metadata],
+    ) -> None:
+        self._inherited_options = inherited_options
         self._dispatcher = dispatcher
         self._events = events
         self._builder = dispatcher.builder
@@ -88,6 +97,7 @@ class WorkflowDispatcher:
     def add_to_batch(self, batch_id: str, jobs: Iterable[Job], options: Options) -> int:
         """Add jobs to a batch immediately, and return how many were stored."""
         connection = self._builder.connection_for(None, options, batch_id)
+        options = replace(options, overrides=self._inherited_options(connection.driver, batch_id))
         members = self._builder.build_members(jobs, batch_id, connection, options)
         package = BatchPush(batch_id, members)
         pending = PendingPush(connection, package, new_result(connection, package))

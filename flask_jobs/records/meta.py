@@ -35,7 +35,12 @@ def encode_meta(values: ValueSerializer, meta: object, *, besides: Mapping[str, 
 
 def meta_option(values: ValueSerializer, meta: object) -> Metadata:
     """Return the dispatch option that stores this metadata."""
-    return {_OPTION: json.dumps(encode_meta(values, meta, besides={}))}
+    return encoded_meta_option(encode_meta(values, meta, besides={}))
+
+
+def encoded_meta_option(meta: Mapping[str, JSON]) -> Metadata:
+    """Like `meta_option`, for metadata that is already encoded."""
+    return {_OPTION: json.dumps(meta)}
 
 
 def tracks_status(options: Metadata) -> bool:

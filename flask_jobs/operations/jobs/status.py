@@ -23,6 +23,7 @@ from ...drivers.fake import FakeDriver
 from ...errors import CapabilityMissing, InvalidArgument, MalformedEnvelope, NewerVersion, UnknownJob
 from ...execution.pipeline import JobRun
 from ...job import Job
+from ...records.batches import BatchRecords, expired_results, records_in
 from ...records.info import EndReason, JobInfo, JobState, WorkerInfo
 from ...records.service import AppRecords, require_records, store_of
 from ...registry.options import read_or_default
@@ -33,8 +34,6 @@ from ..notes.heartbeats import read_heartbeats
 from .lookup import find_record, find_workflow, read_ending, running_since
 
 _FIRST_POLL_INTERVAL, _MAX_POLL_INTERVAL = 0.02, 0.5
-
-_PAGE_SIZE = 100
 
 _SEARCHED_LINKS = 100
 
@@ -82,23 +81,24 @@ class JobLookup:
         owner = own if within is None else validation.job_id(within)
         if owner is None:
             raise InvalidArgument("No job of a chain or batch is running. Pass the id of one as within=.")
-        driver = run.driver if isinstance(run, JobRun) and owner == own and connection is None else None
+        driver = None
+        if isinstance(run, JobRun) and connection is None and (owner == own or find_workflow(run.driver, owner)):
+            driver = _swept_store(run.driver)
         name = connection or self._connection or self._context.config.default
         return self._values(require_records(driver or self._driver(connection, owner), name), owner)
 
     def _values(self, driver: KeepsRecords, owner: str) -> Iterator[Any]:
-        after = None
-        while page := driver.records(owner, after=after, limit=_PAGE_SIZE):
-            for data in map(self._records.load, page):
-                if data.has_value and self._matches(data.name):
-                    yield self._records.result_of(data.name, data)
-            after = page[-1].first_id
+        assert self._name is not None
+        expected = BatchRecords(self._records).require_results(driver, owner, self._name)
+        for data in map(self._records.load, records_in(driver, owner)):
+            if data.has_value and self._matches(data.name):
+                expected -= 1
+                yield self._records.result_of(data.name, data)
+        if expected > 0:  # they expired during the iteration
+            raise expired_results(owner, self._name)
 
     def _driver(self, connection: str | None, subject: str) -> Driver:
-        driver = store_of(self._context.connections.driver(connection or self._connection, subject))
-        if not driver.durable and isinstance(driver, KeepsRecords):  # no worker sweeps in-memory records
-            driver.delete_old_records()
-        return driver
+        return _swept_store(self._context.connections.driver(connection or self._connection, subject))
 
     def _matches(self, name: str | None) -> bool:
         if self._name is None or name is None:
@@ -303,6 +303,13 @@ def _describe_callback(info: JobInfo[Any], batch: StoredBatch, number: int) -> J
     is_skipped = batch.cancelled_at if is_then else number == BATCH_PARTS[Role.CATCH] and not batch.failed
     ended = replace(info, state=JobState.ENDED)
     return replace(ended, reason="skipped", ended_at=_time(batch.finished_at)) if is_skipped else ended
+
+
+def _swept_store(driver: Driver) -> Driver:
+    store = store_of(driver)
+    if not store.durable and isinstance(store, KeepsRecords):  # no worker sweeps in-memory records
+        store.delete_old_records()
+    return store
 
 
 def _time(timestamp: float | None) -> datetime | None:
