@@ -14,6 +14,9 @@ from sqlalchemy.schema import CreateTable
 
 from .extensions import db, jobs
 
+# SQLite would give the id of a deleted last row to the next one, and a stored job would then load the wrong row.
+_NEVER_REUSE_IDS = {"sqlite_autoincrement": True}
+
 
 def now() -> dt.datetime:
     """The current time in UTC, without a time zone, as the database stores it."""
@@ -38,6 +41,8 @@ class OrderStatus(Enum):
 class Customer(db.Model):
     """A customer, identified by e-mail address."""
 
+    __table_args__ = _NEVER_REUSE_IDS
+
     id: Mapped[int] = mapped_column(primary_key=True)
     name: Mapped[str] = mapped_column(sa.String(200))
     email: Mapped[str] = mapped_column(sa.String(200), unique=True)
@@ -51,6 +56,7 @@ class Order(db.Model):
     """An order of a customer. Amounts are in cents."""
 
     __tablename__ = "shop_order"  # "order" is a keyword in SQL
+    __table_args__ = _NEVER_REUSE_IDS
 
     id: Mapped[int] = mapped_column(primary_key=True)
     customer_id: Mapped[int] = mapped_column(sa.ForeignKey("customer.id"))
@@ -87,6 +93,8 @@ class OrderLine(db.Model):
 @jobs.model("invoice")
 class Invoice(db.Model):
     """The invoice of an order. The unique constraint prevents a second invoice."""
+
+    __table_args__ = _NEVER_REUSE_IDS
 
     id: Mapped[int] = mapped_column(primary_key=True)
     order_id: Mapped[int] = mapped_column(sa.ForeignKey("shop_order.id"), unique=True)

@@ -46,10 +46,10 @@ class ChargeOrder(Job):
 
     def handle(self) -> None:
         """Charge the card and store the payment. A declined charge is not retried."""
-        if self.order.payment is not None:
-            return
         # Committed first, so that every attempt charges the same amount and no lock is held during the call.
         total = current_job.step("invoice", invoice_of, self.order).total_cents
+        if self.order.payment is not None:  # after the step, which a resumed job must reach again
+            return
         try:
             self.order.payment = payments.charge(f"order-{self.order.id}", total, self.order.customer.card)
         except payments.CardDeclined as error:

@@ -33,14 +33,14 @@ class AwaitTransfer(MailingJob):
         self.order = order
 
     def handle(self) -> None:
-        """Runs from the top whenever the job wakes, so everything before the wait is a step."""
+        """Runs from the top whenever the job wakes, so every write, mail and dispatch is in a step."""
         order = self.order
         invoice = current_job.step("invoice", invoice_of, order)
         current_job.step("mail", lambda: send(letters.transfer_mail(invoice, days=PAY_WITHIN.days)))
         if not current_job.wait_until("paid", lambda: order.payment is not None, timeout=PAY_WITHIN):
             current_job.step("cancel", _update_if_unpaid, order, status=OrderStatus.CANCELLED)
         if order.payment is not None:  # also true if the payment arrived between the last check and the cancellation
-            jobs.chain([SendInvoice(order), ShipOrder(order)], catch=HoldOrder(order))
+            current_job.step("fulfil", jobs.chain, [SendInvoice(order), ShipOrder(order)], catch=HoldOrder(order))
 
 
 def record_payment(order: Order, payment: str, cents: int) -> bool:

@@ -1,4 +1,7 @@
-"""Payment by bank transfer: `drain()` runs the job until it waits, and `drain(travel=True)` until it times out."""
+"""Payment by bank transfer: `drain()` runs the job until it waits, and `drain(travel=True)` until it times out.
+
+`resume=True` also replays the job, and fails the test if it takes another path or repeats a commit or dispatch.
+"""
 
 from __future__ import annotations
 
@@ -10,8 +13,10 @@ from flask.testing import FlaskClient
 from werkzeug.test import TestResponse
 
 from example_app.demo.shopping import charges, mails
+from example_app.extensions import db
 from example_app.models import Order
 from example_app.shop import AwaitTransfer, SendInvoice, transfers
+from flask_jobs import ModelNotFound
 from flask_jobs.testing import FakeQueue
 
 ADA = {"name": "Ada Holm", "email": "ada@mail.example", "country": "SE", "quantities": {"tea": 2}}
@@ -23,7 +28,7 @@ TRANSFER = {"id": "TRF-1", "order": 1, "cents": 2225}
 def waiting(client: FlaskClient, jobs_fake: FakeQueue) -> None:
     """Order 1, whose job is waiting for the transfer."""
     client.post("/orders", json=BY_TRANSFER)
-    jobs_fake.drain()
+    jobs_fake.drain(resume=True)
 
 
 def webhook(client: FlaskClient, token: str = "dev", **changes: object) -> TestResponse:
@@ -42,7 +47,7 @@ def test_the_webhook_resumes_the_job_and_the_order_is_shipped(
     assert state(client) == ("unpaid", None)
 
     response = webhook(client)
-    jobs_fake.drain()
+    jobs_fake.drain(resume=True)
 
     assert response.json == {"accepted": True}
     assert state(client) == ("shipped", "TRF-1")
@@ -51,7 +56,7 @@ def test_the_webhook_resumes_the_job_and_the_order_is_shipped(
 
 @pytest.mark.usefixtures("waiting")
 def test_an_unpaid_order_is_cancelled(client: FlaskClient, jobs_fake: FakeQueue, tmp_path: Path) -> None:
-    jobs_fake.drain(travel=True)[-1].assert_done()
+    jobs_fake.drain(travel=True, resume=True)[-1].assert_done()
 
     assert state(client) == ("cancelled", None)
     assert mails(tmp_path, "transfer") == ["ada@mail.example"]
@@ -62,9 +67,9 @@ def test_an_unpaid_order_is_cancelled(client: FlaskClient, jobs_fake: FakeQueue,
 @pytest.mark.usefixtures("waiting")
 def test_a_duplicate_webhook_changes_nothing(client: FlaskClient, jobs_fake: FakeQueue) -> None:
     responses = [webhook(client), webhook(client)]
-    jobs_fake.drain()
+    jobs_fake.drain(resume=True)
     responses.append(webhook(client))
-    jobs_fake.drain()
+    jobs_fake.drain(resume=True)
 
     assert [response.json for response in responses] == [{"accepted": True}] * 3
     assert state(client) == ("shipped", "TRF-1")
@@ -97,14 +102,14 @@ def test_a_transfer_of_the_wrong_amount_is_not_accepted(client: FlaskClient) -> 
 def test_a_transfer_after_the_cancellation_is_logged_for_a_refund(
     client: FlaskClient, jobs_fake: FakeQueue, caplog: pytest.LogCaptureFixture
 ) -> None:
-    jobs_fake.drain(travel=True)
+    jobs_fake.drain(travel=True, resume=True)
 
     response = webhook(client)
 
     assert (response.status_code, response.json) == (200, {"accepted": False})
     assert "Refund transfer 'TRF-1'" in caplog.text
     assert state(client) == ("cancelled", None)
-    assert jobs_fake.drain() == []
+    assert jobs_fake.drain(resume=True) == []
 
 
 @pytest.mark.usefixtures("waiting")
@@ -120,7 +125,7 @@ def test_a_payment_just_before_the_cancellation_is_fulfilled(
         update(order, **values)
 
     monkeypatch.setattr(transfers, "_update_if_unpaid", pay_first)
-    jobs_fake.drain(travel=True)
+    jobs_fake.drain(travel=True, resume=True)
 
     assert state(client) == ("shipped", "TRF-1")
 
@@ -128,7 +133,7 @@ def test_a_payment_just_before_the_cancellation_is_fulfilled(
 def test_an_order_that_cannot_be_invoiced_is_put_on_hold(client: FlaskClient, jobs_fake: FakeQueue) -> None:
     client.post("/orders", json=BY_TRANSFER | {"country": "DR"})
 
-    jobs_fake.drain(travel=True)
+    jobs_fake.drain(travel=True, resume=True)
 
     assert state(client) == ("on hold", None)
 
@@ -139,3 +144,13 @@ def test_the_form_offers_a_bank_transfer(client: FlaskClient, jobs_fake: FakeQue
     assert 'value="transfer"' in client.get("/orders/new").text
     assert "waiting for the transfer" in client.post("/orders", data=form, follow_redirects=True).text
     jobs_fake.assert_pushed_once(AwaitTransfer)
+
+
+def test_a_job_does_not_adopt_the_order_that_follows_a_deleted_one(client: FlaskClient, jobs_fake: FakeQueue) -> None:
+    client.post("/orders", json=BY_TRANSFER)
+    with client.application.app_context():
+        db.session.delete(db.session.get_one(Order, 1))
+        db.session.commit()
+    client.post("/orders", json=BY_TRANSFER)
+
+    jobs_fake.drain(resume=True)[0].assert_failed_with(ModelNotFound)
