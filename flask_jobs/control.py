@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Generic, NoReturn, ParamSpec, Protocol, T
 from werkzeug.local import LocalProxy
 
 from ._internal.redaction import redact
+from .driver import Driver
 from .driver.envelope import Progress, Reservation, WaitingLine
 from .driver.locks import Store
 from .driver.validation import seconds
@@ -153,6 +154,7 @@ class Run(Protocol):
     """
 
     reservation: Reservation
+    driver: Driver
     services: MiddlewareServices
     cleanups: list[Callable[[], object]]
     undo: list[Callable[[], object]]
@@ -163,6 +165,9 @@ class Run(Protocol):
     @property
     def has_started(self) -> bool:
         """Whether the job's `handle()` has started."""
+
+    def store_time(self) -> float:
+        """Estimate the current time on the clock of the job's connection."""
 
     def should_stop(self) -> bool:
         """Whether the worker is stopping or the job is about to time out."""

@@ -123,6 +123,14 @@ class Store(ABC):
     def release(self, key: str, holder: Holder) -> bool:
         """Release only this holder's slot, and return whether it had one."""
 
+    def hand_over(self, key: str, holder: Holder, to: Holder, *, seconds: float) -> bool:
+        """Pass the holder's slot to `to` without freeing it, and return whether `to` now has a slot.
+
+        `seconds` is as for `acquire`. An expired lock is never revived, and a repeated call changes nothing. A store
+        that implements this must report `Taken.holder`. By default nothing is passed, so a yield frees the job's locks.
+        """
+        return False
+
     @abstractmethod
     def book(self, quotas: Sequence[Quota], *, owner: str, name: str, ahead: bool = True) -> Granted | Turn:
         """Check whether a job may start, and count it against the rate limits only if all of them allow it.

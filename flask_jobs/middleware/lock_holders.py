@@ -10,7 +10,7 @@ from __future__ import annotations
 import hashlib
 from dataclasses import replace
 
-from ..driver.locks import Holder, stored_key
+from ..driver.locks import Holder, Taken, stored_key
 
 OVERLAP, CONCURRENCY = "overlap", "concurrency"
 
@@ -29,6 +29,19 @@ def holders_by_key(key: str, holder: Holder, limit: int) -> dict[str, Holder]:
         return {key: holder}
     mirror = replace(holder, receipt=_mirror_receipt(stored_key(key), holder.id))
     return {f"{each}/{rest}": holder if each == kind else mirror for each in (OVERLAP, CONCURRENCY)}
+
+
+def kept_holder(job_id: str, *, shares_connection: bool) -> Holder:
+    """Return the holder of a job's locks after a yield. Its id records whether the job is on the store's connection."""
+    return Holder(job_id, "yielded" if shares_connection else "yielded-elsewhere")
+
+
+def find_kept_holder(key: str, taken: Taken, *, shares_connection: bool) -> Holder | None:
+    """Return the holder of this key if it is a `kept_holder`, or the mirror of one."""
+    kept = kept_holder(taken.job_id, shares_connection=shares_connection)
+    # The key may have been kept by either kind of lock.
+    candidates = (holders_by_key(each, kept, 1)[key] for each in holders_by_key(key, kept, 1))
+    return next((holder for holder in candidates if holder.id == taken.holder), None)
 
 
 def mirror_id(key: str, holder_id: str, *, job_id: str) -> str:

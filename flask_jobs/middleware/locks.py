@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import copy
 import hashlib
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Self
 
 from .._internal.redaction import redact
 from ..config import Config
-from ..control import Run, current_job
+from ..control import Pause, Run, current_job
+from ..driver import history
 from ..driver.envelope import LINE_NUMBERS, MAX_LINE_LIMIT, Envelope, WaitingLine
 from ..driver.holds import lock_reason
 from ..driver.locks import Holder, Store, Taken
@@ -22,7 +23,8 @@ from ..registry.limits import MAX_AMOUNT
 from ..registry.options import shown_key
 from ..serializer.metadata import options_of
 from .base import ReleasingMiddleware, key_text
-from .lock_holders import CONCURRENCY, OVERLAP, holders_by_key, is_mirror, is_semaphore
+from .kept_locks import KEPT_SECONDS, AttemptLock
+from .lock_holders import CONCURRENCY, OVERLAP
 
 
 class _Default(int):
@@ -37,6 +39,15 @@ NEXT = "next"
 
 _MARKER_SECONDS = 3_600
 
+_LOST = (
+    "The job did not keep the lock {key!r} while it was paused, so another job may have run between its steps. A "
+    "yield keeps a lock for up to {minutes:g} minutes. To exclude other jobs until this one ends, use partition_key."
+)
+_FREED = (
+    "The job frees the lock {key!r} while it waits, with its work half done. To exclude other jobs until this one "
+    "ends, use partition_key or unique. If they may run meanwhile, add .free_during_waits() to the lock."
+)
+
 
 class ConcurrencyLimit(ReleasingMiddleware):
     """Allows at most `limit` jobs with this key to run concurrently.
@@ -47,9 +58,12 @@ class ConcurrencyLimit(ReleasingMiddleware):
     Keys are scoped to the job name unless `shared` is set. The lock is freed when the job's reservation ends. If the
     lock is stored on a different connection, the worker extends it while the job runs, and it expires within
     `expire_after` seconds if the worker is killed.
+
+    With a limit of 1, a job that yields keeps the lock until it resumes, for up to ten minutes. A wait frees the lock.
     """
 
     kind = CONCURRENCY
+    _is_free_during_waits = False
 
     def __init__(
         self,
@@ -90,6 +104,12 @@ class ConcurrencyLimit(ReleasingMiddleware):
         changed._expire_after = _positive_seconds(seconds)
         return changed
 
+    def free_during_waits(self) -> Self:
+        """Confirm that other jobs may take the lock while this job sleeps or waits, so that it logs no warning."""
+        changed = copy.copy(self)
+        changed._is_free_during_waits = True
+        return changed
+
     def lock_key(self, name: str) -> str:
         """Return the key under which the lock for jobs of this name is stored."""
         return f"{self.kind}/{self._key}" if self._is_shared else f"{self.kind}/{name}/{self._key}"
@@ -100,10 +120,11 @@ class ConcurrencyLimit(ReleasingMiddleware):
         backend = run.services.lock_backend(self._store)
         name, envelope = run.services.name_of(job), run.reservation.envelope
         key = self.lock_key(name)
-        holder = Holder(envelope.id, run.reservation.receipt, run.reservation if backend.shares_connection else None)
         lock_seconds = backend.lock_seconds if self._expire_after is None else self._expire_after
-        holders = holders_by_key(key, holder, self._limit)
-        acquired, blocked = self._acquire(run, backend.store, holders, seconds=lock_seconds)
+        lock = AttemptLock(run, backend, key, limit=self._limit, seconds=lock_seconds)
+        blocked = lock.acquire()
+        if (lock.acquired or blocked) and not lock.was_kept and self._should_have_kept(run):
+            run.warn("lock-lost", _LOST.format(key=shown_key(redact(key)), minutes=KEPT_SECONDS / 60))
         may_wait = backend.shares_connection and (blocked is not None or envelope.line is not None)
         line = _line_of(self, name, envelope) if may_wait else None
         is_head = line is not None and envelope.line is not None and line.number == envelope.line.number
@@ -111,34 +132,35 @@ class ConcurrencyLimit(ReleasingMiddleware):
             taken_key, taken = blocked
             if is_head:
                 _ask_for_next_slot(envelope.id, backend.store, f"{NEXT}/{taken_key}")
+            if line is not None and lock.holder_line is not None and line.number == lock.holder_line.number:
+                line = None  # as a head, this job would wait for a holder that waits behind it
             self._release_or_drop(_RELEASE_AFTER, lock_reason(self._key, self._limit, taken), line)
         if is_head:
             run.line_limit = self._limit
             # Cleanups run in reverse order, so this one runs when the attempt's locks are free.
-            run.cleanups.insert(0, partial(_wake_next, run, backend.store, [f"{NEXT}/{each}" for each in holders]))
-        if acquired and not backend.shares_connection:
-            what = f"The lock {redact(key)!r} of job {holder.job_id}"
-            extend = partial(_extend, backend.store, acquired, seconds=lock_seconds)
-            run.cleanups.append(run.services.keep_extending(what, extend, seconds=lock_seconds))
+            markers = [f"{NEXT}/{each}" for each in lock.holders]
+            run.cleanups.insert(0, partial(_wake_next, run, backend.store, markers))
+        if lock.acquired and not backend.shares_connection:
+            what = f"The lock {redact(key)!r} of job {envelope.id}"
+            run.cleanups.append(run.services.keep_extending(what, lock.extend, seconds=lock_seconds))
         run.reload_rows()  # the previous lock holder may have changed the job's model instances
-        call_next()
+        try:
+            call_next()
+        finally:
+            if run.pause is Pause.WAIT and self._limit == 1 and not self._is_free_during_waits:
+                run.warn("lock-freed", _FREED.format(key=shown_key(redact(key))))
 
-    def _acquire(
-        self, run: Run, store: Store, holders: Mapping[str, Holder], *, seconds: float
-    ) -> tuple[dict[str, Holder], tuple[str, Taken] | None]:
-        """Acquire the keys until the attempt ends. Return the new holds, and the key that blocks the job, if any."""
-        acquired: dict[str, Holder] = {}
-        for key, holder in holders.items():
-            if (store, key) in run.held_locks:  # by an outer middleware with the same key
-                continue
-            result = store.acquire(key, holder, places=self._limit, seconds=seconds)
-            if not isinstance(result, Taken):
-                acquired[key] = holder
-                run.held_locks.append((store, key))
-                run.cleanups.append(partial(store.release, key, holder))
-            elif not (is_mirror(holder.id) and is_semaphore(result.holder)):  # a semaphore is a separate lock
-                return acquired, (key, result)
-        return acquired, None
+    def _should_have_kept(self, run: Run) -> bool:
+        """Whether the lock is exclusive and the job resumes after a yield."""
+        entries = run.reservation.history
+        if self._limit > 1 or not entries:
+            return False
+        if history.has_paused(entries):
+            return run.has_yielded()
+        # A full history no longer tells a yield from a wait, so leave out the jobs for which a wait is harmless.
+        if len(entries) < history.ENTRIES or self._is_free_during_waits or run.has_only():
+            return False
+        return run.has_checkpoint(surely=True) and run.has_yielded()
 
 
 class WithoutOverlapping(ConcurrencyLimit):
@@ -205,10 +227,6 @@ def _line_of(
     front = "\0front" if options_of(envelope).get("front") else ""
     digest = hashlib.sha256(f"{queue}\0{key}{front}".encode("utf-8", "surrogatepass")).digest()
     return WaitingLine(queue, LINE_NUMBERS[int.from_bytes(digest) % (1 << 41)], shown_key(redact(key)), limit._limit)
-
-
-def _extend(store: Store, holders: Mapping[str, Holder], *, seconds: float) -> bool:
-    return all(store.extend(key, holder, seconds=seconds) for key, holder in holders.items())
 
 
 def _ask_for_next_slot(job_id: str, store: Store, marker: str) -> None:

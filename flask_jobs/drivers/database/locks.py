@@ -30,6 +30,8 @@ _SWEEP_THRESHOLD, _SWEEP_LIMIT = 50, 20
 # Maximum attempts when other processes keep taking the free slot first.
 _MAX_ATTEMPTS = 100
 
+_ALL_PLACES = 2**31 - 1
+
 
 class Locks(InspectableStore):
     """Acquires, extends and releases lock slots."""
@@ -85,6 +87,20 @@ class Locks(InspectableStore):
                 # A job holds its slot for the duration of its lease, which the worker renews.
                 return bool(transaction.rows(self._is_held, row))
             return transaction.run(self._extend, row) > 0
+
+    @retry_on_conflict
+    def hand_over(self, key: str, holder: Holder, to: Holder, *, seconds: float) -> bool:
+        """Pass the holder's slot to `to` without freeing it. Return whether `to` now has a slot."""
+        row = {"lock_key": stored_key(key), "places": _ALL_PLACES}
+        row |= self._holder_parameters(to, length(seconds, what="seconds"))
+        with self._database.writing(durable=False) as transaction:
+            transaction.rows(self._rows, row)  # locks the rows, as `acquire` does
+            row["now"] = clock.now()
+            places = {holder_id: place for place, holder_id, _, _ in transaction.rows(self._live, row)}
+            if holder.id not in places:
+                return to.id in places
+            transaction.run(self._take_over, {**row, "lock_place": places[holder.id]})
+            return True
 
     def release(self, key: str, holder: Holder) -> bool:
         """Release the holder's slot, leaving the lock's other slots untouched."""

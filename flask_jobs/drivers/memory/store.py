@@ -63,6 +63,16 @@ class MemoryStore(locks.InspectableStore):
                     return True
             return False
 
+    def hand_over(self, key: str, holder: locks.Holder, to: locks.Holder, *, seconds: float) -> bool:
+        """Pass the holder's slot to `to` without freeing it. Returns whether `to` now has a slot."""
+        until = self._now() + length(seconds, what="seconds")
+        with self._lock:
+            live = self._live(stored_key(key))
+            for hold in live:
+                if hold.holder.id == holder.id:
+                    hold.holder, hold.until = to, until
+            return any(hold.holder.id == to.id for hold in live)
+
     def release(self, key: str, holder: locks.Holder) -> bool:
         """Release the holder's slot. Returns whether a slot was held."""
         return self.free(locks.Hold(stored_key(key), 0, holder.id, holder.job_id, 0.0))

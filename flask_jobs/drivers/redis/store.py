@@ -31,6 +31,11 @@ class RedisStore(locks.InspectableStore):
         """Extend the holder's slot to `seconds` from now. Returns false if the holder has lost it."""
         return bool(self._scripts.run("extend", stored_key(key), holder.id, repr(length(seconds, what="seconds"))))
 
+    def hand_over(self, key: str, holder: locks.Holder, to: locks.Holder, *, seconds: float) -> bool:
+        """Pass the holder's slot to `to` without freeing it. Returns whether `to` now has a slot."""
+        lifetime = repr(length(seconds, what="seconds"))
+        return bool(self._scripts.run("hand_over", stored_key(key), holder.id, *_holder_arguments(to), lifetime))
+
     def release(self, key: str, holder: locks.Holder) -> bool:
         """Release the holder's slot. Returns whether a slot was held."""
         return bool(self._scripts.run("release", stored_key(key), holder.id))

@@ -15,6 +15,11 @@ from .limits import CountContract, LimitContract, book_turn
 from .support import OWNER, Advance, Contract, StoreFixtures, book, holder, in_parallel, pop, pop_one, push, settle
 
 
+def _skip_without_hand_over(store: Store) -> None:
+    if type(store).hand_over is Store.hand_over:
+        pytest.skip("The store does not hand over locks.")
+
+
 class LockContract(StoreFixtures):
     """A lock has at most one holder per slot, and a holder whose lock has expired cannot release it."""
 
@@ -90,6 +95,39 @@ class LockContract(StoreFixtures):
 
         assert not store.extend("k", late, seconds=self.hold)
         assert other.acquire("k", holder(), seconds=self.hold) == Held()
+
+    def test_handing_over_a_lock_replaces_its_holder_and_expiry(self, store: Store, other: Store) -> None:
+        _skip_without_hand_over(store)
+        first, second = holder(), holder()
+        store.acquire("ä", first, seconds=600)
+
+        results = [store.hand_over("ä", first, second, seconds=seconds) for seconds in (6_000, 60)]
+
+        assert results == [True, True]
+        assert not store.release("ä", first)
+        taken = other.acquire("ä", first, seconds=600)
+        assert isinstance(taken, Taken)
+        assert (taken.job_id, taken.holder) == (second.job_id, second.id)
+        assert abs(taken.until - clock.now() - 6_000) < 600
+
+    def test_handing_over_a_slot_leaves_the_other_slots(self, store: Store, other: Store) -> None:
+        _skip_without_hand_over(store)
+        first, second, third = holder(), holder(), holder()
+        for one in (first, second):
+            store.acquire("k", one, places=2, seconds=600)
+
+        assert store.hand_over("k", second, third, seconds=600)
+        assert [other.release("k", one) for one in (first, second, third)] == [True, False, True]
+
+    def test_a_lost_lock_cannot_be_handed_over(self, store: Store, other: Store, advance: Advance) -> None:
+        late, successor = holder(), holder()
+        store.acquire("k", late, seconds=self.hold)
+        advance(self.hold + 0.01)
+
+        assert not store.hand_over("k", late, holder(), seconds=600)
+        assert other.acquire("k", successor, seconds=600) == Held()
+        assert not store.hand_over("k", late, holder(), seconds=600)
+        assert other.release("k", successor)
 
     def test_a_lock_with_n_slots_admits_n_holders(self, store: Store, other: Store) -> None:
         holders = [holder() for _ in range(4)]
@@ -225,6 +263,26 @@ class KeepsLocksContract(StoreContract, Contract):
         assert not driver.store.extend("k", first, seconds=60)
         assert second.store.acquire("k", holder(), seconds=60) == Held()
         assert not driver.store.release("k", first)
+
+    def test_a_lock_can_be_handed_from_one_reservation_to_the_next(
+        self, driver: KeepsLocks, second: KeepsLocks
+    ) -> None:
+        _skip_without_hand_over(driver.store)
+        push(driver)
+        first = next_job_holder(driver)
+        kept = Holder(first.job_id, "kept")
+        driver.store.acquire("k", first, seconds=0)
+
+        assert driver.store.hand_over("k", first, kept, seconds=600)
+        driver.settle([settle("release", existing(first.delivery), due=NOW)])
+        assert isinstance(second.store.acquire("k", holder(), seconds=60), Taken)
+
+        resumed = next_job_holder(second)
+        assert second.store.hand_over("k", kept, resumed, seconds=0)
+        assert isinstance(driver.store.acquire("k", holder(), seconds=60), Taken)
+
+        second.settle([Ack(existing(resumed.delivery))])
+        assert driver.store.acquire("k", holder(), seconds=60) == Held()
 
     def test_renewing_a_lease_extends_the_jobs_lock(
         self, driver: KeepsLocks, second: KeepsLocks, advance: Advance

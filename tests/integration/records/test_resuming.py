@@ -85,7 +85,7 @@ def test_a_rate_limited_retry_is_delayed_instead_of_dropped(shop, jobs, start, t
 @pytest.mark.parametrize("options", [{"drop": True}, {"release_after": None}])
 def test_a_busy_lock_releases_the_job_instead_of_dropping_it(shop, jobs, start, travel, options):
     lock, results = WithoutOverlapping(shared=True, **options), []
-    start(lock)
+    start(lock, raises=True)  # after a yield, the job would still hold the lock
     holder = jobs.task("holder", middleware=[lock])(lambda: results.append(jobs.work_one("default")))
     jobs.dispatch(holder(), queue="other")
 
