@@ -127,7 +127,7 @@ class Steps(Protocol):
     def update_meta(self, meta: object) -> None: ...
 
 
-class Pause(Enum):
+class PauseKind(Enum):
     """How an attempt has paused."""
 
     YIELD = auto()
@@ -160,7 +160,7 @@ class Run(Protocol):
     undo: list[Callable[[], object]]
     line_limit: int | None
     held_locks: list[tuple[Store, str]]
-    pause: Pause | None
+    pause: PauseKind | None
 
     @property
     def has_started(self) -> bool:

@@ -16,7 +16,7 @@ class MailingJob(Job):
 
     def middleware(self) -> Sequence[Middleware]:
         """Check the rate limit before each attempt."""
-        return [RateLimited("mail")]
+        return [RateLimited("mail", count_checks=False)]
 
 
 @jobs.limiter("mail")

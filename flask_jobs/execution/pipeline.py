@@ -25,7 +25,7 @@ from ..control import (
     JobStopped,
     JobTimeout,
     MiddlewareServices,
-    Pause,
+    PauseKind,
     ReleaseJob,
     Steps,
 )
@@ -148,7 +148,7 @@ class JobRun:
     redactor: Redactor | None = None
     progress: Progress | None = None
     line_limit: int | None = None
-    pause: Pause | None = None
+    pause: PauseKind | None = None
     checkpoints: AttemptRecord | None = None
     writes: WriteTracker | None = None
     _body_error: BaseException | None = None

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from ..control import LockBackend, Pause, Run
+from ..control import LockBackend, PauseKind, Run
 from ..driver import Inspectable
 from ..driver.envelope import WaitingLine
 from ..driver.locks import Held, Holder, Taken
@@ -104,7 +104,7 @@ class AttemptLock:
         self._store.release(key, self.holders[key])
 
     def _seconds_to_keep(self, kept_until: float | None) -> float:
-        if self._run.pause is Pause.YIELD:
+        if self._run.pause is PauseKind.YIELD:
             return KEPT_SECONDS
         if kept_until is None or self._run.has_started:
             return 0.0

@@ -10,7 +10,7 @@ from typing import Any, Self
 
 from .._internal.redaction import redact
 from ..config import Config
-from ..control import Pause, Run, current_job
+from ..control import PauseKind, Run, current_job
 from ..driver import history
 from ..driver.envelope import LINE_NUMBERS, MAX_LINE_LIMIT, Envelope, WaitingLine
 from ..driver.holds import lock_reason
@@ -40,11 +40,11 @@ NEXT = "next"
 _MARKER_SECONDS = 3_600
 
 _LOST = (
-    "The job did not keep the lock {key!r} while it was paused, so another job may have run between its steps. A "
+    "It did not keep its lock while it was paused, so another job may have run between its steps. A "
     "yield keeps a lock for up to {minutes:g} minutes. To exclude other jobs until this one ends, use partition_key."
 )
 _FREED = (
-    "The job frees the lock {key!r} while it waits, with its work half done. To exclude other jobs until this one "
+    "It frees its lock while it waits, with its work half done. To exclude other jobs until this one "
     "ends, use partition_key or unique. If they may run meanwhile, add .free_during_waits() to the lock."
 )
 
@@ -124,7 +124,7 @@ class ConcurrencyLimit(ReleasingMiddleware):
         lock = AttemptLock(run, backend, key, limit=self._limit, seconds=lock_seconds)
         blocked = lock.acquire()
         if (lock.acquired or blocked) and not lock.was_kept and self._should_have_kept(run):
-            run.warn("lock-lost", _LOST.format(key=shown_key(redact(key)), minutes=KEPT_SECONDS / 60))
+            run.warn("lock-lost", _LOST.format(minutes=KEPT_SECONDS / 60))
         may_wait = backend.shares_connection and (blocked is not None or envelope.line is not None)
         line = _line_of(self, name, envelope) if may_wait else None
         is_head = line is not None and envelope.line is not None and line.number == envelope.line.number
@@ -147,8 +147,8 @@ class ConcurrencyLimit(ReleasingMiddleware):
         try:
             call_next()
         finally:
-            if run.pause is Pause.WAIT and self._limit == 1 and not self._is_free_during_waits:
-                run.warn("lock-freed", _FREED.format(key=shown_key(redact(key))))
+            if run.pause is PauseKind.WAIT and self._limit == 1 and not self._is_free_during_waits:
+                run.warn("lock-freed", _FREED)
 
     def _should_have_kept(self, run: Run) -> bool:
         """Whether the lock is exclusive and the job resumes after a yield."""

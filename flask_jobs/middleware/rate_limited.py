@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from ..control import LockBackend, Pause, Run, current_job
+from ..control import LockBackend, PauseKind, Run, current_job
 from ..driver.holds import rate_limit_reason
 from ..driver.locks import Granted, Turn
 from ..errors import InvalidArgument
@@ -64,7 +64,7 @@ class RateLimited(ReleasingMiddleware):
         try:
             call_next()
         finally:
-            if run.pause is Pause.CHECK and self._counts_checks is None:
+            if run.pause is PauseKind.CHECK and self._counts_checks is None:
                 run.warn(
                     "checks-counted",
                     f"Each check of the job's wait counts against the rate limit {self.limiter!r}. Pass "
@@ -72,7 +72,7 @@ class RateLimited(ReleasingMiddleware):
                 )
 
     def _has_used_turn(self, run: Run) -> bool:
-        return run.has_started and not (run.pause is Pause.CHECK and self._counts_checks is False)
+        return run.has_started and not (run.pause is PauseKind.CHECK and self._counts_checks is False)
 
     def _book(self, run: Run, backend: LockBackend, limits: Sequence[Limit]) -> Granted | Turn:
         can_book = self._books_ahead()

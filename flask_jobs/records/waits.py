@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any
 
 from ..clock import utc_text
-from ..control import Cursor, Pause
+from ..control import Cursor, PauseKind
 from ..driver import history, validation
 from ..driver.envelope import instant
 from ..errors import InvalidArgument
@@ -199,7 +199,7 @@ class CheckpointsWithWaits(CheckpointsWithSteps):
         end = f"until {utc_text(wait.deadline)}" if wait.has_deadline else history.WITHOUT_TIMEOUT
         self._record.pause(pause, Yielded(delay, f"waiting for {quote(name)} {end}"))
 
-    def _store_wait(self, name: str, wait: StoredWait, only: Only) -> Pause:
+    def _store_wait(self, name: str, wait: StoredWait, only: Only) -> PauseKind:
         """Make this wait the resume point. A wake that has only checked writes nothing."""
         is_new, misses = name != self._record.claimed.resume_point, self._count_misses()
         self._replay.judge(f"wait for {quote(name)}", is_stuck=misses > 0)
@@ -210,8 +210,8 @@ class CheckpointsWithWaits(CheckpointsWithSteps):
         if data != self._data or self._run.progress not in (None, data.progress):
             self._checkpoint(name, data, advances=False)
         if not (is_new or self._replay.has_worked or self._replay.has_effects):
-            return Pause.CHECK
-        return Pause.WAIT if data.only is None else Pause.IDLE
+            return PauseKind.CHECK
+        return PauseKind.WAIT if data.only is None else PauseKind.IDLE
 
     def _count_misses(self) -> int:
         """Count the waits that the job has left one after the other without completing anything."""

@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, NoReturn
 
 from .._internal import log
-from ..control import DiscardJob, FailJob, JobInterrupted, Pause, ReleaseJob
+from ..control import DiscardJob, FailJob, JobInterrupted, PauseKind, ReleaseJob
 from ..driver import UNFINISHED_RECORD, history
 from ..errors import (
     CapabilityMissing,
@@ -179,9 +179,9 @@ class RecordWriter:
     def yield_job(self) -> None:
         """End the attempt at its latest checkpoint. Does nothing with the `sync` driver, which cannot resume jobs."""
         if not self.acquire().driver.runs_inline:
-            self.pause(Pause.YIELD, Yielded())
+            self.pause(PauseKind.YIELD, Yielded())
 
-    def pause(self, pause: Pause, outcome: Yielded) -> NoReturn:
+    def pause(self, pause: PauseKind, outcome: Yielded) -> NoReturn:
         """End the attempt so that the job resumes later."""
         if self.ending is None:
             self._run.pause = pause

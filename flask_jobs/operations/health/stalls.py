@@ -144,7 +144,10 @@ def _has_cause_ended(driver: Inspectable, release: Entry, now: float) -> bool:
     """Whether the lock holder or the open circuit that caused this release is gone, which leaves only its delay."""
     if (holder_id := lock_holder(release)) is None:
         return (circuit_closes_at(release) or now) < now
-    return (holder := driver.find(holder_id)) is None or holder.state is not State.RESERVED
+    if (holder := driver.find(holder_id)) is None:
+        return True
+    keeps_lock = bool(holder.history) and holder.history[-1].reason == history.YIELDED
+    return holder.state is not State.RESERVED and not keeps_lock
 
 
 def _find_hold(job: StoredJob, now: float) -> _Stall | None:

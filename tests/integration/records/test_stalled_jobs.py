@@ -232,3 +232,18 @@ def test_an_hour_of_ordinary_load_raises_no_finding(shop, jobs, travel):
         assert findings(shop) == []
         drain(jobs)
         travel(30)
+
+
+def test_a_job_is_late_while_a_holder_that_has_yielded_keeps_the_lock(shop, jobs, travel, use_half_the_timeout):
+    @jobs.task("locked", timeout=60, middleware=[WithoutOverlapping("key", release_after=3600)])
+    def locked():
+        current_job.step("read", use_half_the_timeout)
+        current_job.step("write", int)
+
+    holder = jobs.dispatch(locked(), queue="other")
+    jobs.work_one("other").assert_released()
+    jobs.dispatch(locked())
+    drain(jobs)
+    travel(400)
+
+    assert f"job {holder.id} holds its lock" in findings(shop)[0]["problem"]

@@ -565,8 +565,8 @@ def test_a_waking_job_is_delayed_by_middleware_but_neither_skipped_nor_expired(j
     jobs.dispatch(guarded())
     jobs.work_one()
     travel(3601)
-    jobs.work_one().assert_released()
-    travel(2 * DAY)  # a rolling window ends up to one slice late
+    (delayed := jobs.work_one()).assert_released()
+    travel(delayed.delay + 1)
     jobs.work_one().assert_done()
 
     assert done == ["begin", "end"]
