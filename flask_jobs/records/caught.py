@@ -37,7 +37,8 @@ class CaughtErrors:
         self._record = record
         self._failed_calls: Counter[str] = Counter()
         self._recent: deque[_Failure] = deque(maxlen=_MAX_NESTED)
-        self._replaced: set[str] = set()
+        # The steps that only an error in their own `except` block can retry.
+        self._settled: set[str] = set()
         # The latest error, until it is known whether the job has caught it.
         self._failure: _Failure | None = None
         # The steps that this attempt has retried after a sleep, each with its new error until that is raised again.
@@ -106,13 +107,17 @@ class CaughtErrors:
 
     def on_step_returned(self) -> None:
         """Record that a step has returned. Inside the `except` block of another step, it may be a fallback."""
-        self._replaced |= self._steps_behind(sys.exception())
+        self._settled |= self._steps_behind(sys.exception())
+
+    def on_cursor_opened(self) -> None:
+        """Record that a loop begins. The error of a page, like that of a later step, retries no earlier step."""
+        self._settled.update(self._failed_calls)
 
     def on_job_error(self, error: BaseException, *, has_resumed: bool) -> None:
         """Forget the errors for which the job asks for another try, by raising, failing or releasing.
 
         It asks for those that it is handling. Unless it is handling the error of a later step, it also asks for the
-        others that have no fallback. An error on its way back to where it paused, such as a lost connection, does not.
+        others that are not settled. An error on its way back to where it paused, such as a lost connection, does not.
         """
         latest = None if self._failure is None else self._failure.error
         if error is latest or not isinstance(error, Exception | FailJob | ReleaseJob):
@@ -120,7 +125,7 @@ class CaughtErrors:
         retried = self._steps_behind(error)
         is_deliberate = has_resumed or not isinstance(error, Exception)
         if is_deliberate and not any(cause is latest for cause in _causes(error)):
-            retried |= self._failed_calls.keys() - self._replaced
+            retried |= self._failed_calls.keys() - self._settled
         self._changes |= {name: [] for name in retried if name not in self._record.data.steps}
 
     def _steps_behind(self, error: BaseException | None) -> set[str]:

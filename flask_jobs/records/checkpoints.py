@@ -71,6 +71,8 @@ class Checkpoints:
         self._unawaited: dict[str, list[object]] = {}
         self._is_in_body = True
         self._has_advanced = False
+        # The latest cursor is back at its start, as after the last page token. A resumed job would repeat the loop.
+        self._is_rewound = False
         self._has_committed = False
         self._page_error: BaseException | None = None
         self._returned: object = _NOT_RETURNED
@@ -291,11 +293,13 @@ class Checkpoints:
         encoded = self._encode(value, body_of(self._context.registry.job_class(self._name)), "the result")
         return replace(data, has_value=True, value=encoded, batch_ids=step_values.add_batch_ids({}, value))
 
+    def _is_yield_due(self) -> bool:
+        can_yield = self._has_advanced and not self._is_rewound
+        return can_yield and (self._simulation.always_yields or self._run.should_yield())
+
     def _yield_if_due(self, name: str) -> None:
         """Yield if it is time to. `name` is the step, wait or cursor that the resumed job must come back to."""
-        if not self._has_advanced or not (self._simulation.always_yields or self._run.should_yield()):
-            return
-        if not self._record.acquire().driver.runs_inline:
+        if self._is_yield_due() and not self._record.acquire().driver.runs_inline:
             self._replay.judge(f"yield at {quote(name)}")
             self._commit(replace(self._data, paused_at=name))  # this also saves the progress, which a release clears
             self._record.yield_job()

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Awaitable, Coroutine, Iterator, Sequence
+from collections.abc import Awaitable, Coroutine, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
-from itertools import pairwise
 from typing import Any, NoReturn
 
 from ..control import Cursor, running
@@ -19,7 +18,31 @@ from . import rules, step_values
 from .checkpoints import Checkpoints
 from .replay import quote
 
-_PAGES_COMPARED = 3
+# How many pages must show that a loop works after its commit. A yield is about to skip that work, so fewer suffice.
+_PAGES_TO_BE_SURE, _PAGES_BEFORE_YIELD = 10, 3
+
+_AFTER_COMMIT = (
+    "It seems to run a step, commit or dispatch after each commit of the cursor {cursor}. After a yield or crash, it "
+    "resumes past that work. Make cursor.commit() the last statement of the loop."
+)
+
+
+class _Loop:
+    """Notices work that follows a loop's commit. It counts towards the next page, so only the first page lacks it."""
+
+    def __init__(self, steps_reached: int) -> None:
+        self._steps_reached = steps_reached
+        self._pages = 0
+        self._fits = True
+
+    def add_page(self, steps_reached: int, *, has_effects: bool) -> None:
+        has_work = has_effects or steps_reached > self._steps_reached
+        self._fits &= has_work == (self._pages > 0)
+        self._steps_reached = steps_reached
+        self._pages += 1
+
+    def works_after_commit(self, *, pages: int) -> bool:
+        return self._fits and self._pages >= pages
 
 
 class CheckpointsWithSteps(Checkpoints):
@@ -66,10 +89,11 @@ class CheckpointsWithSteps(Checkpoints):
         """Return the cursor at its stored position, or at `start`."""
         self._declare(name)
         self._replay.open_cursor()
+        self._caught.on_cursor_opened()
         what = f"the cursor {name!r}"
         source = tuple(map(type, start)) if isinstance(start, tuple) else type(start)
         initial = self._encode(start, source, what)
-        step_counts = [self._steps_reached]
+        loop = _Loop(self._steps_reached)
 
         def commit(value: object) -> None:
             before = self._data.cursors
@@ -78,27 +102,29 @@ class CheckpointsWithSteps(Checkpoints):
                 self._reject_if(rules.find_open_stream(self._context.sessions.existing(), name))
                 self._flush(what)
                 self._caught.move_on()
+                loop.add_page(self._steps_reached, has_effects=self._writes.has_effects or self._has_deferred_jobs())
                 encoded = self._encode(value, source, what)
                 data = replace(self._data, cursors={**before, name: encoded}, only=None)
-                advances = encoded != before.get(name, initial)
-                self._checkpoint(name, self._move_cursor(name, data) if advances else data, advances=advances)
-            if len(step_counts) <= _PAGES_COMPARED:
-                step_counts.append(self._steps_reached)
-                self._warn_of_step_after_commit(name, step_counts)
+                if advances := encoded != before.get(name, initial):
+                    data = self._move_cursor(name, data)
+                elif self._writes.has_effects or self._has_uncommitted_work():
+                    self._replay.has_effects = True  # a resumed job repeats this page
+                self._checkpoint(name, data, advances=advances)
+            if advances:
+                self._is_rewound = encoded == initial
+            if loop.works_after_commit(pages=_PAGES_BEFORE_YIELD if self._is_yield_due() else _PAGES_TO_BE_SURE):
+                self.warn("loop", _AFTER_COMMIT.format(cursor=quote(name)))
             self._yield_if_due(self._open_step or name)
 
         stored = self._data.cursors
         return Cursor(self._decode(stored[name], source, what) if name in stored else start, commit)
 
-    def _warn_of_step_after_commit(self, cursor: str, step_counts: Sequence[int]) -> None:
-        """Warn if the loop's steps follow its commit, which shows in that every page has them except the first."""
-        first, *later = (after - before for before, after in pairwise(step_counts))
-        if len(step_counts) > _PAGES_COMPARED and first == 0 and all(later):
-            self.warn(
-                "loop",
-                f"It seems to run a step after each commit of the cursor {quote(cursor)}. After a yield or crash, it "
-                "would resume past that step. Make cursor.commit() the last statement of the loop.",
-            )
+    def _has_uncommitted_work(self) -> bool:
+        session = self._context.sessions.existing()
+        return session is not None and (transactions.has_uncommitted_work(session) or self._has_deferred_jobs())
+
+    def _has_deferred_jobs(self) -> bool:
+        return bool(transactions.queued_for(self._context.sessions.existing(), self._context.dispatcher))
 
     def _move_cursor(self, name: str, data: RecordData) -> RecordData:
         """Note that the cursor moves, and return the record to store."""

@@ -239,13 +239,8 @@ class CheckpointsWithWaits(CheckpointsWithSteps):
 
     def _complete_wait(self, name: str, function: object, value: object) -> None:
         self.steps_run.append(name)
-        session = self._context.sessions.existing()
         only = self._only_after(Only.SLEPT if function is None else Only.WAITED)
-        if session is not None and (
-            transactions.has_uncommitted_work(session) or transactions.queued_for(session, self._context.dispatcher)
-        ):
-            only = None  # the check has done some work
-        self._complete_step(name, function, value, only=only)
+        self._complete_step(name, function, value, only=None if self._has_uncommitted_work() else only)
 
 
 def _numbered(name: str, count: int) -> str:

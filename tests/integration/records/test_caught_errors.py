@@ -232,6 +232,7 @@ def release_after_later_step():
 
 
 ENDINGS = {
+    "later page": lambda: current_job.cursor("pages", start=0).commit(int("x")),
     "handled step": release_after_later_step,
     "raise": lambda: int("x"),
     "release": lambda: current_job.release(),
@@ -240,7 +241,9 @@ ENDINGS = {
 
 
 @on(*QUEUED)
-@pytest.mark.parametrize(("ending", "calls"), [("raise", 2), ("release", 2), ("later step", 1), ("handled step", 1)])
+@pytest.mark.parametrize(
+    ("ending", "calls"), [("raise", 2), ("release", 2), ("later step", 1), ("handled step", 1), ("later page", 1)]
+)
 def test_caught_steps_are_retried_only_if_the_job_itself_gives_up(jobs, ending, calls):
     gateway = Gateway()
 

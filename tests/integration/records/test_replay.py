@@ -106,20 +106,56 @@ def test_a_yield_in_a_loop_inside_a_step_is_no_other_path(jobs, caplog):
 
 
 @pytest.mark.parametrize("place", ["top", "bottom"])
-def test_a_step_after_the_commit_of_a_loop_is_reported(jobs, caplog, place):
-    @jobs.task("pages")
+@pytest.mark.parametrize("work", ["step", "commit", "dispatch"])
+@pytest.mark.parametrize("yields", [False, True])
+def test_work_after_the_commit_of_a_loop_is_reported(shop, jobs, caplog, use_half_the_timeout, place, work, yields):
+    def notify(page):
+        current_job.step(f"notify {page}", int) if work == "step" else EFFECTS[work](shop)
+
+    @jobs.task("pages", timeout=60)
     def pages():
         cursor = current_job.cursor("pages", start=0)
-        while cursor.value < 5:
+        for page in range(cursor.value, 3 if yields else 10):
             if place == "top":
-                current_job.step(f"notify {cursor.value}", int)
-            cursor.commit(cursor.value + 1)
+                notify(page)
+            if yields and page == 2:
+                use_half_the_timeout()
+            cursor.commit(page + 1)
             if place == "bottom":
-                current_job.step(f"notify {cursor.value}", int)
+                notify(page)
 
     jobs.run(pages()).assert_done()
 
-    assert ("would resume past that step" in caplog.text) is (place == "bottom")
+    assert ("resumes past that work" in caplog.text) is (place == "bottom")
+
+
+def test_a_job_does_not_yield_once_its_cursor_is_back_at_the_start(shop, jobs):
+    @jobs.task("pages")
+    def pages():
+        cursor = current_job.cursor("token", start=None)
+        while len(shop.noted) < 9:
+            note(cursor.value)
+            cursor.commit({None: "b", "b": "c", "c": None}[cursor.value])
+            if cursor.value is None:
+                break
+        current_job.step("report", note, "report")
+
+    jobs.run(pages(), resume=True).assert_done()
+
+    assert shop.noted == [None, "b", "c", "report"]
+
+
+def test_a_page_that_does_not_move_its_cursor_is_reported_as_repeated(shop, jobs, caplog):
+    @jobs.task("pages")
+    def pages():
+        cursor = current_job.cursor("page", start=0)
+        add(shop, "last page")
+        cursor.commit(1)
+        wait_for_ever()
+
+    wake(jobs, jobs.dispatch(pages()), 2)
+
+    assert_one_warning(caplog, "commits or dispatches")
 
 
 def run_resuming(jobs, job, helper):

@@ -246,4 +246,4 @@ def test_a_job_is_late_while_a_holder_that_has_yielded_keeps_the_lock(shop, jobs
     drain(jobs)
     travel(400)
 
-    assert f"job {holder.id} holds its lock" in findings(shop)[0]["problem"]
+    assert any(f"job {holder.id} holds its lock" in finding["problem"] for finding in findings(shop))
