@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import logging
 import os
 import signal
 import time
@@ -12,7 +13,7 @@ from typing import Any
 
 import sqlalchemy as sa
 from blinker import NamedSignal
-from flask import Flask, current_app
+from flask import Flask, current_app, has_app_context
 from flask_sqlalchemy import SQLAlchemy
 
 from flask_jobs import (
@@ -221,8 +222,15 @@ class Atomic(Resumable):
         db.session.execute(written_pages.insert().values(label=self.label, page=page))
 
 
+class Refused(Exception):
+    """The error of a step, which its job catches."""
+
+
 class Waiting(Resumable):
-    """Writes each page in a step. Sleeps after the first, and waits for a condition after the second."""
+    """Writes each page in a step. Sleeps after the first, and waits for a condition after the second.
+
+    It also catches the errors of two steps: one has a fallback, and the other is retried after a sleep.
+    """
 
     queue = WAITS_QUEUE
 
@@ -235,6 +243,7 @@ class Waiting(Resumable):
         opened_at = time.monotonic()
         try:
             self._step(0, opened_at)
+            self._fall_back(opened_at)
             self._record("sleeping")
             current_job.sleep("nap", NAP)
             self._record("woke")
@@ -244,10 +253,36 @@ class Waiting(Resumable):
                 "ready", lambda: time.monotonic() >= ready_at, timeout=self.patience, every=NAP / 2
             )
             self._record("waited", is_met=bool(is_met))
-            self._step(2, opened_at)
+            self._back_off(until=self._step(2, opened_at) + NAP / 2)
             self.write(PAGES, opened_at)
         finally:
             self._record("exit")
+
+    def _fall_back(self, opened_at: float) -> None:
+        def primary() -> None:
+            self._record("primary", opened_at=opened_at)
+            raise Refused
+
+        def fallback() -> None:
+            self._record("fallback")
+            time.sleep(self.seconds)
+
+        try:
+            current_job.step("primary", primary)
+        except Refused:
+            current_job.step("fallback", fallback)
+
+    def _back_off(self, *, until: float) -> None:
+        def call() -> None:
+            if time.monotonic() < until:
+                self._record("refused")
+                raise Refused
+            self._record("accepted")
+
+        try:
+            current_job.step("call", call)
+        except Refused:
+            current_job.sleep("back off", NAP)
 
     def _step(self, page: int, opened_at: float) -> float:
         """Write the page unless an earlier attempt has, and return when it was written."""
@@ -313,6 +348,13 @@ class Callback(Labelled):
         return {"counts": {name: getattr(state, name) for name in names}}
 
 
+def record_replay_warning(record: logging.LogRecord) -> bool:
+    """A logging filter that copies the warnings about a job's record to the ledger."""
+    if record.levelno == logging.WARNING and has_app_context() and "chaos" in current_app.extensions:
+        ledger().record_event("warned", message=record.getMessage())
+    return True
+
+
 def on_worker_started(app: Flask, **_: Any) -> None:
     app.extensions["chaos"].record_event("worker")
 
@@ -369,6 +411,7 @@ def create_app(folder: str | None = None, connection: dict[str, Any] | None = No
         app.config.update(SECRET_KEY="a new one", SECRET_KEY_FALLBACKS=[app.secret_key])
     app.extensions["chaos"] = Ledger(path / "ledger")
     jobs.init_app(app)
+    logging.getLogger("flask_jobs.records.writer").addFilter(record_replay_warning)
     for event_signal, receiver in RECEIVERS:
         event_signal.connect(receiver, app)
     return app

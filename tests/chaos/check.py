@@ -63,6 +63,7 @@ class Check:
                 self._check_attempts(trace)
         if not self._may_expire and self._timeline.reclaimed:
             self._report(None, f"{len(self._timeline.reclaimed)} leases ran out, though no supervisor died")
+        self._check_warnings()
         self._check_chains()
         self._check_batches()
         self._check_keys()
@@ -125,6 +126,27 @@ class Check:
             self._report(trace, "its wait was both met and timed out")
         self._check_stop(trace)
         self._check_steps(trace)
+        self._check_fallback(trace)
+        self._check_back_off(trace)
+
+    def _check_fallback(self, trace: JobTrace) -> None:
+        """Check the attempts that began after the fallback. An earlier one may have outlived its lease."""
+        if (fallback := trace.first("fallback")) is None:
+            return
+        self.findings.counts["fallbacks"] += 1
+        if any(line["event"] == "primary" and line["opened_at"] > fallback["at"] for line in trace.waits):
+            self._report(trace, "ran its primary step after the fallback had begun")
+
+    def _check_back_off(self, trace: JobTrace) -> None:
+        if trace.first("refused") is None:
+            return
+        self.findings.counts["back-offs"] += 1
+        if trace.ends and trace.first("accepted") is None:
+            self._report(trace, "did not retry its step after the back-off")
+
+    def _check_warnings(self) -> None:
+        for message in self._timeline.warnings:
+            self._report(None, f"a job that follows the replay rules got a warning: {message}")
 
     def _check_duration(
         self, trace: JobTrace, start: Line | None, end: Line | None, *, least: float, what: str

@@ -15,6 +15,8 @@ ROWS = [("a", page) for page in range(PAGES + 1)]
 FINISHED = [
     line("made", 0, pid=0, kind="waiting", guard="none", is_atomic=True, timeout=2),
     *(line(event, 1) for event in ("taken", "begin", "sleeping")),
+    line("primary", 1, opened_at=1),
+    line("fallback", 1),
     line("woke", 1 + NAP),
     line("checking", 2),
     line("waited", 4, is_met=False),
@@ -37,6 +39,9 @@ def test_a_job_that_waits_long_enough_is_not_reported() -> None:
         ([line("waited", 3, is_met=False)], "timed out after only"),
         ([line("waited", 4.5, is_met=True)], "was both met and timed out"),
         ([line("stopped", 0.5), line("begin", 3)], "began 2 times after it was stopped"),
+        ([line("primary", 2, opened_at=2)], "ran its primary step after the fallback"),
+        ([line("refused", 4)], "did not retry its step"),
+        ([line("warned", 3, message="It resumed")], "got a warning: It resumed"),
     ],
 )
 def test_a_broken_guarantee_is_reported(extra: list[Line], message: str) -> None:

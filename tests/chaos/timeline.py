@@ -74,6 +74,7 @@ class Timeline:
         self.reclaimed: Counter[str] = Counter()
         self.lost: Counter[str] = Counter()
         self.unverified = 0
+        self.warnings: list[str] = []
         self.died_with_supervisor: set[int] = set()
         self.broken: set[tuple[str, int]] = set()
         self._last: dict[int, float] = {}
@@ -82,6 +83,7 @@ class Timeline:
         self._lists |= {"page": "pages", "checkpoint": "checkpoints", "admitted": "admitted"}
         self._lists |= {"stopped": "stops", "exit": "exits"}
         self._lists |= dict.fromkeys(("sleeping", "woke", "checking", "waited"), "waits")
+        self._lists |= dict.fromkeys(("primary", "fallback", "refused", "accepted"), "waits")
         for line in sorted(lines, key=lambda line: float(line["at"])):
             self._add(line)
 
@@ -101,6 +103,8 @@ class Timeline:
                 self.reclaimed[line["id"]] += 1
             case "unverified":
                 self.unverified += 1
+            case "warned":
+                self.warnings.append(line["message"])
             case "broken":
                 self.broken.add((line["id"], line["attempt"]))
             case "settlement-lost":
