@@ -13,6 +13,7 @@ from tests.support.processes import wait_until
 
 PYTHONS = {"old": os.environ["OLD_PYTHON"], "new": sys.executable}
 HAS_RECORDS = os.environ["OLD_RELEASE"] != "0.1.0"
+HAS_WAITS = os.environ["OLD_RELEASE"] not in ("0.1.0", "0.2.0")
 
 pytestmark = [pytest.mark.timeout(300), pytest.mark.usefixtures("_store")]
 
@@ -135,3 +136,26 @@ def test_an_atomic_job_resumed_by_the_other_release_writes_once(first, second):
     assert read_logs() == {"atomic": ["follow-up"]}
     assert read_results(job_id) == {"'committed'"}
     assert listed(first, "list") == []
+
+
+@pytest.mark.skipif(not HAS_WAITS, reason="waits need 0.3.0")
+@in_both_directions
+@pytest.mark.parametrize("_store", ["sqlite", "postgresql", "mysql", "redis"], indirect=True)
+def test_waiting_jobs_finish_when_the_releases_alternate(monkeypatch, first, second):
+    monkeypatch.setenv("FLASK_APP", "rolling_waits")
+    run("old", "jobs init-db")
+    run(first, "start")
+
+    for turn, release in enumerate([first, second] * 3):
+        run(release, f"wake {turn}")
+
+    logs = read_logs()
+    assert listed(first, "list") == listed(first, "failed") == []
+    assert logs.pop("ids-after") == logs.pop("ids-before")
+    assert logs == {
+        "fallback": ["booked", "declined"],
+        "back-off": ["accepted", "finished"],
+        "children": ["ran"] * 3,
+        "unreached": ["begun", "finished"],
+        "pages": ["0", "1", "finished"],
+    }

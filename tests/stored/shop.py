@@ -106,6 +106,25 @@ def fulfil() -> None:
         current_job.step("ship", write, f"shipped to {current_job.meta['owner']} after invoice {number}")
 
 
+@jobs.task("stored.export", max_attempts=1, keep_result=timedelta(days=36_500))
+def export() -> None:
+    """Waits for an approval after a loop with a cursor."""
+    config, cursor = current_app.config, current_job.cursor("pages", start=0)
+    for page in range(cursor.value, config.get("PAGES", 2)):
+        db.session.add(Order(name=f"page {page}"))
+        cursor.commit(page + 1)
+    if current_job.wait_until("approved", lambda: config.get("IS_APPROVED"), timeout=config.get("DEADLINE", 0)):
+        current_job.step("publish", write, f"published {cursor.value} pages")
+
+
+@jobs.task("stored.remind", max_attempts=1, keep_result=timedelta(days=36_500))
+def remind() -> None:
+    """Sleeps between two steps."""
+    current_job.step("welcome", write, "welcomed")
+    current_job.sleep("trial", current_app.config.get("DEADLINE", 0))
+    current_job.step("remind", write, "reminded")
+
+
 @jobs.register("stored.fails")
 class Fails(Job):
     """Fails until the ledger contains "mended"."""

@@ -2,7 +2,7 @@
 
 Whenever a format gets a new version, run it with the release that introduces the version, and commit the folder. It
 needs Redis on the default port. With `--lines`, it writes the example of jobs that wait in line instead, and with
-`--waits` that of durable waits, metadata and endings.
+`--waits` that of durable waits, metadata and endings. `--call-sites` needs 0.3.0, whose waits have a call site.
 """
 
 from __future__ import annotations
@@ -37,12 +37,14 @@ from tests.stored.shop import (
     create_app,
     db,
     double,
+    export,
     fulfil,
     jobs,
     note,
     note_exclusive,
     note_later,
     note_limited,
+    remind,
 )
 
 
@@ -114,6 +116,17 @@ def fill_waits(app: Flask) -> None:
         assert jobs.cancel(cancelled)
 
 
+def fill_call_sites(app: Flask) -> None:
+    """Store a job that sleeps and one that waits after a cursor, each in its own queue."""
+    app.config["DEADLINE"] = datetime(2126, 1, 1, 12, tzinfo=UTC)
+    with app.app_context():
+        db.create_all()
+        jobs.driver().prepare()
+        for number, queue, job in [(4, "reminders", remind()), (5, "exports", export())]:
+            jobs.dispatch(job, id=f"01a2b000-0000-7000-8000-00000000000{number}", queue=queue)
+            assert jobs.work_one(queue) is not None
+
+
 def limit_of_one() -> Any:
     """Return a fetch limit of one job."""
     from flask_jobs.driver.envelope import Room
@@ -181,4 +194,5 @@ def main(target: Path, store_jobs: Callable[[Flask], None]) -> None:
 
 
 if __name__ == "__main__":
-    main(Path(sys.argv[1]), {"": fill, "--lines": fill_lines, "--waits": fill_waits}["".join(sys.argv[2:])])
+    examples = {"": fill, "--lines": fill_lines, "--waits": fill_waits, "--call-sites": fill_call_sites}
+    main(Path(sys.argv[1]), examples["".join(sys.argv[2:])])
