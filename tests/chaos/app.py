@@ -304,7 +304,7 @@ def _register_waiting(guard: str, *, is_atomic: bool) -> type[Waiting]:
     options: dict[str, Any] = {
         "none": {},
         "capped": {"middleware": Capped.middleware},
-        "serial": {"middleware": Serial.middleware},
+        "serial": {"middleware": lambda job: [WithoutOverlapping(job.key).free_during_waits(), RecordAdmission()]},
         "unique": {"unique": True, "unique_id": Unique.unique_id},
         "ordered": {"partition_key": Ordered.partition_key},
     }[guard]
