@@ -56,7 +56,7 @@ class Operator:
         listed = [job for job in self._list_waiting() if "chain" not in job]
         for job in self._rng.sample(listed, min(len(listed), 3)):
             if jobs.stop(job["id"]):  # unlike the command, this does not wait for the job to end
-                self._ledger.record_event("stopped", label=job["display_name"])
+                self._ledger.record_event("stopped", label=job["display_name"], id=job["id"])
 
     def _wake(self) -> None:
         """Wake all jobs that sleep and wait before they are due."""
