@@ -85,6 +85,11 @@ class Replay:
             self.end_dry_run()
         self.visited.add(name)
 
+    def resume_sleep(self, name: str, sleep: StoredWait) -> None:
+        """Record that the job is back at a stored sleep. An earlier attempt may have done new work above it."""
+        if name != self._record.claimed.resume_point and not sleep.retries:
+            self._record.warn("path", f"It did other work before it came back to its wait {quote(name)}. {SAME_PATH}")
+
     def open_cursor(self) -> None:
         """End the dry run of a sleep. A loop may resume after its sleep, and would then work on its next page."""
         if self._unreached_sleep() is not None:
@@ -95,6 +100,10 @@ class Replay:
         self.has_worked = True
         if self.unreached is None or is_retry:
             self.end_dry_run()
+        elif (
+            (sleep := self._unreached_sleep()) is not None and sleep.retries and self.visited.isdisjoint(sleep.retries)
+        ):
+            self._report_departure(action)  # the job should have come back to the step that it has to retry
         elif self._may_bypass() and not self._simulation.is_dry_run:
             self._early_work = action  # a breach only if the sleep is still to come
         else:

@@ -158,8 +158,10 @@ class CheckpointsWithWaits(CheckpointsWithSteps):
         """Return the stored wait, or a new one. A check that timed out while the job bypassed it starts afresh."""
         if self._simulation.is_dry_run:
             self._replay.judge(f"wait for {quote(name)}")
-        self._yield_if_due(name)
         stored, now = self._data.waits.get(name), self._run.store_time()
+        if stored is not None and kind is WaitKind.SLEEP:
+            self._replay.resume_sleep(name, stored)
+        self._yield_if_due(name)
         if stored is not None and (kind is WaitKind.SLEEP or name == self._data.pending_wait or stored.deadline > now):
             return stored
         try:

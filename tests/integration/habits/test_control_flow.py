@@ -32,11 +32,7 @@ SLOW_SEEDS = {
 }
 
 # Programs that differ without a warning. Changing a table of patterns gives every seed another program.
-KNOWN_FAULTS = {
-    **dict.fromkeys(range(33, 650, 48), "a yield at cursor.commit() skips the sleep that follows it"),
-    **dict.fromkeys((174, 366, 462, 567), "a yield hides new work above an elapsed sleep"),
-    **dict.fromkeys((126, 363, 459), "a successful retry hides new work above its back-off"),
-}
+KNOWN_FAULTS = dict.fromkeys(range(33, 650, 48), "a yield at cursor.commit() skips the sleep that follows it")
 
 
 def list_cases():
