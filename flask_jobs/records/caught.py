@@ -6,21 +6,29 @@ raises the nth error, and the call after the last runs the step, or returns its 
 
 from __future__ import annotations
 
+import inspect
 import sys
 from collections import Counter, deque
 from collections.abc import Iterator, Mapping, Sequence
-from functools import cached_property
-from typing import NamedTuple
+from contextlib import suppress
+from functools import cached_property, partial
+from typing import Any, NamedTuple
 
 from ..control import FailJob, ReleaseJob
 from ..serializer.codec import JSON
 from ..serializer.records import MAX_CHECKPOINTS, size_of
+from .replay import quote
 from .service import AppRecords
 from .stored_errors import OnMissing, encode_error, rebuild_error
 from .writer import RecordWriter
 
 # How many errors a job can be handling at once. An error keeps its frames alive, so older ones are dropped.
 _MAX_NESTED = 20
+
+_RETRIED_AFTER_FALLBACK = (
+    "It raised outside a step, so its next attempt runs the step {step} again, although it had caught that step's "
+    "error and done other work. If that was a fallback, catch the error inside the step, and return a value."
+)
 
 
 class _Failure(NamedTuple):
@@ -37,12 +45,12 @@ class CaughtErrors:
         self._record = record
         self._failed_calls: Counter[str] = Counter()
         self._recent: deque[_Failure] = deque(maxlen=_MAX_NESTED)
-        # The steps that only an error in their own `except` block can retry.
+        # The steps that have had a fallback, or that a loop has followed.
         self._settled: set[str] = set()
         # The latest error, until it is known whether the job has caught it.
         self._failure: _Failure | None = None
-        # The steps that this attempt has retried after a sleep, each with its new error until that is raised again.
-        self._retried: dict[str, BaseException | None] = {}
+        # The steps that this attempt has retried after a sleep, each with its call while that can replace the next.
+        self._retries: dict[str, partial[Any] | None] = {}
         self._changes: dict[str, Sequence[JSON]] = {}
 
     @property
@@ -54,19 +62,27 @@ class CaughtErrors:
         """Whether the current call of this step raised in an earlier attempt."""
         return self._failed_calls[name] < len(self._errors_of(name))
 
-    def begin_retry(self, name: str) -> bool:
+    def begin_retry(self, name: str, call: partial[Any] | None) -> bool:
         """Begin the retry that a sleep has earned. Return False unless this is the call that preceded the sleep."""
-        if name in self._retried or self._failed_calls[name] != len(self._errors_of(name)) - 1:
+        if name in self._retries or self._failed_calls[name] != len(self._errors_of(name)) - 1:
             return False
-        self._retried[name] = None
+        self._retries[name] = call
         return True
+
+    def take_error_of_retry(self, name: str, call: partial[Any] | None) -> BaseException | None:
+        """Return the error of a retry that has just made this very call, so that a loop calls once per sleep."""
+        if (retry := self._retries.get(name)) is None:
+            return None
+        self._retries[name] = None
+        error = next((each.error for each in reversed(self._recent) if each.name == name), None)
+        if error is None or call is None or not _is_same_call(retry, call):
+            return None
+        self._add(name, error)
+        return error
 
     def restore(self, name: str, on_missing: OnMissing) -> BaseException | None:
         """Return the error that the current call must raise again, or None if that error was not stored."""
-        if (error := self._retried.get(name)) is not None:
-            self._retried[name] = None
-        else:
-            error = rebuild_error(self._records, self._errors_of(name)[self._failed_calls[name]], on_missing)
+        error = rebuild_error(self._records, self._errors_of(name)[self._failed_calls[name]], on_missing)
         if error is not None:
             self._count_failure(name, error)
         return error
@@ -87,46 +103,48 @@ class CaughtErrors:
     def move_on(self) -> None:
         """Record that the job has reached another step, wait or cursor, so it has caught the latest error."""
         failure, self._failure = self._failure, None
-        if failure is None:
-            return
-        name, error = failure.name, failure.error
-        errors, index = list(self._errors_of(name)), self._failed_calls[name]
-        encoded = None if None in errors else self._encode(error)
-        if name in self._retried and index == len(errors) - 1:
-            # The retry has taken the place of the call after the sleep, which a loop is about to make.
-            self._retried[name] = error
-            errors[index:] = [encoded, encoded]
-        else:
-            errors[index : index + 1] = [encoded]
-        self._changes[name] = errors
-        self._count_failure(name, error)
+        if failure is not None:
+            self._add(*failure)
 
     def on_pass(self) -> None:
-        """Record that a step or wait has returned, or that a cursor has moved."""
+        """Record that a step or sleep has returned, that a check begins, or that a cursor has moved."""
         self.failed_in_a_row.clear()
 
     def on_step_returned(self) -> None:
         """Record that a step has returned. Inside the `except` block of another step, it may be a fallback."""
         self._settled |= self._steps_behind(sys.exception())
+        self._retries = dict.fromkeys(self._retries)  # it may have removed the cause of their errors
 
     def on_cursor_opened(self) -> None:
-        """Record that a loop begins. The error of a page, like that of a later step, retries no earlier step."""
+        """Record that a loop begins."""
         self._settled.update(self._failed_calls)
 
-    def on_job_error(self, error: BaseException, *, has_resumed: bool) -> None:
-        """Forget the errors for which the job asks for another try, by raising, failing or releasing.
-
-        It asks for those that it is handling. Unless it is handling the error of a later step, it also asks for the
-        others that are not settled. An error on its way back to where it paused, such as a lost connection, does not.
-        """
-        latest = None if self._failure is None else self._failure.error
-        if error is latest or not isinstance(error, Exception | FailJob | ReleaseJob):
+    def on_job_error(self, error: BaseException, *, has_resumed: bool, is_manual_retry: bool) -> None:
+        """Forget the errors of the steps that the next attempt must run again, now that the job has raised."""
+        if not isinstance(error, Exception | FailJob | ReleaseJob):
             return
-        retried = self._steps_behind(error)
-        is_deliberate = has_resumed or not isinstance(error, Exception)
-        if is_deliberate and not any(cause is latest for cause in _causes(error)):
-            retried |= self._failed_calls.keys() - self._settled
-        self._changes |= {name: [] for name in retried if name not in self._record.data.steps}
+        latest = None if self._failure is None else self._failure.error
+        is_explicit = not isinstance(error, Exception)
+        if error is latest:
+            retried = set(self.failed_in_a_row)  # nothing has succeeded in their place
+        elif any(cause is latest for cause in _causes(error)):
+            retried = {*self.failed_in_a_row, *self._steps_behind(error)}
+        elif not (has_resumed or is_explicit):  # such as a lost connection, in one of hundreds of replays
+            retried = self._steps_behind(error)
+        elif self._record.data.waits and not (is_explicit or is_manual_retry):
+            retried = (self._failed_calls.keys() - self._settled) | self._steps_behind(error)
+        else:
+            retried = set(self._failed_calls)
+        retried -= self._record.data.steps.keys()
+        self._changes |= {name: [] for name in retried}
+        for name in sorted((retried & self._settled) - self._steps_behind(error)):
+            self._record.warn("fallback", _RETRIED_AFTER_FALLBACK.format(step=quote(name)))
+
+    def _add(self, name: str, error: BaseException) -> None:
+        errors, index = list(self._errors_of(name)), self._failed_calls[name]
+        errors[index : index + 1] = [None if None in errors else self._encode(error)]
+        self._changes[name] = errors
+        self._count_failure(name, error)
 
     def _steps_behind(self, error: BaseException | None) -> set[str]:
         """Return the steps whose caught errors have led to this one."""
@@ -148,6 +166,16 @@ class CaughtErrors:
         self._recent.append(_Failure(name, error))
         self._failed_calls[name] += 1
         self.failed_in_a_row.append(name)
+
+
+def _is_same_call(first: partial[Any], second: partial[Any]) -> bool:
+    def describe(call: partial[Any]) -> tuple[object, ...]:
+        function = call.func.__code__ if inspect.isfunction(call.func) else call.func  # each turn has a new lambda
+        return function, call.args, call.keywords
+
+    with suppress(Exception):  # an argument's `__eq__` may raise anything
+        return describe(first) == describe(second)
+    return False
 
 
 def _causes(error: BaseException | None) -> Iterator[BaseException]:

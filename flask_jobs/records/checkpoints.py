@@ -149,8 +149,9 @@ class Checkpoints:
         self._is_in_body = False
         if self._record.ending is None:
             self._note_effects()
-            self._caught.on_job_error(error, has_resumed=self._replay.unreached is None)
             self._replay.on_job_error(error)
+            is_retry = self._run.reservation.envelope.retried_from is not None
+            self._caught.on_job_error(error, has_resumed=self._replay.unreached is None, is_manual_retry=is_retry)
         elif self._writes.has_effects and (self._run.pause is not None or self._simulation.is_dry_run):
             self._replay.report_repeated_effect("while it pauses, as in a `finally` block")
 

@@ -74,7 +74,7 @@ class CheckpointsWithSteps(Checkpoints):
         may_be_async = inspect.iscoroutinefunction(inspect.unwrap(call.func))
         if not may_be_async:
             self._reject_unawaited()
-        if self._has_completed(name):
+        if self._has_completed(name, call):
             value = self._replay_step(name, call)
             return _ready(value) if may_be_async and name not in self._data.blocking else value
         self._begin_step(name, call)
@@ -138,7 +138,7 @@ class CheckpointsWithSteps(Checkpoints):
 
     async def _async_step(self, name: str, call: partial[Any]) -> Any:
         self._unawaited.pop(name, None)
-        if self._has_completed(name):
+        if self._has_completed(name, call):
             return self._replay_step(name, call)
         self._begin_step(name, call)
         with self._inside_step(name):
@@ -156,25 +156,27 @@ class CheckpointsWithSteps(Checkpoints):
         if self._open_step is not None:
             self._reject(f"The step {name!r} started while {self._open_step!r} was running. Run steps one at a time.")
 
-    def _has_completed(self, name: str) -> bool:
+    def _has_completed(self, name: str, call: partial[Any] | None = None) -> bool:
         """Whether the step or wait has a stored value. Raises its stored error, if the job has moved on from one."""
         self._reject_overlap(name)
         self._declare(name)
-        if self._caught.has_failed_before(name):
-            self._raise_again(name)
+        if (error := self._find_known_error(name, call)) is not None:
+            self._used_names.discard(name)
+            raise error
         if name not in self._data.steps:
             return False
         self._pass(name)
         return True
 
-    def _raise_again(self, name: str) -> None:
-        """Raise the step's stored error. Returns if the step must run instead."""
-        if self._replay.is_due_for_retry(name) and self._caught.begin_retry(name):
-            return
-        if (error := self._caught.restore(name, partial(self._restart_for_attribute, name))) is not None:
-            self._used_names.discard(name)
-            raise error
-        self._warn_of_rerun(name, "that cannot be stored")
+    def _find_known_error(self, name: str, call: partial[Any] | None) -> BaseException | None:
+        """Return the error that this call raises without running, or None."""
+        if not self._caught.has_failed_before(name):
+            return self._caught.take_error_of_retry(name, call)
+        if self._replay.is_due_for_retry(name) and self._caught.begin_retry(name, call):
+            return None
+        if (error := self._caught.restore(name, partial(self._restart_for_attribute, name))) is None:
+            self._warn_of_rerun(name, "that cannot be stored")
+        return error
 
     def _restart_for_attribute(self, name: str, attribute: str) -> NoReturn:
         """Yield and run the step again, because the job needs a part of its error that was not stored."""
@@ -248,6 +250,7 @@ class CheckpointsWithSteps(Checkpoints):
         what, before = f"the step {name!r}", self._data
         is_wait = name != self._latest_step
         rows = None if is_wait else self._rows_of_step
+        self._caught.on_pass()  # the function has had its effect, even if the commit fails
         self._flush(what)
         data = replace(
             before,

@@ -56,8 +56,10 @@ def test_a_caught_step_runs_once_in_five_wakes(jobs, caplog):
 
 
 @on(*QUEUED)
-@pytest.mark.parametrize("ending", [JobInterrupted("crash"), OSError("outage")], ids=["crash", "error"])
-def test_a_primary_does_not_run_again_once_its_fallback_has_begun(jobs, travel, ending):
+@pytest.mark.parametrize(
+    ("ending", "expected"), [(JobInterrupted("crash"), ("invoiced", 1)), (OSError("outage"), ("charged", 2))]
+)
+def test_a_primary_runs_again_only_if_its_fallback_is_known_to_have_failed(jobs, ending, expected):
     gateway, endings = Gateway(refusals=1), [ending]
 
     @jobs.task("collect", keep_result=60, backoff=0)
@@ -69,7 +71,7 @@ def test_a_primary_does_not_run_again_once_its_fallback_has_begun(jobs, travel, 
 
     jobs.dispatch(collect())
 
-    assert (drain(jobs)[-1].value, gateway.calls) == ("invoiced", 1)
+    assert (drain(jobs)[-1].value, gateway.calls) == expected
 
 
 def test_an_async_step_is_not_run_again_either(jobs):
@@ -232,6 +234,7 @@ def release_after_later_step():
 
 
 ENDINGS = {
+    "check": lambda: current_job.wait_until("paid", lambda: int("x"), timeout=DAY),
     "later page": lambda: current_job.cursor("pages", start=0).commit(int("x")),
     "handled step": release_after_later_step,
     "raise": lambda: int("x"),
@@ -242,7 +245,7 @@ ENDINGS = {
 
 @on(*QUEUED)
 @pytest.mark.parametrize(
-    ("ending", "calls"), [("raise", 2), ("release", 2), ("later step", 1), ("handled step", 1), ("later page", 1)]
+    ("ending", "calls"), [("raise", 2), ("release", 2), ("later step", 1), ("handled step", 1), ("check", 1)]
 )
 def test_caught_steps_are_retried_only_if_the_job_itself_gives_up(jobs, ending, calls):
     gateway = Gateway()
@@ -304,25 +307,47 @@ def test_a_caught_step_does_not_run_again_after_a_yield(jobs):
     assert jobs.run(collect(), resume=True).steps == ["charge", "a", "b", "c"]
 
 
-@pytest.mark.parametrize("ending", ["raise", "release"])
-@pytest.mark.parametrize(("where", "calls"), [("in the handler", 3), ("later", 1)])
-def test_a_step_with_a_completed_fallback_is_retried_only_from_its_handler(jobs, ending, where, calls):
+@pytest.mark.parametrize("ending", ["raise", "later page"])
+@pytest.mark.parametrize("has_waited", [False, True])
+def test_an_error_after_a_fallback_retries_the_primary_with_a_warning_unless_the_job_has_waited(
+    jobs, travel, caplog, ending, has_waited
+):
     gateway = Gateway()
 
-    @jobs.task("collect", backoff=0, max_attempts=3)
+    @jobs.task("collect", backoff=0, max_attempts=2)
     def collect():
         try:
             current_job.step("charge", gateway.charge)
         except Declined:
             current_job.step("fallback", int)
-            if where == "in the handler":
-                ENDINGS[ending]()
+        if has_waited:
+            current_job.sleep("pause", DAY)
         ENDINGS[ending]()
 
-    jobs.dispatch(collect())
-    drain(jobs)[-1].assert_failed()
+    sent = jobs.dispatch(collect())
+    drain(jobs)
+    travel(DAY + 60)
+    drain(jobs)
 
-    assert gateway.calls == calls
+    assert (gateway.calls, "runs the step 'charge' again" in caplog.text) == ((1, False) if has_waited else (2, True))
+    jobs.retry(sent)
+    drain(jobs)
+    assert gateway.calls == (2 if has_waited else 4)
+
+
+def test_a_retry_after_a_sleep_does_not_replace_a_call_with_other_arguments(jobs, travel):
+    @jobs.task("parse", max_attempts=1, keep_result=60)
+    def parse():
+        try:
+            return current_job.step("parse", int, "x")
+        except ValueError:
+            current_job.sleep("pause", DAY)
+            return current_job.step("parse", int, "7")
+
+    wake(jobs, jobs.dispatch(parse()))
+    travel(DAY + 60)
+
+    assert jobs.work_one().value == 7
 
 
 def test_a_step_that_asyncio_has_cancelled_is_reported_as_running_again(jobs, caplog):
@@ -336,3 +361,19 @@ def test_a_step_that_asyncio_has_cancelled_is_reported_as_running_again(jobs, ca
     wake(jobs, jobs.dispatch(impatient()), 2)
 
     assert ["'slow' runs again" in each for each in warnings_in(caplog)] == [True]
+
+
+def test_a_primary_does_not_run_again_if_only_the_commit_of_its_fallback_fails(shop, jobs):
+    gateway, key = Gateway(), shop.add_order().id
+
+    @jobs.task("collect", backoff=0, max_attempts=2)
+    def collect():
+        try:
+            current_job.step("charge", gateway.charge)
+        except Declined:
+            current_job.step("fallback", shop.session.add, Order(id=key))
+
+    jobs.dispatch(collect())
+    drain(jobs)[-1].assert_failed_with(sa.exc.IntegrityError)
+
+    assert gateway.calls == 1
