@@ -7,7 +7,6 @@ raises the nth error, and the call after the last runs the step, or returns its 
 from __future__ import annotations
 
 import inspect
-import sys
 from collections import Counter, deque
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -24,6 +23,12 @@ from .writer import RecordWriter
 
 # How many errors a job can be handling at once. An error keeps its frames alive, so older ones are dropped.
 _MAX_NESTED = 20
+
+_MAX_NAMED = 5
+
+_NOT_RETRIED = (
+    "The job has caught the errors of {steps}. The next attempt raises them again, without running those steps."
+)
 
 _RETRIED_AFTER_FALLBACK = (
     "It raised outside a step, so its next attempt runs the step {step} again, although it had caught that step's "
@@ -45,7 +50,7 @@ class CaughtErrors:
         self._record = record
         self._failed_calls: Counter[str] = Counter()
         self._recent: deque[_Failure] = deque(maxlen=_MAX_NESTED)
-        # The steps that have had a fallback, or that a loop has followed.
+        # The steps that a completed step or a loop has followed, which may have been their fallback.
         self._settled: set[str] = set()
         # The latest error, until it is known whether the job has caught it.
         self._failure: _Failure | None = None
@@ -111,15 +116,15 @@ class CaughtErrors:
         self.failed_in_a_row.clear()
 
     def on_step_returned(self) -> None:
-        """Record that a step has returned. Inside the `except` block of another step, it may be a fallback."""
-        self._settled |= self._steps_behind(sys.exception())
+        """Record that a step has returned."""
+        self._settled.update(self._failed_calls)
         self._retries = dict.fromkeys(self._retries)  # it may have removed the cause of their errors
 
     def on_cursor_opened(self) -> None:
         """Record that a loop begins."""
         self._settled.update(self._failed_calls)
 
-    def on_job_error(self, error: BaseException, *, has_resumed: bool, is_manual_retry: bool) -> None:
+    def on_job_error(self, error: BaseException, *, has_resumed: bool, is_first_try: bool) -> None:
         """Forget the errors of the steps that the next attempt must run again, now that the job has raised."""
         if not isinstance(error, Exception | FailJob | ReleaseJob):
             return
@@ -131,7 +136,7 @@ class CaughtErrors:
             retried = {*self.failed_in_a_row, *self._steps_behind(error)}
         elif not (has_resumed or is_explicit):  # such as a lost connection, in one of hundreds of replays
             retried = self._steps_behind(error)
-        elif self._record.data.waits and not (is_explicit or is_manual_retry):
+        elif self._record.data.waits and is_first_try and not is_explicit:  # the error may well be transient
             retried = (self._failed_calls.keys() - self._settled) | self._steps_behind(error)
         else:
             retried = set(self._failed_calls)
@@ -139,6 +144,10 @@ class CaughtErrors:
         self._changes |= {name: [] for name in retried}
         for name in sorted((retried & self._settled) - self._steps_behind(error)):
             self._record.warn("fallback", _RETRIED_AFTER_FALLBACK.format(step=quote(name)))
+
+        if kept := sorted(self._failed_calls.keys() - retried - self._record.data.steps.keys()):
+            with suppress(AttributeError):  # the error may be a frozen dataclass
+                error.add_note(_NOT_RETRIED.format(steps=", ".join(map(quote, kept[:_MAX_NAMED]))))
 
     def _add(self, name: str, error: BaseException) -> None:
         errors, index = list(self._errors_of(name)), self._failed_calls[name]

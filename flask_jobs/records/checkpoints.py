@@ -150,8 +150,8 @@ class Checkpoints:
         if self._record.ending is None:
             self._note_effects()
             self._replay.on_job_error(error)
-            is_retry = self._run.reservation.envelope.retried_from is not None
-            self._caught.on_job_error(error, has_resumed=self._replay.unreached is None, is_manual_retry=is_retry)
+            is_first_try = self._run.reservation.attempt == 1 and self._run.reservation.envelope.retried_from is None
+            self._caught.on_job_error(error, has_resumed=self._replay.unreached is None, is_first_try=is_first_try)
         elif self._writes.has_effects and (self._run.pause is not None or self._simulation.is_dry_run):
             self._replay.report_repeated_effect("while it pauses, as in a `finally` block")
 

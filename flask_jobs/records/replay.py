@@ -113,10 +113,11 @@ class Replay:
         """Report it if the job is about to return or pause without having retraced its path."""
         claimed = self._record.claimed
         skipped = self._find_skipped_step()
-        has_abandoned_work = not self.visited and claimed.only is None
+        has_retraced = not self.visited.isdisjoint([*claimed.steps, *claimed.cursors, *claimed.errors])
+        has_abandoned_work = claimed.only is None and (self._simulation.is_dry_run or not has_retraced)
         if self.unreached is not None and (skipped or is_stuck or has_abandoned_work or not self._may_bypass()):
             self._report_departure(action)
-        elif skipped and (claimed.waits or claimed.errors) and not self._simulation.is_dry_run:
+        elif skipped and claimed.waits and not self._simulation.is_dry_run:
             self._record.warn("path", f"It resumed and skipped its completed step {quote(skipped)}. {SAME_PATH}")
         self.end_dry_run()
 

@@ -308,31 +308,46 @@ def test_a_caught_step_does_not_run_again_after_a_yield(jobs):
 
 
 @pytest.mark.parametrize("ending", ["raise", "later page"])
-@pytest.mark.parametrize("has_waited", [False, True])
-def test_an_error_after_a_fallback_retries_the_primary_with_a_warning_unless_the_job_has_waited(
-    jobs, travel, caplog, ending, has_waited
+@pytest.mark.parametrize(("has_waited", "errors", "calls"), [(False, 1, 2), (True, 1, 1), (True, 2, 2)])
+def test_a_primary_with_a_fallback_is_retried_with_a_warning_but_not_for_one_error_after_a_wait(
+    jobs, travel, caplog, ending, has_waited, errors, calls
 ):
     gateway = Gateway()
 
-    @jobs.task("collect", backoff=0, max_attempts=2)
+    @jobs.task("collect", backoff=0)
+    def collect():
+        for name, provider in (("charge", gateway.charge), ("fallback", int)):
+            with suppress(Declined):
+                current_job.step(name, provider)
+                break
+        if has_waited:
+            current_job.sleep("pause", DAY)
+        if current_job.attempt <= errors:
+            ENDINGS[ending]()
+
+    jobs.dispatch(collect())
+    results = drain(jobs)
+    travel(DAY + 60)
+    [*results, *drain(jobs)][-1].assert_done()
+
+    assert (gateway.calls, "runs the step 'charge' again" in caplog.text) == (calls, calls == 2)
+
+
+def test_a_job_that_alerts_in_a_step_and_raises_again_gets_no_replay_warning(jobs, caplog):
+    gateway = Gateway(refusals=1)
+
+    @jobs.task("collect", backoff=0)
     def collect():
         try:
             current_job.step("charge", gateway.charge)
         except Declined:
-            current_job.step("fallback", int)
-        if has_waited:
-            current_job.sleep("pause", DAY)
-        ENDINGS[ending]()
+            current_job.step("alert", int)
+            raise
 
-    sent = jobs.dispatch(collect())
-    drain(jobs)
-    travel(DAY + 60)
-    drain(jobs)
+    jobs.dispatch(collect())
+    drain(jobs)[-1].assert_done()
 
-    assert (gateway.calls, "runs the step 'charge' again" in caplog.text) == ((1, False) if has_waited else (2, True))
-    jobs.retry(sent)
-    drain(jobs)
-    assert gateway.calls == (2 if has_waited else 4)
+    assert [record for record in caplog.records if record.name.startswith("flask_jobs.records")] == []
 
 
 def test_a_retry_after_a_sleep_does_not_replace_a_call_with_other_arguments(jobs, travel):
@@ -374,6 +389,7 @@ def test_a_primary_does_not_run_again_if_only_the_commit_of_its_fallback_fails(s
             current_job.step("fallback", shop.session.add, Order(id=key))
 
     jobs.dispatch(collect())
-    drain(jobs)[-1].assert_failed_with(sa.exc.IntegrityError)
+    (result := drain(jobs)[-1]).assert_failed_with(sa.exc.IntegrityError)
 
     assert gateway.calls == 1
+    assert "has caught the errors of 'charge'" in result.error.__notes__[0]

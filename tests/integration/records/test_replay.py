@@ -186,6 +186,24 @@ def test_a_guard_that_the_job_itself_trips_fails_a_test(shop, jobs, order, helpe
     assert shop.noted == []
 
 
+def test_a_sleep_that_the_jobs_own_commit_bypasses_is_reported(shop, jobs, a_day_later, caplog):
+    @jobs.task("welcome")
+    def welcome(order):
+        if order.state == "new":
+            order.state = "welcomed"
+            shop.session.commit()
+            WAITS["sleep"]()
+            current_job.step("send", note, "sent")
+        current_job.step("end", int)
+
+    with pytest.raises(AssertionError, match="did not reach"):
+        jobs.run(welcome(shop.add_order()), resume=True)
+    wake(jobs, jobs.dispatch(welcome(shop.add_order())))
+    a_day_later()
+
+    assert "did not reach its unfinished wait" in caplog.text
+
+
 def test_a_test_without_resume_does_not_replay(jobs, order):
     jobs.run(guarded(jobs, wait_for_ever)(order)).assert_released()
 
