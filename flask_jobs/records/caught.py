@@ -18,6 +18,7 @@ from ..serializer.codec import JSON
 from ..serializer.records import MAX_CHECKPOINTS, size_of
 from .replay import quote
 from .service import AppRecords
+from .step_values import bound_values
 from .stored_errors import OnMissing, encode_error, rebuild_error
 from .writer import RecordWriter
 
@@ -31,7 +32,7 @@ _NOT_RETRIED = (
 )
 
 _RETRIED_AFTER_FALLBACK = (
-    "It raised outside a step, so its next attempt runs the step {step} again, although it had caught that step's "
+    "It raised an error, so its next attempt runs the step {step} again, although it had caught that step's "
     "error and done other work. If that was a fallback, catch the error inside the step, and return a value."
 )
 
@@ -50,12 +51,12 @@ class CaughtErrors:
         self._record = record
         self._failed_calls: Counter[str] = Counter()
         self._recent: deque[_Failure] = deque(maxlen=_MAX_NESTED)
-        # The steps that a completed step or a loop has followed, which may have been their fallback.
+        # The steps that other work has followed, which may have been their fallback.
         self._settled: set[str] = set()
         # The latest error, until it is known whether the job has caught it.
         self._failure: _Failure | None = None
         # The steps that this attempt has retried after a sleep, each with its call while that can replace the next.
-        self._retries: dict[str, partial[Any] | None] = {}
+        self._retries: dict[str, list[object] | None] = {}
         self._changes: dict[str, Sequence[JSON]] = {}
 
     @property
@@ -71,7 +72,7 @@ class CaughtErrors:
         """Begin the retry that a sleep has earned. Return False unless this is the call that preceded the sleep."""
         if name in self._retries or self._failed_calls[name] != len(self._errors_of(name)) - 1:
             return False
-        self._retries[name] = call
+        self._retries[name] = None if call is None else _describe_call(call)
         return True
 
     def take_error_of_retry(self, name: str, call: partial[Any] | None) -> BaseException | None:
@@ -120,8 +121,8 @@ class CaughtErrors:
         self._settled.update(self._failed_calls)
         self._retries = dict.fromkeys(self._retries)  # it may have removed the cause of their errors
 
-    def on_cursor_opened(self) -> None:
-        """Record that a loop begins."""
+    def on_other_work(self) -> None:
+        """Record that a loop begins, or that the job has committed or dispatched outside a step."""
         self._settled.update(self._failed_calls)
 
     def on_job_error(self, error: BaseException, *, has_resumed: bool, is_first_try: bool) -> None:
@@ -137,7 +138,8 @@ class CaughtErrors:
         elif not (has_resumed or is_explicit):  # such as a lost connection, in one of hundreds of replays
             retried = self._steps_behind(error)
         elif self._record.data.waits and is_first_try and not is_explicit:  # the error may well be transient
-            retried = (self._failed_calls.keys() - self._settled) | self._steps_behind(error)
+            spared = self._settled & self._record.claimed.errors.keys()
+            retried = (self._failed_calls.keys() - spared) | self._steps_behind(error)
         else:
             retried = set(self._failed_calls)
         retried -= self._record.data.steps.keys()
@@ -177,13 +179,16 @@ class CaughtErrors:
         self.failed_in_a_row.append(name)
 
 
-def _is_same_call(first: partial[Any], second: partial[Any]) -> bool:
-    def describe(call: partial[Any]) -> tuple[object, ...]:
-        function = call.func.__code__ if inspect.isfunction(call.func) else call.func  # each turn has a new lambda
-        return function, call.args, call.keywords
+def _describe_call(call: partial[Any]) -> list[object]:
+    """Return a snapshot of a call. A lambda is new in each turn of a loop, so its code and variables stand in."""
+    function = call.func.__code__ if inspect.isfunction(call.func) else call.func
+    values = [*call.args, *call.keywords, *call.keywords.values(), *bound_values(call.func)]
+    return [function, *(each.copy() if type(each) in (dict, list, set) else each for each in values)]
 
+
+def _is_same_call(description: list[object], call: partial[Any]) -> bool:
     with suppress(Exception):  # an argument's `__eq__` may raise anything
-        return describe(first) == describe(second)
+        return description == _describe_call(call)
     return False
 
 

@@ -239,11 +239,13 @@ class Checkpoints:
         if session is not None and not self._options.atomic:
             self._end_read_transaction(session, is_first=is_first)
         self._record.begin_checkpoints()
+        self._caught.move_on()
         if self._open_step is None:
+            if self._writes.has_effects:
+                self._caught.on_other_work()
             self._note_effects()
             self._writes.reset()
         self._restore_settings()
-        self._caught.move_on()
         self._replay.visit(name)
 
     def _end_read_transaction(self, session: Session, *, is_first: bool) -> None:

@@ -53,16 +53,16 @@ def digest_rows(call: partial[Any]) -> int | None:
     """Return a checksum of the keys of the rows that a step is called with, or None if there are none."""
     if "sqlalchemy.orm" not in sys.modules:
         return None
-    candidates = [*_parts_of([call.args, call.keywords]), *_bound_values(call.func)]
+    candidates = [*_parts_of([call.args, call.keywords]), *bound_values(call.func)]
     keys = {key for key in map(_key_of_row, candidates) if key is not None}
     return zlib.crc32(ascii(sorted(keys)).encode()) if keys else None
 
 
-def _bound_values(function: object) -> Iterator[object]:
+def bound_values(function: object) -> Iterator[Any]:
     """Yield what ``order.ship`` and ``lambda: ship(order)`` pass without an argument."""
     if inspect.ismethod(function):
         yield function.__self__
-    elif inspect.isfunction(function) and function.__name__ == "<lambda>":
+    elif inspect.isfunction(function):
         yield from function.__defaults__ or ()
         for cell in function.__closure__ or ():
             with suppress(ValueError):  # the variable is not assigned yet

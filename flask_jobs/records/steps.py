@@ -89,7 +89,7 @@ class CheckpointsWithSteps(Checkpoints):
         """Return the cursor at its stored position, or at `start`."""
         self._declare(name)
         self._replay.open_cursor()
-        self._caught.on_cursor_opened()
+        self._caught.on_other_work()
         what = f"the cursor {name!r}"
         source = tuple(map(type, start)) if isinstance(start, tuple) else type(start)
         initial = self._encode(start, source, what)

@@ -189,7 +189,12 @@ class CheckpointsWithWaits(CheckpointsWithSteps):
     def _yield_until(self, name: str, wait: StoredWait, *, every: float | None) -> None:
         """Store the wait and end the attempt. Returns only if the deadline has passed."""
         is_stored = self._data.waits.get(name) == wait
-        if (left := wait.deadline - self._run.store_time()) <= (CLOCK_MARGIN if is_stored else 0):
+        left = wait.deadline - self._run.store_time()
+        if is_stored and wait.retries:  # it must end in the attempt that has retried its steps
+            is_over = self._replay.has_elapsed(wait)
+        else:
+            is_over = left <= (CLOCK_MARGIN if is_stored else 0)
+        if is_over:
             time.sleep(max(0.0, left))
             return
         pause = self._store_wait(name, wait, Only.SLEPT if every is None else Only.WAITED)

@@ -10,7 +10,7 @@ import sqlalchemy as sa
 
 from flask_jobs import JobInterrupted, current_job
 from tests.integration.records.conftest import DAY, QUEUED, SQL, drain, on, wait_for_ever, wake, warnings_in
-from tests.support.apps import Order
+from tests.support.apps import Note, Order
 
 pytestmark = pytest.mark.usefixtures("travel")
 
@@ -393,3 +393,67 @@ def test_a_primary_does_not_run_again_if_only_the_commit_of_its_fallback_fails(s
 
     assert gateway.calls == 1
     assert "has caught the errors of 'charge'" in result.error.__notes__[0]
+
+
+def test_a_sleep_that_ends_during_an_early_wake_still_retries_its_step(jobs, travel):
+    gateway = Gateway(refusals=1)
+
+    @jobs.task("patient")
+    def patient():
+        try:
+            current_job.step("charge", gateway.charge)
+        except Declined:
+            if current_job.is_resumed:
+                travel(61)
+            current_job.sleep("back off", 60)
+
+    wake(jobs, jobs.dispatch(patient()), 2)[-1].assert_done()
+
+    assert gateway.calls == 2
+
+
+def test_a_retry_after_a_sleep_does_not_replace_a_lambda_with_other_variables(jobs, travel):
+    @jobs.task("parse", keep_result=60)
+    def parse():
+        for text in ("x", "7"):
+            with suppress(ValueError):
+                return current_job.step("parse", lambda: int(text))  # noqa: B023
+            current_job.sleep("pause", DAY)
+        return None
+
+    wake(jobs, jobs.dispatch(parse()))
+    travel(DAY + 60)
+
+    assert jobs.work_one().value == 7
+
+
+def test_a_job_that_collects_errors_after_a_wait_retries_them_in_its_next_attempt(jobs, travel):
+    gateway = Gateway(refusals=1)
+
+    @jobs.task("collect", backoff=0, max_attempts=2)
+    def collect():
+        current_job.sleep("pause", DAY)
+        charged = None
+        with suppress(Declined):
+            charged = current_job.step("charge", gateway.charge)
+        current_job.step("other", int)
+        assert charged
+
+    wake(jobs, jobs.dispatch(collect()))
+    travel(DAY + 60)
+
+    drain(jobs)[-1].assert_done()
+
+
+def test_a_retry_after_a_fallback_outside_a_step_is_reported(jobs, caplog):
+    @jobs.task("collect", max_attempts=1)
+    def collect():
+        try:
+            current_job.step("charge", Gateway().charge)
+        except Declined:
+            jobs.dispatch(Note("invoice"))
+        current_job.step("mail", int, "x")
+
+    jobs.run(collect())
+
+    assert "runs the step 'charge' again" in caplog.text

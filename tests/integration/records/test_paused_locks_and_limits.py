@@ -147,7 +147,7 @@ def test_a_delayed_job_loses_its_lock_after_ten_minutes(jobs, layers, start, tra
     jobs.work_one().assert_done()
 
     (warning,) = warnings()
-    assert "did not keep the lock 'overlap/account'" in warning
+    assert "did not keep its lock" in warning
 
 
 @on(*QUEUED)
