@@ -156,7 +156,9 @@ class Replay:
         names = list(data.steps)
         if not self.visited.isdisjoint(data.cursors):  # a loop resumes after the steps of its earlier pages
             names = [] if data.paged_steps is None else names[data.paged_steps :]
-        return next((name for name in names if name not in self.visited), None)
+        # A polling loop that has ended bypasses all its sleeps, which are numbered.
+        polls = {name.partition(" #")[0] for name in [*names, *data.waits] if name.endswith(" #2")}
+        return next((name for name in names if name not in self.visited and name.partition(" #")[0] not in polls), None)
 
     def _report_departure(self, action: str) -> None:
         point = self.unreached

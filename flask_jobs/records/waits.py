@@ -60,6 +60,9 @@ class CheckpointsWithWaits(CheckpointsWithSteps):
         """Return once the sleep is over, and yield until then. Does not pause with the `sync` driver."""
         self._reject_unawaited()
         name = self._number_repeated_sleep(name)
+        self._caught.move_on()
+        if self._is_another_back_off(name):
+            self._replay.visited.add(name)
         if not self._has_completed(name):
             wait = self._begin_wait(name, WaitKind.SLEEP, duration)
             if not self._record.acquire().driver.runs_inline:
@@ -113,6 +116,11 @@ class CheckpointsWithWaits(CheckpointsWithSteps):
         self._latest_sleep = name, (count + 1 if is_repeated else 1)
         return _numbered(*self._latest_sleep)
 
+    def _is_another_back_off(self, name: str) -> bool:
+        """Whether this name belongs to a back-off whose steps have succeeded, and now follows another step's error."""
+        stored = self._data.waits.get(name) if self._caught.failed_in_a_row and isinstance(name, str) else None
+        return stored is not None and bool(stored.retries) and self._data.steps.keys() >= set(stored.retries)
+
     @contextmanager
     def _inside_check(self, name: str, timeout: object) -> Iterator[StoredWait]:
         kind, context = WaitKind.GATE if self._waits_after_pages else WaitKind.CHECK, self._context
@@ -159,7 +167,7 @@ class CheckpointsWithWaits(CheckpointsWithSteps):
         """Return the stored wait, or a new one. A check that timed out while the job bypassed it starts afresh."""
         if self._simulation.is_dry_run:
             self._replay.judge(f"wait for {quote(name)}")
-        stored, now = self._data.waits.get(name), self._run.store_time()
+        stored, now = None if self._is_another_back_off(name) else self._data.waits.get(name), self._run.store_time()
         if stored is not None and kind is WaitKind.SLEEP:
             self._replay.resume_sleep(name, stored)
         self._yield_if_due(name)

@@ -457,3 +457,24 @@ def test_a_retry_after_a_fallback_outside_a_step_is_reported(jobs, caplog):
     jobs.run(collect())
 
     assert "runs the step 'charge' again" in caplog.text
+
+
+def test_two_steps_can_back_off_under_the_same_name(jobs, travel, caplog):
+    gateways, results = {"a": Gateway(refusals=1), "b": Gateway(refusals=1)}, []
+
+    @jobs.task("collect")
+    def collect():
+        for name, gateway in gateways.items():
+            while True:
+                with suppress(Declined):
+                    current_job.step(name, gateway.charge)
+                    break
+                current_job.sleep("back off", DAY)
+
+    jobs.dispatch(collect())
+    for _ in range(3):
+        results += drain(jobs)
+        travel(DAY + 60)
+
+    results[2].assert_done()
+    assert ([each.calls for each in gateways.values()], warnings_in(caplog)) == ([2, 2], [])

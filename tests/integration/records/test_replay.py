@@ -328,6 +328,21 @@ def test_a_sleep_whose_name_keeps_changing_fails_the_job(jobs, a_day_later):
     results[-1].assert_failed_with(CheckpointError, "10 waits in a row")
 
 
+def test_a_loop_can_poll_with_one_sleep(shop, jobs, a_day_later, caplog):
+    @jobs.task("poll")
+    def poll():
+        while not shop.noted:
+            current_job.sleep("poll", DAY)
+
+    jobs.dispatch(poll())
+    for _ in range(3):
+        a_day_later()[0].assert_released()
+    note("ready")
+
+    a_day_later()[0].assert_done()
+    assert warnings_in(caplog) == []
+
+
 def ship(orders):
     for order in orders:
         order.state = "shipped"
