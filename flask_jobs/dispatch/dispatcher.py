@@ -124,7 +124,8 @@ class Dispatcher:
                 deferred.append(as_deferred(push))
         if deferred:
             self._defer(session, deferred, options)
-        self._push_now(pushed_now)
+        if pushed_now:
+            self._push_now(pushed_now)
 
     def cancel(self, job: object, options: Options) -> Cancellation:
         """Cancel a waiting job, immediately or when the current transaction commits."""

@@ -32,6 +32,8 @@ _KEY = "flask_jobs_key"
 
 _Key = tuple[Any, ...]
 
+_COMMON_KEYS = frozenset({int, str})
+
 _SNAPSHOT_LEVELS = ("REPEATABLE READ", "SERIALIZABLE")
 
 
@@ -67,6 +69,8 @@ class ModelReferences:
                 f"is a new {mapper.class_.__qualname__} without an identity: add it to the session and flush() or "
                 "commit() it before the dispatch. During a flush, dispatch from `after_insert` or a later event."
             )
+        if _COMMON_KEYS.issuperset(map(type, identity)):
+            return Reference(model.name, identity)
         try:
             key = _convert(_to_stored, identity, mapper, lambda: state.session or self._session())
         except Exception as error:  # an application's column type may raise anything
@@ -199,7 +203,7 @@ class ModelReferences:
                 f"is of the model {cls.__qualname__}, which has no stored name. "
                 f'Add @jobs.model("{kebab(cls)}") above the class.'
             )
-        if not any(parent.class_ is model.cls for parent in mapper.iterate_to_root()):
+        if model.cls is not cls and not any(parent.class_ is model.cls for parent in mapper.iterate_to_root()):
             raise NotRegistered(
                 f"is of the model {cls.__qualname__}, and {model.name!r} is the name of its parent "
                 f"{model.cls.__qualname__}, which has no table. Add @jobs.model(...) above {cls.__qualname__} itself."

@@ -194,10 +194,12 @@ class CommitQueue:
         waiting, stored = self._waiting.get(self.state.frames[0], []), self._stored
         discarded = [*self._rolled_back, *self._abandoned]
         self._reset()
-        report_discarded(discarded, Reason.SAVEPOINT)
+        if discarded:
+            report_discarded(discarded, Reason.SAVEPOINT)
         for handler, items in _by_handler(stored):
             handler.confirm_stored(items)
-        store_after_commit(waiting)
+        if waiting:
+            store_after_commit(waiting)
 
     def _end_by_discarding(self, reason: Reason) -> None:
         jobs = self._unreported()

@@ -71,7 +71,12 @@ def has_begun_transaction_of(session: Session, connection: sa.Connection) -> boo
 
 def can_attach(session: Session) -> bool:
     """Whether `attach` is available, and skips no listener of the app's."""
-    return hasattr(session, "_after_attach") and not has_listeners(session, "before_attach")
+    return supports_attach(type(session)) and not has_listeners(session, "before_attach")
+
+
+def supports_attach(cls: type[Session]) -> bool:
+    """Whether this release of SQLAlchemy has what `attach` needs."""
+    return hasattr(cls, "_after_attach")
 
 
 def attach(session: Session, states: Iterable[InstanceState[Any]]) -> None:

@@ -92,7 +92,7 @@ def _is_standard(session: Session) -> bool:
 @lru_cache(maxsize=64)
 def _is_standard_class(cls: type[Session]) -> bool:
     methods = [getattr(cls, name) for name in _LOADING_METHODS]
-    if any(hasattr(method, "__wrapped__") for method in methods):
+    if not internals.supports_attach(cls) or any(hasattr(method, "__wrapped__") for method in methods):
         return False
     definitions = [*methods, *(base for base in cls.__mro__ if issubclass(base, Session))]
     return all(getattr(each, "__module__", None) in _STANDARD_SESSIONS for each in definitions)

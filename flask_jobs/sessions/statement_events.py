@@ -47,7 +47,8 @@ def on_execute(cursor: object, sql: object, *arguments: Any) -> None:
     statement = statements.text_of(sql, context)
     effect, options = statements.effect_of(statement, context), context.execution_options
     is_streamed = options.get("stream_results") or options.get("yield_per")
-    if not is_streamed and statements.takes_lock(statement, effect):  # a stream locks its rows as they are fetched
+    # A stream locks its rows as they are fetched.
+    if not (effect.writes or is_streamed) and statements.takes_lock(statement, effect):
         _refresh_after_lock(queues, context)
     for queue in queues:
         queue.state.record_statement(connection.engine, effect)

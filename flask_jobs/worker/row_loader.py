@@ -131,7 +131,7 @@ class RowLoader:
             return {}
         session = self._state.sessions.current()
         rows = self._references.read_plain(references, session) if _is_unused(session) else {}
-        return _attach(rows, session) if len(rows) == len(references) else self._references.load(references)
+        return _attach_directly(rows, session) if len(rows) == len(references) else self._references.load(references)
 
     def _has_load_listeners(self, references: Collection[Reference], session: Session) -> bool:
         """Whether loading the rows runs the app's code, which must do so once, in the context of the row's job."""
@@ -161,7 +161,7 @@ class RowLoader:
                 session.expunge(row)
         if len(own) < len(job.references):
             return None
-        return _attach(own, session) if plain else own
+        return _attach_directly(own, session) if plain else own
 
     def _take_prefetched(self, job: _PendingJob, session: Session) -> Rows | None:
         """Add the job's prefetched rows to the session and return them, unless they may be outdated."""
@@ -193,14 +193,20 @@ def _hand_over(rows: Rows, jobs: Sequence[_PendingJob], *, kept: Rows, loaded_at
 
 def _attach(rows: Rows, session: Session) -> Rows:
     """Add detached rows to the session, and leave it without a transaction."""
+    if can_attach(session):
+        return _attach_directly(rows, session)
+    refresh_after_locks(session, map(instance_state, rows.values()))
+    session.add_all(rows.values())
+    end_loading(session)
+    return rows
+
+
+def _attach_directly(rows: Rows, session: Session) -> Rows:
+    """Like `_attach`, for a session without listeners, as one that allows plain rows is."""
     states = set(map(instance_state, rows.values()))
     refresh_after_locks(session, states)
-    if can_attach(session):
-        track_idle(session)
-        attach(session, states)
-    else:
-        session.add_all(rows.values())
-        end_loading(session)
+    track_idle(session)
+    attach(session, states)
     return rows
 
 
