@@ -60,8 +60,8 @@ def test_dead_workers_are_replaced_and_workers_exit_when_the_supervisor_dies(sit
     orphans = worker.children
     worker.process.kill()
     worker.wait()
-    site.dispatch(Brief("unserved"))
     wait_until(lambda: sum(psutil.pid_exists(pid) for pid in orphans) == 1)
+    site.dispatch(Brief("unserved"))  # any sooner, an idle worker might not have noticed the kill yet
     site.open_gate("last", 1)
     wait_until(lambda: not any(psutil.pid_exists(pid) for pid in orphans))
 
