@@ -9,7 +9,7 @@ import datetime as dt
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass
-from enum import Enum, auto
+from enum import Enum, StrEnum, auto
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, ParamSpec, Protocol, TypeVar, cast, overload
 
 from werkzeug.local import LocalProxy
@@ -141,6 +141,13 @@ class PauseKind(Enum):
 
     CHECK = auto()
     """At the wait from which it was woken, without having done anything but check it."""
+
+
+class Only(StrEnum):
+    """All that a job has done so far. A job that has slept and waited has `WAITED`."""
+
+    SLEPT = "slept"
+    WAITED = "waited"
 
 
 class Run(Protocol):

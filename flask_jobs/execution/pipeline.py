@@ -25,6 +25,7 @@ from ..control import (
     JobStopped,
     JobTimeout,
     MiddlewareServices,
+    Only,
     PauseKind,
     ReleaseJob,
     Steps,
@@ -39,7 +40,6 @@ from ..job import Job, Middleware, TaskJob, advice_on_missing_field, body_of
 from ..registry.options import JobOptions, RecordOptions, WorkerDefaults
 from ..scoreboard.writer import NullWriter
 from ..serializer.metadata import tick_of
-from ..serializer.records import Only
 from .coroutines import await_result, close_coroutine
 from .outcome import Done, Interrupted, Outcome, Raised, Released, Skipped, TimedOut, Unretryable
 from .skipping import Resumer, SkipRules, missing_row_reason

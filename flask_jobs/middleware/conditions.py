@@ -5,9 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from ..control import DiscardJob, FailJob, running
+from ..control import DiscardJob, FailJob, Only, running
 from ..errors import InvalidArgument
-from ..serializer.records import Only
 
 Condition = bool | Callable[[Any], bool]
 

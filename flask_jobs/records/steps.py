@@ -9,10 +9,10 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, NoReturn
 
-from ..control import Cursor, running
+from ..control import Cursor, Only, running
 from ..execution.coroutines import close_coroutine
 from ..job import Job, Task
-from ..serializer.records import Only, RecordData
+from ..serializer.records import RecordData
 from ..sessions import transactions
 from . import rules, step_values
 from .checkpoints import Checkpoints

@@ -13,12 +13,12 @@ from functools import partial
 from typing import Any
 
 from ..clock import utc_text
-from ..control import Cursor, PauseKind
+from ..control import Cursor, Only, PauseKind
 from ..driver import history, validation
 from ..driver.envelope import instant
 from ..errors import InvalidArgument
 from ..execution.outcome import Yielded
-from ..serializer.records import NO_DEADLINE, WAIT_PREFIX, Only, RecordData, StoredWait, WaitKind
+from ..serializer.records import NO_DEADLINE, WAIT_PREFIX, RecordData, StoredWait, WaitKind
 from ..sessions import transactions
 from .replay import CLOCK_MARGIN, SAME_PATH, quote
 from .steps import CheckpointsWithSteps

@@ -45,13 +45,6 @@ class WaitKind(StrEnum):
     GATE = "gate"
 
 
-class Only(StrEnum):
-    """All that a job has done so far. A job that has slept and waited has `WAITED`."""
-
-    SLEPT = "slept"
-    WAITED = "waited"
-
-
 class StoredWait(NamedTuple):
     """A wait, stored as a list. Its times are on the store's clock.
 
@@ -91,7 +84,7 @@ class RecordData:
     Version 0.3.0 drops the remaining fields, and the job then behaves as it did there:
 
     - `paused_at`: the wait, step or cursor at which the job paused, or "" if it has passed a checkpoint since.
-    - `only`: an `Only`, if the job has done nothing but wait.
+    - `only`: a `control.Only`, if the job has done nothing but wait.
     - `errors`: the errors that the job has caught, by step. See `records.caught`.
     - `paged_steps`: how many steps had completed when a cursor last moved.
     - `step_rows`: a checksum of the rows that each step was called with.

@@ -4,27 +4,22 @@ import subprocess
 import sys
 
 SCRIPT = """
-import sys, time
-began = time.process_time()
+import sys
 import flask
-after_flask = time.process_time()
+loaded_by_flask = set(sys.modules)
 from flask_jobs import Jobs
-ended = time.process_time()
-print(after_flask - began, ended - after_flask, "sqlalchemy" in sys.modules)
+print(len(loaded_by_flask), *sys.modules.keys() - loaded_by_flask)
 """
 
+LOADED_ON_DEMAND = ("sqlalchemy", "redis", "flask_jobs.execution", "flask_jobs.sessions", "flask_jobs.serializer.codec")
 
-def import_time_ratio() -> float:
-    """The import time of the library as a fraction of Flask's."""
+
+def test_importing_the_package_loads_few_modules_and_no_database_library() -> None:
     run = subprocess.run([sys.executable, "-c", SCRIPT], capture_output=True, text=True, check=True)
-    flask, own, has_database = run.stdout.split()
-    assert has_database == "False"
-    return float(own) / float(flask)
+    loaded_by_flask, *added = run.stdout.split()
 
-
-def test_importing_the_package_takes_less_than_half_as_long_as_flask_and_loads_no_database_library() -> None:
-    # Compare relative times, because a busy machine slows both imports. Retry, because it may stall only one.
-    assert any(import_time_ratio() < 0.5 for _ in range(3))
+    assert [name for name in added if name in LOADED_ON_DEMAND] == []
+    assert len(added) < int(loaded_by_flask) / 4
 
 
 WITHOUT_MODELS = """
