@@ -35,7 +35,7 @@ def encode_error(records: AppRecords, error: BaseException, depth: int = 0) -> J
         args = OSError.__reduce__(error)[1] if isinstance(error, OSError) else error.args  # with the file name
         attributes = {**vars(error), "args": args, "__cause__": error.__cause__}
         parts = {name: _encode_part(records, value, depth) for name, value in attributes.items()}
-        return [cls.__module__, cls.__qualname__, str(error)[:_MAX_PART], parts]
+        return [cls.__module__, cls.__qualname__, str(error), parts]
     return None
 
 

@@ -478,3 +478,22 @@ def test_two_steps_can_back_off_under_the_same_name(jobs, travel, caplog):
 
     results[2].assert_done()
     assert ([each.calls for each in gateways.values()], warnings_in(caplog)) == ([2, 2], [])
+
+
+@on("fake")
+@pytest.mark.parametrize(("length", "warnings"), [(3_000, 0), (100_000, 1)])
+def test_a_long_message_is_whole_after_a_wake(jobs, caplog, length, warnings):
+    message, seen = "x" * length + "declined", []
+
+    @jobs.task("collect")
+    def collect():
+        try:
+            current_job.step("charge", fail_with, ValueError(message))
+        except ValueError as error:
+            seen.append(str(error))
+        wait_for_ever()
+
+    wake(jobs, jobs.dispatch(collect()), 2)
+
+    assert seen == [message, message]
+    assert len(warnings_in(caplog)) == warnings
