@@ -461,6 +461,24 @@ class Jobs:
 
         return JobLookup(self.state.records, of).find(id, wait=wait, connection=connection)
 
+    def find_jobs(
+        self,
+        row: object = None,
+        *,
+        tag: str | None = None,
+        of: JobOf[Any] | None = None,
+        state: str | None = None,
+        connection: str | None = None,
+    ) -> Iterator[JobInfo[Any]]:
+        """Iterate over the jobs that were given this row or have this tag, newest first, including ended ones.
+
+        `row` is a model instance, or text such as ``"order:1234"``. `of` selects a task or class, and `state` a
+        `JobState`. If values are carried with `scope=True`, only jobs with the caller's values are found.
+        """
+        from .operations.jobs.status import JobLookup
+
+        return JobLookup(self.state.records, of).find_all(row, tag=tag, state=state, connection=connection)
+
     @overload
     def results(
         self, of: AsyncJobOf[R], *, within: str | UUID | None = None, connection: str | None = None

@@ -95,6 +95,8 @@ class ConnectionSettings:
     keep_finished: float = 3600.0
     keep_fields: bool = False
     prefetch_rows: bool | None = None
+    keep_history: float = 604_800.0
+    max_history: int = 100_000
 
 
 def _never() -> bool:
@@ -321,6 +323,8 @@ def _settings(name: str, where: str, merged: Mapping[str, Any], own: Collection[
         push_failed=merged["push_failed"],
         keep_failed=None if keep_failed is None else _duration(keep_failed, f"{where}['keep_failed']"),
         keep_finished=_duration(merged["keep_finished"], f"{where}['keep_finished']"),
+        keep_history=_duration(merged["keep_history"], f"{where}['keep_history']"),
+        max_history=_count(merged["max_history"], f"{where}['max_history']"),
         keep_fields=_flag(merged["keep_fields"], f"{where}['keep_fields']"),
         prefetch_rows=None if prefetch_rows == "auto" else _flag(prefetch_rows, f"{where}['prefetch_rows']"),
     )
@@ -342,6 +346,12 @@ def _duration(value: object, what: str) -> float:
     if isinstance(value, str):
         raise _invalid(what, "a number of seconds or a duration such as '1h30m'", value)
     return float(_checked(seconds, value, what))
+
+
+def _count(value: object, what: str) -> int:
+    if type(value) is not int or not 1 <= value < 2**31:
+        raise _invalid(what, "a whole number from 1 to 2,147,483,647", value)
+    return value
 
 
 def _prefetch(value: object, what: str) -> int | None:

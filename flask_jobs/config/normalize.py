@@ -242,6 +242,8 @@ COMMON_OPTIONS: Mapping[str, tuple[object, Callable[[Any], object]]] = {
     "remember_ids": (3600.0, _duration),
     "keep_failed": (None, lambda value: None if _word(value) == "none" else _duration(value)),
     "keep_finished": (3600.0, _duration),
+    "keep_history": (604_800.0, _duration),
+    "max_history": (100_000, _integer),
     "keep_fields": (False, _boolean),
     "clock": (None, _word),
 }

@@ -7,12 +7,14 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
-from ..driver import CancelsWithin, Driver, Inspectable, KeepsRecords, RunsInline
-from ..driver.pushes import BatchPush, Push, pushes_in
+from ..driver import CancelsWithin, Driver, Inspectable, KeepsHistory, KeepsRecords, RunsInline
+from ..driver.envelope import Counters
+from ..driver.pushes import BatchPush, ChainPush, Push, pushes_in
 from ..driver.stored import State, StoredJob
 from ..errors import CapabilityMissing, JobsError
 from ..events import JobEvents
 from .builder import NamedConnection
+from .planned import find_planned
 from .pusher import PendingPush, id_of
 from .results import Cancellation, CancelStatus, Status
 
@@ -53,9 +55,14 @@ def separate(pending: Sequence[Pending]) -> tuple[list[PendingPush], list[Pendin
 
 
 def latest_id(driver: Driver, job_id: str) -> str:
-    """Return the id of the job's latest manual retry, or `job_id` if the job's record shows no retry."""
-    record = driver.find_record(job_id) if isinstance(driver, KeepsRecords) else None
-    return job_id if record is None else record.job_id
+    """Return the id of the job's latest manual retry, or `job_id` if neither its record nor the history shows one."""
+    if isinstance(driver, KeepsRecords) and (record := driver.find_record(job_id)) is not None:
+        return record.job_id
+    while isinstance(driver, KeepsHistory) and (stored := driver.find_outcome(job_id)) is not None:
+        if stored.job_id != job_id or stored.retried_as is None:
+            break
+        job_id = stored.retried_as
+    return job_id
 
 
 def find_latest(driver: Inspectable, job_id: str) -> StoredJob | None:
@@ -66,13 +73,31 @@ def find_latest(driver: Inspectable, job_id: str) -> StoredJob | None:
     return None if retry_id == job_id else driver.find(retry_id)
 
 
+def find_cancellable(driver: Inspectable, job_id: str) -> StoredJob | None:
+    """Like `find_latest`, but also return a link or callback that is not queued yet."""
+    if (job := driver.find(job_id)) is not None:
+        return job
+    if isinstance(driver, KeepsHistory) and (planned := find_planned(driver, job_id)) is not None:
+        envelope, workflow = planned
+        return StoredJob(envelope, State.WAITING, Counters(), workflow.created_at)
+    return find_latest(driver, job_id)  # this also finds a job that has just been queued
+
+
+def remove_job(driver: Inspectable, job: StoredJob) -> bool:
+    """Cancel a job that `find_cancellable` has returned, and return whether it was still waiting."""
+    may_be_planned = job.state is State.WAITING and job.envelope.owner is not None
+    if may_be_planned and isinstance(driver, KeepsHistory) and driver.cancel_planned(job.envelope.id):
+        return True
+    return driver.cancel(job.envelope.id)
+
+
 def cancel_now(cancel: PendingCancel) -> CancelStatus:
     """Remove the job from its store, and return the status of the cancellation."""
     driver = _inspectable(cancel)
-    cancel.found = None if driver is None else find_latest(driver, cancel.result.id)
+    cancel.found = None if driver is None else find_cancellable(driver, cancel.result.id)
     if driver is None or cancel.found is None:
         return CancelStatus.UNKNOWN
-    if driver.cancel(cancel.job_id):
+    if remove_job(driver, cancel.found):
         return CancelStatus.CANCELLED
     return CancelStatus.UNKNOWN if driver.find(cancel.job_id) is None else CancelStatus.RUNNING
 
@@ -106,7 +131,7 @@ def confirm_cancelled(cancels: Iterable[PendingCancel]) -> None:
 def find_status(cancel: PendingCancel) -> CancelStatus:
     """Check, without modifying the store, whether the job is still waiting and can be cancelled on commit."""
     driver = _inspectable(cancel)
-    cancel.found = None if driver is None else find_latest(driver, cancel.result.id)
+    cancel.found = None if driver is None else find_cancellable(driver, cancel.result.id)
     if cancel.found is None:
         return CancelStatus.UNKNOWN
     return CancelStatus.RUNNING if cancel.found.state is State.RESERVED else CancelStatus.DEFERRED
@@ -142,7 +167,7 @@ def report_removed(cancels: Iterable[PendingCancel], events: JobEvents) -> None:
     for cancel in cancels:
         if cancel.removed_from is not None:
             cancel.result.status = CancelStatus.CANCELLED
-            if not isinstance(cancel.removed_from.package, BatchPush):
+            if id_of(cancel.removed_from.package) == cancel.result.id:
                 cancel.removed_from.result.status = Status.DISCARDED
             envelopes += [push.envelope for push in cancel.removed]
     if envelopes:
@@ -162,20 +187,32 @@ def _remove_from(queued: list[Pending], cancel: PendingCancel) -> bool:
             continue
         if removed := _jobs_cancelled_by(item, cancel.result.id):
             cancel.removed_from, cancel.removed = item, removed
-            if isinstance(item.package, BatchPush):
-                remaining = tuple(push for push in item.package.members if push not in removed)
-                item.package = replace(item.package, members=remaining)
-            else:
+            if isinstance(item.package, Push) or id_of(item.package) == cancel.result.id:
                 del queued[index]
+            else:
+                item.package = _without(item.package, removed)
             return True
     return False
 
 
+def _without(package: ChainPush | BatchPush, removed: Sequence[Push]) -> ChainPush | BatchPush:
+    ids = {push.envelope.id for push in removed}
+    if isinstance(package, ChainPush):
+        links = tuple(push for push in package.links if push.envelope.id not in ids)
+        return replace(package, links=links, catch=None if package.catch in removed else package.catch)
+    members = tuple(push for push in package.members if push.envelope.id not in ids)
+    callbacks = {role: push for role, push in package.callbacks.items() if push.envelope.id not in ids}
+    return replace(package, members=members, callbacks=callbacks)
+
+
 def _jobs_cancelled_by(pending: PendingPush, job_id: str) -> Sequence[Push]:
-    """Return the jobs that cancelling this id would remove. Cancelling a chain's first job removes the whole chain."""
-    if isinstance(pending.package, BatchPush):
-        return [push for push in pending.package.members if push.envelope.id == job_id]
-    return pushes_in(pending.package) if id_of(pending.package) == job_id else ()
+    """Return the jobs that cancelling this id would remove. A link takes the rest of its chain with it."""
+    package = pending.package
+    if isinstance(package, ChainPush):
+        for index, link in enumerate(package.links):
+            if link.envelope.id == job_id:
+                return package.links[index:] if index else pushes_in(package)
+    return [push for push in pushes_in(package) if push.envelope.id == job_id]
 
 
 def _inspectable(cancel: PendingCancel) -> Inspectable | None:

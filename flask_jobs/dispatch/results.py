@@ -145,7 +145,7 @@ class Batch:
 
     @property
     def job_ids(self) -> Sequence[str]:
-        """The ids of the members, in order. Like `callback_ids`, it is only set on the result of `Jobs.batch`."""
+        """The ids of the members, in order. Like `callback_ids`, it raises unless `Jobs.batch` returned this object."""
         self._require_ids()
         return self._result.job_ids
 
@@ -212,8 +212,9 @@ class Batch:
     def _require_ids(self) -> None:
         if not self._has_ids:
             raise CheckpointError(
-                f"The batch {self.id} was stored without its job ids, because it is too large or an older worker ran "
-                "the job. Use is_finished, state() or jobs.results(within=batch.id)."
+                f"The batch {self.id} was stored without its job ids. Only the result of jobs.batch() has them, and a "
+                "step keeps them unless there are too many or an older worker ran the job. Use is_finished, state(), "
+                "jobs.results(within=batch.id) or jobs.find_jobs()."
             )
 
     def _require_writable(self) -> None:
@@ -228,7 +229,7 @@ class Batch:
 
 
 def restore_ids(batch: Batch, ids: tuple[Sequence[str], Mapping[str, str]] | None) -> None:
-    """Give a batch from a stored value its job ids and callback ids. With None, reading them raises."""
+    """Give a stored batch its job ids and callback ids. With None, reading them raises."""
     if ids is None:
         batch._has_ids = False
     else:

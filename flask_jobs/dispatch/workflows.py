@@ -87,7 +87,11 @@ class WorkflowDispatcher:
         driver = connection.driver
         if not isinstance(driver, RunsBatches) or driver.batch(batch_id) is None:
             return None
-        return self._batch(connection, driver, Dispatched(batch_id, Status.PUSHED, connection=connection.settings.name))
+        batch = self._batch(
+            connection, driver, Dispatched(batch_id, Status.PUSHED, connection=connection.settings.name)
+        )
+        results.restore_ids(batch, None)
+        return batch
 
     def restore_batch(self, batch_id: str, connection: str | None) -> results.Batch:
         """Rebuild a `Batch` from the stored result of a step or job. The batch may since have been pruned."""

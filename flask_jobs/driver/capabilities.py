@@ -3,16 +3,26 @@
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, ClassVar
 
 from .. import clock
 from .base import PORTION, Driver
-from .envelope import Hook, Progress, Reservation
+from .envelope import Envelope, Hook, Progress, Reservation
 from .locks import Store
 from .notes import Note, ScheduleStep
 from .pushes import BatchPush, ChainPush, Package, Push, Pushed
-from .stored import FailedJob, State, StoredBatch, StoredChain, StoredJob, StoredLine, StoredNote, StoredRecord
+from .stored import (
+    FailedJob,
+    State,
+    StoredBatch,
+    StoredChain,
+    StoredJob,
+    StoredLine,
+    StoredNote,
+    StoredOutcome,
+    StoredRecord,
+)
 
 if TYPE_CHECKING:
     import sqlalchemy as sa
@@ -194,6 +204,53 @@ class Inspectable(Driver):
     def cancel_many(self, job_ids: Sequence[str]) -> list[bool]:
         """Cancel up to `PORTION` jobs, not necessarily atomically."""
         return [self.cancel(job_id) for job_id in job_ids]
+
+
+class KeepsHistory(Inspectable):
+    """Stores the outcome of each job that leaves the store, and indexes jobs by the digests in their bodies.
+
+    An outcome is written atomically with its transition. A link, callback or batch member that is dropped as a
+    duplicate is "skipped", with no attempts. Links and callbacks are indexed from their dispatch.
+    """
+
+    keep_history: float = 604_800.0
+    """How long outcomes are kept, in seconds. With 0, nothing is recorded or indexed."""
+
+    max_history: int = 100_000
+    """Roughly how many outcomes are kept. The oldest go first, but never within `remember_ids`."""
+
+    @abstractmethod
+    def find_outcome(self, job_id: str) -> StoredOutcome | None:
+        """Return the latest outcome of this id, or else of the nearest lower id that differs in the last four digits.
+
+        That other id is an earlier link of the same chain, which explains a link that never ran.
+        """
+
+    @abstractmethod
+    def find_by_digest(self, digest: str, *, ended: bool = True) -> Iterator[tuple[str, StoredOutcome | None]]:
+        """Return each job id under this digest once, highest first, with its outcome if that was read on the way.
+
+        The store may no longer know some of the jobs. Without `ended`, it may omit those that have left it.
+        """
+
+    @abstractmethod
+    def history_start(self) -> float | None:
+        """Return roughly when the oldest outcome was stored, or None if there is none."""
+
+    @abstractmethod
+    def record_discarded(self, envelopes: Sequence[Envelope]) -> None:
+        """Record and index jobs that were never stored. Their ids stay free."""
+
+    @abstractmethod
+    def planned_callbacks(self, batch_id: str) -> list[Envelope]:
+        """Return the callbacks that the batch has not queued. Those that can no longer run may be among them."""
+
+    @abstractmethod
+    def cancel_planned(self, job_id: str) -> bool:
+        """Cancel a link or callback that is not queued yet, and return whether there was one.
+
+        The chain of a cancelled link ends with the link before it.
+        """
 
 
 class Clearable(Driver):

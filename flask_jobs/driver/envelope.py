@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
-from typing import TypeVar, dataclass_transform
+from typing import Literal, TypeVar, dataclass_transform
 
 T = TypeVar("T")
 
@@ -260,6 +260,12 @@ class Reservation:
         return self.pushed_at if self.due is None else max(self.due, self.pushed_at)
 
 
+Ending = Literal[
+    "succeeded", "returned", "skipped", "expired", "failed", "retried", "forgotten", "cancelled", "discarded"
+]
+"""How a job left the store. "returned" is a success with a stored result."""
+
+
 @fast_dataclass
 class Ack:
     """A settlement that removes a finished job from the store. `skipped` means that the job did not do its work.
@@ -270,6 +276,15 @@ class Ack:
     reservation: Reservation
     skipped: bool = False
     line_limit: int | None = None
+    has_result: bool = field(default=False, compare=False)
+    has_expired: bool = field(default=False, compare=False)
+
+    @property
+    def outcome(self) -> Ending:
+        """The outcome to store in the history."""
+        if self.skipped:
+            return "expired" if self.has_expired else "skipped"
+        return "returned" if self.has_result else "succeeded"
 
 
 @fast_dataclass

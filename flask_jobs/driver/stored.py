@@ -5,7 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from enum import Enum
 
-from .envelope import Counters, Entry, Envelope, ErrorRecord, Hook, Progress, WaitingLine, queued_since
+from .._internal.ids import MAX_PART, part_id
+from ..errors import NoResult
+from .envelope import Counters, Ending, Entry, Envelope, ErrorRecord, Hook, Progress, WaitingLine, queued_since
 
 
 class State(Enum):
@@ -129,6 +131,19 @@ class FailedJob:
 
 
 @dataclass(frozen=True, slots=True)
+class StoredOutcome:
+    """How and when a job left the store. `outcome` is None if an earlier release has recorded only the time."""
+
+    job_id: str
+    outcome: Ending | None
+    at: float
+    name: str | None = None
+    queue: str | None = None
+    attempts: int = 0
+    retried_as: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
 class FailureCause:
     """A group of failed jobs with the same cause. `key` is the result of `causes.cause_of`.
 
@@ -159,13 +174,24 @@ class StoredChain:
     waiting: tuple[Envelope, ...] = ()
     catch: Envelope | None = None
 
+    @property
+    def job_ids(self) -> list[str]:
+        """The id that each link got at its dispatch. Raises `NoResult` if the store cannot tell."""
+        if self.id != part_id(self.id, 0) or self.total >= MAX_PART:
+            raise NoResult(
+                f"The job ids of the chain {self.id} are unknown, because it is too long or version 0.2.0 dispatched "
+                "it. Use job_id and waiting."
+            )
+        return [part_id(self.id, link) for link in range(1, self.total + 1)]
+
 
 @dataclass(frozen=True, slots=True)
 class StoredBatch:
     """A batch and its progress. `total` is always the sum of `pending`, `done`, `failed` and `skipped`.
 
     `callbacks` counts the batch's callbacks that are stored and have not ended. `is_whole` is false while members are
-    still being pushed, or if that push was interrupted.
+    still being pushed, or if that push was interrupted. `dropped_callbacks` counts the callbacks that were cancelled,
+    deleted after failing, or dropped as duplicates. A `catch` that was never due does not count.
     """
 
     id: str
@@ -181,6 +207,7 @@ class StoredBatch:
     finished_at: float | None = None
     callbacks: int = 0
     is_whole: bool = True
+    dropped_callbacks: int = 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,14 +9,14 @@ from collections.abc import Callable, Collection, Iterator
 from contextlib import ExitStack, contextmanager
 
 from ..config import WITHOUT_STORE, Config, ConnectionSettings
-from ..driver import Driver
+from ..driver import Driver, KeepsHistory
 from ..job import Job
 
 READ_TIMEOUT = 2.0
 """The timeout of each dashboard query, in seconds."""
 
 Subject = str | Collection[type[Job]]
-"""Identifies the jobs that a driver is requested for: either job classes, or the id of a job, chain or batch."""
+"""Identifies the jobs that a driver is requested for: either job classes, the id of a job or workflow, or a digest."""
 
 Replacement = Callable[[ConnectionSettings, Subject], Driver | None]
 """A callback that returns a driver to use instead of the connection's own, or None for no override."""
@@ -115,7 +115,10 @@ class Connections:
                 self._drivers = {}  # the parent process closes its own drivers
                 self._process = os.getpid()
             if key not in self._drivers:
-                self._drivers[key] = self._create_driver(settings, answer_within)
+                driver = self._create_driver(settings, answer_within)
+                if isinstance(driver, KeepsHistory):
+                    driver.keep_history, driver.max_history = settings.keep_history, settings.max_history
+                self._drivers[key] = driver
                 # A finalizer keeps its driver alive. Third-party drivers get none, because they may refer to the app.
                 if self._supports_timeout(settings):
                     self._finalizers.append(weakref.finalize(self, _close, self._drivers[key], self._process))

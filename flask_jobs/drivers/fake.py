@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from .. import clock
 from .._internal import log
 from ..config import ConnectionSettings
+from ..driver.digests import digests_in
 from ..driver.envelope import Settled, Settlement
 from ..driver.notes import ScheduleStep
 from ..driver.pushes import BatchPush, ChainPush, Package, Push, Pushed, pushes_in
@@ -56,10 +57,12 @@ class Recording:
         return self.memory if settings is None else self.driver(settings).store
 
     def has(self, id_: str) -> bool:
-        """Whether a job, chain or batch with this id was recorded."""
+        """Whether a job, chain or batch with this id, or a job with this digest, was recorded."""
         packages = [recorded.package for recorded in self.pushed]
         return any(id_ == getattr(package, "id", None) for package in packages) or any(
-            id_ == push.envelope.id for package in packages for push in pushes_in(package)
+            id_ in (push.envelope.id, *digests_in(push.envelope.body))
+            for package in packages
+            for push in pushes_in(package)
         )
 
     def reset(self) -> None:
@@ -77,6 +80,7 @@ class FakeDriver(MemoryDriver):
     def __init__(self, settings: ConnectionSettings, recording: Recording) -> None:
         self.recording = recording
         self._settings = settings
+        self.keep_history, self.max_history = settings.keep_history, settings.max_history
         self.reset()
 
     def reset(self) -> None:
@@ -130,6 +134,13 @@ class FakeDriver(MemoryDriver):
     def cancel(self, job_id: str) -> bool:
         """Cancel a waiting job, and record its id."""
         is_gone = super().cancel(job_id)
+        if is_gone:
+            self.recording.cancelled_ids.append(job_id)
+        return is_gone
+
+    def cancel_planned(self, job_id: str) -> bool:
+        """Cancel a link or callback that is not queued yet, and record its id."""
+        is_gone = super().cancel_planned(job_id)
         if is_gone:
             self.recording.cancelled_ids.append(job_id)
         return is_gone

@@ -154,6 +154,7 @@ class _InlineStore(MemoryDriver):
 
     def __init__(self) -> None:
         super().__init__(remember_ids=0)
+        self.max_history = _MAX_RECENT_JOBS
         self._recent: dict[str, tuple[float, FailedJob | None]] = {}
 
     def ended_at(self, job_id: str) -> float | None:
@@ -185,8 +186,10 @@ class _InlineStore(MemoryDriver):
             job, failure = self.table.jobs.get(job_id), self.failures.pop(job_id, None)
             if job is not None:
                 self.remove(job, self.now())
+                self.record_outcome(job.envelope, "discarded", job.counters.attempts)
                 self.job_ended(job.envelope, End.REMOVED)
             if failure is not None:
+                self.record_outcome(failure.job.envelope, "failed", failure.job.counters.attempts)
                 self.delete_chain(failure.job.envelope)
             self._recent[job_id] = self.now(), None if failure is None else failure.to_failed_job()
             self._evict_oldest()

@@ -10,7 +10,9 @@ EXPIRED = "it expired before it started"
 
 @fast_dataclass
 class Done:
-    """The job's `handle()` returned."""
+    """The job's `handle()` returned. `has_result` means that its value is stored."""
+
+    has_result: bool = False
 
 
 @fast_dataclass

@@ -82,9 +82,9 @@ def decide(
     """
     match outcome:
         case Done():
-            return Ack(reservation, False, line_limit)
+            return Ack(reservation, False, line_limit, outcome.has_result)
         case Skipped():
-            return Ack(reservation, True, line_limit)
+            return Ack(reservation, True, line_limit, has_expired=outcome.has_expired)
     case = _Case(reservation, options, now, jitter, seconds if _has_run(outcome) else None)
     match outcome:
         case Raised(error):

@@ -162,12 +162,14 @@ class Checkpoints:
             self._log_late_error(error)
             with suppress(FailJob, JobInterrupted):  # middleware may have updated the metadata after an atomic commit
                 self._record.save_status()
-            return Done()
+            return Done(self._data.has_value)
         with suppress(DiscardJob, FailJob, JobInterrupted, ReleaseJob):
             self._store_final_state(outcome)
         for coroutine in chain.from_iterable(self._unawaited.values()):
             close_coroutine(coroutine)
         ending = self._record.ending
+        if ending is None and isinstance(outcome, Done):
+            return Done(self._data.has_value)
         return outcome if ending is None or isinstance(error, JobStopped) else ending[0]
 
     def has_finished_despite(self, outcome: Outcome) -> bool:

@@ -15,6 +15,8 @@ R_co = TypeVar("R_co", covariant=True)
 
 EndReason = Literal["cancelled", "expired", "forgotten", "skipped"]
 
+JobOutcome = Literal["succeeded", "failed", "cancelled", "expired", "skipped", "forgotten", "discarded"]
+
 
 class Returns(Protocol[R_co]):
     """A protocol for jobs, generic in the return type of `handle()`."""
@@ -49,6 +51,9 @@ class JobInfo(Generic[R_co]):
     `reason` says why a job ended without running to completion. The times are in UTC, and `started_at` refers to the
     first attempt. What the store does not know is None.
 
+    `outcome` is how the job ended. `chain` and `batch` are the id of its workflow, and `blocked_by` is the id of a
+    failed job that it waits for.
+
     A snapshot can be copied, pickled and passed to `jsonify`, which omits `meta` and `value`. After unpickling, these
     two are decoded by the current app.
     """
@@ -68,6 +73,10 @@ class JobInfo(Generic[R_co]):
     # The decoders are not fields, because `jsonify` serializes every field. `dataclasses.replace` still copies them.
     _decode_value: InitVar[Callable[[], R_co] | None] = None
     _decode_meta: InitVar[Callable[[], Mapping[str, Any]] | None] = None
+    outcome: JobOutcome | None = None
+    chain: str | None = None
+    batch: str | None = None
+    blocked_by: str | None = None
 
     def __post_init__(
         self, _decode_value: Callable[[], R_co] | None, _decode_meta: Callable[[], Mapping[str, Any]] | None

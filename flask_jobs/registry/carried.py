@@ -45,6 +45,10 @@ class CarriedValues:
         """Return the names of the values that were registered with this `scope`."""
         return [name for name, value in self.by_name.items() if value.scope is scope]
 
+    def scope_of(self, values: Mapping[str, object]) -> dict[str, str]:
+        """Return the values that are carried with `scope=True`, as text, so that 7 and "7" are the same tenant."""
+        return {name: str(values[name]) for name in self.names(scope=True) if name in values}
+
     def read(self) -> dict[str, str | int]:
         """Return the current values by name, omitting those that are None."""
         values: dict[str, str | int] = {}

@@ -252,6 +252,10 @@ class Registry(Limiters):
 
         return add
 
+    def model_names(self) -> list[str]:
+        """Return the sorted names of the registered models."""
+        return sorted(self._model_by_name)
+
     def model_named(self, name: str) -> Model:
         """Return the model for a stored name. Raises `UnrebuildableJob` if there is none."""
         found = self._model_by_name.get(name)

@@ -26,6 +26,7 @@ from .codec import (
     SCALAR_CLASSES,
     SCALARS_BY_CLASS,
     InvalidValue,
+    Reference,
     is_plain,
     path_step,
     unfrozen,
@@ -49,6 +50,7 @@ class Encoder:
         self._references = references
         self._annotations = annotations
         self._characters_left = limit
+        self.rows: list[Reference] = []
 
     @property
     def is_over_limit(self) -> bool:
@@ -134,6 +136,7 @@ class Encoder:
         except (NotRegistered, UnserializableJob) as error:
             raise InvalidValue(str(error), type(error)) from error
         if reference is not None:
+            self.rows.append(reference)
             return {"$model": [reference.model, [write_key_part(part) for part in reference.identity]]}
         if dataclasses.is_dataclass(value) and not isinstance(value, type):
             return self._dataclass(type(value), attributes_of(value), depth, scope)

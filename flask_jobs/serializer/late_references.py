@@ -23,12 +23,14 @@ class LateReferences:
         self._registry = registry
         self._session = session
 
-    def identify(self, value: object) -> Reference | None:
+    def identify(self, value: object, *, allow_deleted: bool = False) -> Reference | None:
         """Return the reference to a model instance, or None for other values.
 
         Raises `NotRegistered` for a model without a name, `UnserializableJob` for an instance without an identity.
         """
-        return self._references.identify(value) if "sqlalchemy.orm" in sys.modules else None
+        return (
+            self._references.identify(value, allow_deleted=allow_deleted) if "sqlalchemy.orm" in sys.modules else None
+        )
 
     def load(self, references: Collection[Reference], *, stand_ins: bool = False) -> Mapping[Reference, object]:
         """Load the referenced rows. A deleted row raises `ModelNotFound` unless `stand_ins` enables placeholders."""

@@ -49,7 +49,7 @@ class ModelReferences:
         self._registry = registry
         self._session = session
 
-    def identify(self, value: object) -> Reference | None:
+    def identify(self, value: object, *, allow_deleted: bool = False) -> Reference | None:
         """Return the reference to a row, or None if the value is not an instance of a mapped class.
 
         The call loads nothing, and accepts detached instances.
@@ -59,7 +59,7 @@ class ModelReferences:
             return None
         model = self._model_of(type(value), mapper)
         state = instance_state(value)
-        if state.was_deleted:
+        if state.was_deleted and not allow_deleted:
             raise UnserializableJob(
                 f"is a deleted {mapper.class_.__qualname__}; its row will not exist when the job runs."
             )

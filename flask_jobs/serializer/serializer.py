@@ -1,7 +1,7 @@
 """Converts a job to an envelope's name and body, and back.
 
 The body is ``<json>.<signature>``. The JSON holds the format version ``v``, the job's name, the job's version ``jv``,
-its fields and its metadata.
+its fields and its metadata. If the job has rows or tags, their digests come first, as ``refs``.
 """
 
 from __future__ import annotations
@@ -20,10 +20,11 @@ from ..registry.options import read_or_default
 from ..registry.registry import Registry
 from ..sessions.transaction_settings import restore_and_remember
 from .annotations import Annotations
-from .codec import JSON, InvalidValue, LoadRows
+from .codec import JSON, InvalidValue, LoadRows, Reference
 from .decoding import Decoder, are_plain, references_in
 from .describing import readable
 from .encoding import Encoder
+from .index_keys import row_key, start_body, tag_key
 from .late_references import LateReferences
 from .metadata import JobTick, Metadata, metadata_of, options_of
 from .sensitive import hidden_fields, redactor_for, warn_of_unmatched
@@ -104,7 +105,7 @@ class Serializer:
         """
         cls = type(job)
         name = self._registry.name_of(cls)
-        fields = self._encode_fields(name, job)
+        fields, rows = self._encode_fields(name, job)
         carried = self._registry.carried
         values = carried.read() if carried.by_name else None
         trace = None if self._trace is None or not job_id else self._trace(name, queue, job_id)
@@ -112,13 +113,17 @@ class Serializer:
         if job.sensitive:
             warn_of_unmatched(cls, name, fields)
             redactor = redactor_for(cls, cls.version, fields)
+            hidden = hidden_fields(cls, cls.version, fields)
+            rows = list(references_in({field: raw for field, raw in fields.items() if field not in hidden}))
         metadata = metadata_of(name, job, options, tick, values, trace, redactor or str)
         meta = _dumps(metadata) if metadata else "{}"
+        keys = [*map(tag_key, metadata.get("tags", ())), *map(row_key, rows)]
+        start = start_body(name, keys, carried.scope_of(values) if values else None) if keys else "{"
         # A registered name needs no escapes.
-        text = f'{{"v":{FORMAT},"job":"{name}","jv":{cls.version},"fields":{_dumps(fields)},"meta":{meta}}}'
+        text = f'{start}"v":{FORMAT},"job":"{name}","jv":{cls.version},"fields":{_dumps(fields)},"meta":{meta}}}'
         body = self._signer.sign(text)
-        if len(body) > self._max_payload:
-            raise self._too_large(name, f"takes {len(body)} bytes")
+        if (size := len(body) - len(start) + 1) > self._max_payload:  # the digests do not count
+            raise self._too_large(name, f"takes {size} bytes")
         return name, body
 
     def can_store(self, cls: type[Job], field: str, value: object) -> bool:
@@ -250,10 +255,10 @@ class Serializer:
         except (MalformedEnvelope, UnknownJob):
             return None
 
-    def _encode_fields(self, name: str, job: Job) -> dict[str, JSON]:
+    def _encode_fields(self, name: str, job: Job) -> tuple[dict[str, JSON], list[Reference]]:
         encoder = Encoder(self._registry, self.references, self._annotations, self._max_values)
         try:
-            return encoder.fields(type(job), fields_of(job))
+            return encoder.fields(type(job), fields_of(job)), encoder.rows
         except InvalidValue as invalid:
             if encoder.is_over_limit:
                 raise self._too_large(name, f"takes more than {self._max_values} bytes") from None

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import chain, islice
 from typing import ClassVar
 
 from ... import clock
 from ...driver import PORTION, Clearable, Pausable, Renewable, TracksProgress, history, validation
+from ...driver.digests import digests_in
 from ...driver.envelope import (
     Ack,
+    Envelope,
     Fail,
     Followed,
     Popped,
@@ -25,7 +27,7 @@ from ...driver.envelope import (
 )
 from ...driver.operator_capabilities import JobState, MeasuresQueues, Promotable, RemembersEnds, ReportsJobStates
 from ...driver.pushes import Push, Pushed
-from ...driver.stored import Levels, Sizes, State, StoredJob
+from ...driver.stored import Levels, Sizes, State, StoredJob, StoredOutcome
 from ...driver.validation import queue_name, seconds
 from ..transitions import RECLAIMED_AT_ONCE, End, check_names, in_turn, storable, taken_in
 from .failed import FailedJobs
@@ -87,6 +89,7 @@ class MemoryAdminQueries(Workflows, ReportsJobStates, MeasuresQueues, RemembersE
                 return False
             self.remove(job, now)
             self.cancelled.add(job_id)
+            self.record_outcome(job.envelope, "cancelled", job.counters.attempts)
             self.job_ended(job.envelope, End.REMOVED)
             return True
 
@@ -99,6 +102,31 @@ class MemoryAdminQueries(Workflows, ReportsJobStates, MeasuresQueues, RemembersE
         """Whether the job was cancelled or cleared. Only known while its id is in the deduplication window."""
         with self.lock:
             return job_id in self.cancelled and self.is_known(job_id, self.now())
+
+    def find_outcome(self, job_id: str) -> StoredOutcome | None:
+        """Return the latest outcome of this job, or else of the nearest earlier part of its workflow."""
+        with self.lock:
+            return self.outcome_log().find(job_id)
+
+    def find_by_digest(self, digest: str, *, ended: bool = True) -> Iterator[tuple[str, StoredOutcome | None]]:
+        """Return the job ids under this digest, highest first."""
+        with self.lock:
+            stored = [*self.table.jobs.values(), *(failure.job for failure in self.failures.values())]
+            live = [*(job.envelope for job in stored), *self.planned_jobs()]
+            found = dict(self.outcome_log().under(digest))
+            found |= {job.id: None for job in live if self.keep_history and digest in digests_in(job.body)}
+        return iter(sorted(found.items(), reverse=True))
+
+    def history_start(self) -> float | None:
+        """Return when the oldest outcome was stored."""
+        with self.lock:
+            return self.outcome_log().start
+
+    def record_discarded(self, envelopes: Sequence[Envelope]) -> None:
+        """Record jobs that were never stored."""
+        with self.lock:
+            for envelope in envelopes:
+                self.record_outcome(envelope, "discarded")
 
     def promote(self, job_id: str) -> bool:
         """Make a delayed job due now. Returns whether it was delayed."""
@@ -125,6 +153,7 @@ class MemoryAdminQueries(Workflows, ReportsJobStates, MeasuresQueues, RemembersE
             for job in selected:
                 self.remove(job, now)
                 self.cancelled.add(job.envelope.id)
+                self.record_outcome(job.envelope, "cancelled", job.counters.attempts)
                 self.job_ended(job.envelope, End.REMOVED)
             return len(selected)
 
@@ -326,6 +355,7 @@ class MemoryDriver(MemoryAdminQueries, FailedJobs, Notes, Renewable, TracksProgr
         self._settled[key] = now
         match settlement:
             case Ack():
+                self.record_outcome(job.envelope, settlement.outcome, job.counters.attempts)
                 self.remove(job, now)
                 followed += self.job_ended(job.envelope, End.of(settlement), settlement.line_limit)
             case Release():

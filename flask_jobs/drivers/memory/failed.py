@@ -179,6 +179,7 @@ class FailedJobs(Records, GroupsFailedJobs, RetriesInPlace, SpreadsRetries, Find
         job.retry_until = moved_deadline(old.retry_until, pushed_at=old.pushed_at, now=now)
         job.history = history.extended(old.history, retried(old.envelope.id, old.counters, now))
         del self.failures[old.envelope.id]
+        self.record_outcome(old.envelope, "retried", old.counters.attempts, retried_as=new_id)
         self.move_record(old.envelope.id, new_id)
         partition = envelope.partition
         if partition is None or self.replace_partition_head(partition, old.envelope.id, job):
@@ -193,6 +194,7 @@ class FailedJobs(Records, GroupsFailedJobs, RetriesInPlace, SpreadsRetries, Find
         with self.lock:
             failure = self.failures.pop(job_id, None)
             if failure is not None:
+                self.record_outcome(failure.job.envelope, "forgotten", failure.job.counters.attempts)
                 self.forget_failed(failure.job.envelope, is_flushed=is_flushed)
             return failure is not None
 

@@ -9,10 +9,11 @@ from dataclasses import dataclass, field, replace
 from itertools import count
 from typing import NamedTuple
 
-from ...driver import KeepsLocks, RunsLines, RunsPartitions
+from ...driver import KeepsHistory, KeepsLocks, RunsLines, RunsPartitions
 from ...driver.envelope import (
     After,
     Counters,
+    Ending,
     Entry,
     Envelope,
     ErrorRecord,
@@ -25,12 +26,13 @@ from ...driver.envelope import (
     instant,
 )
 from ...driver.pushes import Push, Pushed
-from ...driver.stored import FailedJob, PlaceInLine, State, StoredJob, StoredLine, StoredNote
+from ...driver.stored import FailedJob, PlaceInLine, State, StoredJob, StoredLine, StoredNote, StoredOutcome
 from ..transitions import first_of_each
+from .outcomes import OutcomeLog
 from .store import MemoryStore
 
 
-class MemoryBase(KeepsLocks, RunsLines, RunsPartitions):
+class MemoryBase(KeepsHistory, KeepsLocks, RunsLines, RunsPartitions):
     """Holds the stored jobs. Callers must hold `lock`, a condition that is also used to wake waiting workers."""
 
     def __init__(self, now: Callable[[], float], *, remember_ids: float) -> None:
@@ -43,6 +45,7 @@ class MemoryBase(KeepsLocks, RunsLines, RunsPartitions):
         self.ended: dict[str, float] = {}
         self.end_times: dict[str, float] = {}
         self.cancelled: set[str] = set()
+        self._outcomes = OutcomeLog()
         self.paused_until: dict[str, float | None] = {}
         self.notes_of: dict[str, dict[str, StoredNote]] = {}
         self._store = MemoryStore(now=lambda: self.now(), lease_of=self._lease_of, lock=self.lock)
@@ -57,6 +60,20 @@ class MemoryBase(KeepsLocks, RunsLines, RunsPartitions):
     def store(self) -> MemoryStore:
         """Return the store for locks, rate limits and counters."""
         return self._store
+
+    def outcome_log(self) -> OutcomeLog:
+        """Return the history, without the entries that have outlived it."""
+        now = self.now()
+        self._outcomes.prune(before=now - self.keep_history, limit=self.max_history, spare_from=now - self.remember_ids)
+        return self._outcomes if self.keep_history else OutcomeLog()
+
+    def record_outcome(
+        self, job: Envelope, outcome: Ending, attempts: int = 0, *, retried_as: str | None = None
+    ) -> None:
+        """Record how a job has left the store."""
+        self.outcome_log().add(
+            job, StoredOutcome(job.id, outcome, self.now(), job.name, job.queue, attempts, retried_as)
+        )
 
     def reserved_job(self, reservation: Reservation) -> JobRecord | None:
         """Return the reserved job, or None if the reservation is stale."""

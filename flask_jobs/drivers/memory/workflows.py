@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
+from ..._internal.ids import split_part_id
 from ...driver import PORTION, HoldsKeys, RunsBatches, RunsChains, validation
 from ...driver.envelope import Envelope, Followed, Ties
 from ...driver.pushes import BatchPush, ChainPush, Push, Pushed, Role, pushes_in
@@ -22,6 +23,16 @@ class _Chain:
     job_id: str
     created_at: float
     catch: Push | None
+
+    def remove_planned(self, job_id: str) -> Push | None:
+        if (catch := self.catch) is not None and catch.envelope.id == job_id:
+            self.catch = None
+            return catch
+        for index, push in enumerate(self.plan.links):
+            if index >= self.link and push.envelope.id == job_id:
+                self.plan = replace(self.plan, links=self.plan.links[:index])
+                return push
+        return None
 
     def to_stored(self) -> StoredChain:
         return StoredChain(
@@ -42,6 +53,16 @@ class _Batch:
     stored: StoredBatch
     callbacks: dict[Role, Push]
 
+    def count_dropped(self, callbacks: int) -> None:
+        self.stored = replace(self.stored, dropped_callbacks=self.stored.dropped_callbacks + callbacks)
+
+    def remove_planned(self, job_id: str) -> Push | None:
+        for role, push in self.callbacks.items():
+            if push.envelope.id == job_id:
+                self.count_dropped(role is not Role.CATCH)
+                return self.callbacks.pop(role)
+        return None
+
 
 class Workflows(MemoryBase, HoldsKeys, RunsChains, RunsBatches):
     """Stores chains and batches, and updates them when jobs finish."""
@@ -59,6 +80,7 @@ class Workflows(MemoryBase, HoldsKeys, RunsChains, RunsBatches):
             result = self.store_push(first)
             if result.stored:
                 self._chains[chain.id] = _Chain(chain, 1, first.envelope.id, self.now(), chain.catch)
+                self.outcome_log().add_planned((push.envelope for push in pushes_in(chain)[1:]), self.now())
             return result
 
     def chain(self, chain_id: str) -> StoredChain | None:
@@ -75,6 +97,7 @@ class Workflows(MemoryBase, HoldsKeys, RunsChains, RunsBatches):
                 return [Pushed(push.envelope.id, stored=False) for push in batch.members]
             new = StoredBatch(batch.id, batch.name, 0, 0, 0, 0, 0, batch.allow_failures, self.now())
             self._batches[batch.id] = _Batch(new, dict(batch.callbacks))
+            self.outcome_log().add_planned(self.planned_callbacks(batch.id), self.now())
             results = self._add_members(batch.id, batch.members)
             self._push_callbacks(batch.id)
             return results
@@ -119,6 +142,29 @@ class Workflows(MemoryBase, HoldsKeys, RunsChains, RunsBatches):
             for id_ in pruned:
                 del self._batches[id_]
             return len(pruned)
+
+    def planned_callbacks(self, batch_id: str) -> list[Envelope]:
+        """Return the callbacks that the batch has not queued."""
+        with self.lock:
+            batch = self._batches.get(batch_id)
+            return [] if batch is None else [push.envelope for push in batch.callbacks.values()]
+
+    def planned_jobs(self) -> Iterator[Envelope]:
+        """Yield all links and callbacks that are not queued yet."""
+        for chain in map(_Chain.to_stored, self._chains.values()):
+            yield from filter(None, (*chain.waiting, chain.catch))
+        for batch_id in self._batches:
+            yield from self.planned_callbacks(batch_id)
+
+    def cancel_planned(self, job_id: str) -> bool:
+        """Cancel a link or callback that is not queued yet."""
+        with self.lock:
+            workflow_id = split_part_id(job_id)[0]
+            workflow = self._chains.get(workflow_id) or self._batches.get(workflow_id)
+            if workflow is None or (push := workflow.remove_planned(job_id)) is None:
+                return False
+            self.record_outcome(push.envelope, "cancelled")
+            return True
 
     def job_ended(self, envelope: Envelope, end: End, line_limit: int | None = None) -> list[Followed]:
         """Update a finished job's partition, line, chain and batch. Returns the follow-up jobs, even dropped ones."""
@@ -177,6 +223,7 @@ class Workflows(MemoryBase, HoldsKeys, RunsChains, RunsBatches):
             # A failed callback may be retried, and must still find its batch.
             if end is not End.FAILED:
                 batch.stored = replace(batch.stored, callbacks=batch.stored.callbacks - 1)
+            batch.count_dropped(end is End.REMOVED)
             return []
         batch.stored = counted(batch.stored, end, again=has_failed_before(envelope), now=self.now())
         return self._push_callbacks(batch_id)
@@ -200,8 +247,9 @@ class Workflows(MemoryBase, HoldsKeys, RunsChains, RunsBatches):
     def _add_members(self, batch_id: str, members: Sequence[Push]) -> list[Pushed]:
         results = [self.store_push(push) for push in members]
         # Remember the ids of skipped members, so that each is counted once.
-        for result in results:
+        for push, result in zip(members, results, strict=True):
             if result.holder is not None:
+                self.record_outcome(push.envelope, "skipped")
                 self.ended[result.id] = self.now() + self.remember_ids
                 self.end_times[result.id] = self.now()
         batch = self._batches[batch_id]
@@ -217,10 +265,13 @@ class Workflows(MemoryBase, HoldsKeys, RunsChains, RunsBatches):
         followed = [self._push_planned(push) for push in pushes]
         pushed = sum(one.holder is None for one in followed)
         batch.stored = replace(batch.stored, callbacks=batch.stored.callbacks + pushed)
+        batch.count_dropped(len(followed) - pushed)
         return followed
 
     def _push_planned(self, push: Push) -> Followed:
-        return Followed(push.envelope, self.store_push(push).holder)
+        if (holder := self.store_push(push).holder) is not None:
+            self.record_outcome(push.envelope, "skipped")
+        return Followed(push.envelope, holder)
 
 
 def _is_prunable(batch: StoredBatch, latest: float) -> bool:

@@ -90,6 +90,13 @@ def find_stored_job(driver: Inspectable, job_id: str) -> AnyJob | None:
     return driver.find(job_id) or (driver.find_failed(job_id) if isinstance(driver, StoresFailedJobs) else None)
 
 
+def find_in_store(driver: Inspectable, job_id: str) -> AnyJob | None:
+    """Like `find_stored_job`, but never contacts a message broker."""
+    # Check the failed jobs last, so that a job that fails between the two reads is still found.
+    job = driver.find_in_store(job_id)
+    return driver.find_failed(job_id) if job is None and isinstance(driver, StoresFailedJobs) else job
+
+
 def find_workflow(driver: Driver, id_: str) -> StoredChain | StoredBatch | None:
     """Return the chain or batch with this id."""
     chain = driver.chain(id_) if isinstance(driver, RunsChains) else None

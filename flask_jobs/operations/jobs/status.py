@@ -1,41 +1,50 @@
-"""Implements `Jobs.find_job`, `Jobs.results` and `Jobs.workers`, which report on jobs and workers to the app."""
+"""Implements `Jobs.find_job`, `find_jobs`, `results` and `workers`, which report on jobs and workers to the app."""
 
 from __future__ import annotations
 
+import logging
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import suppress
-from dataclasses import replace
-from datetime import datetime
-from typing import Any, Self, cast
+from functools import cache
+from itertools import chain
+from typing import Any
+
+from werkzeug.local import LocalProxy
 
 from ... import clock
-from ..._internal.ids import MAX_PART, part_id, split_part_id
-from ...app_state import current_state
+from ..._internal import log
 from ...control import running
 from ...dispatch.pusher import PendingPush
 from ...dispatch.results import Dispatched, Status
-from ...driver import Driver, Inspectable, KeepsRecords, StoresFailedJobs, history, validation
+from ...driver import Driver, Inspectable, KeepsRecords, validation
+from ...driver.digests import digests_in
 from ...driver.envelope import Envelope
-from ...driver.pushes import BATCH_PARTS, FIRST_MEMBER_PART, Role, pushes_in
-from ...driver.stored import FailedJob, State, StoredBatch, StoredChain, StoredJob, StoredRecord
+from ...driver.pushes import pushes_in
 from ...drivers.fake import FakeDriver
-from ...errors import CapabilityMissing, InvalidArgument, MalformedEnvelope, NewerVersion, UnknownJob
+from ...errors import (
+    CapabilityMissing,
+    InvalidArgument,
+    NotRegistered,
+    UnknownJob,
+    UnserializableJob,
+)
 from ...execution.pipeline import JobRun
 from ...job import Job
 from ...records.batches import BatchRecords, expired_results, records_in
-from ...records.info import EndReason, JobInfo, JobState, WorkerInfo
+from ...records.info import JobInfo, JobState, WorkerInfo
 from ...records.service import AppRecords, require_records, store_of
 from ...registry.options import read_or_default
-from ...serializer.codec import JSON
-from ...serializer.records import RecordData
+from ...serializer.index_keys import digest_in_scope, row_key, tag_key
 from ...sessions import transactions
 from ..notes.heartbeats import read_heartbeats
-from .lookup import find_record, find_workflow, read_ending, running_since
+from .describing import describe_envelope
+from .lookup import find_workflow
+from .resolver import JobResolver
+
+logger = logging.getLogger(__name__)
 
 _FIRST_POLL_INTERVAL, _MAX_POLL_INTERVAL = 0.02, 0.5
-
-_SEARCHED_LINKS = 100
 
 
 class JobLookup:
@@ -64,12 +73,38 @@ class JobLookup:
         if seconds:
             self._check_deadlock(is_deferred)
         if is_deferred:
-            info = JobInfo(job_id, None, JobState.WAITING) if deferred is None else self._describe_envelope(deferred)
+            info = (
+                JobInfo(job_id, None, JobState.WAITING)
+                if deferred is None
+                else describe_envelope(self._records, deferred)
+            )
             return info if self._matches(info.name) else None
         driver = self._driver(connection, job_id)
         if not isinstance(driver, Inspectable):
             raise CapabilityMissing("find_job() requires a connection whose driver implements Inspectable.")
         return self._poll(driver, job_id, 0 if isinstance(driver, FakeDriver) else seconds)
+
+    def find_all(self, row: object, *, tag: object, state: object, connection: str | None) -> Iterator[JobInfo[Any]]:
+        """Validate the arguments eagerly, and return a lazy iterator over the jobs of a row or tag, newest first."""
+        wanted = _parse_state(state)
+        digest = digest_in_scope(self._index_key(row, tag), self._current_scope())
+        name = connection or self._connection or self._context.config.default
+        driver = self._driver(name, digest)
+        if not isinstance(driver, Inspectable):
+            raise CapabilityMissing("find_jobs() requires a connection whose driver implements KeepsHistory.")
+        deferred = {
+            envelope.id: describe_envelope(self._records, envelope)
+            for owner, envelope in self._deferred()
+            if owner == name and digest in digests_in(envelope.body)
+        }
+        needs_ended = wanted in (None, JobState.DONE, JobState.ENDED)
+        stored = JobResolver(self._records, driver).find_all([digest], ended=needs_ended)
+        found: Iterator[JobInfo[Any]] = chain(
+            reversed(deferred.values()), (info for info in stored if info.id not in deferred)
+        )
+        if self._name is not None:
+            found = (info for info in found if info.name is not None and self._matches(info.name))
+        return (info for info in found if wanted in (None, info.state))
 
     def results(self, *, within: object, connection: str | None) -> Iterator[Any]:
         """Validate the arguments eagerly, and return a lazy iterator over the results of a chain or batch."""
@@ -109,9 +144,28 @@ class JobLookup:
         return False
 
     def _find_deferred(self, job_id: str) -> Envelope | None:
-        queued = transactions.queued_for(self._context.sessions.existing(), self._context.dispatcher)
-        pushes = (push for item in queued if isinstance(item, PendingPush) for push in pushes_in(item.package))
-        return next((push.envelope for push in pushes if push.envelope.id == job_id), None)
+        return next((envelope for _, envelope in self._deferred() if envelope.id == job_id), None)
+
+    def _deferred(self) -> Iterator[tuple[str, Envelope]]:
+        """Yield each job that waits for the caller's commit, after the name of its connection."""
+        for item in transactions.queued_for(self._context.sessions.existing(), self._context.dispatcher):
+            if isinstance(item, PendingPush):
+                yield from ((item.connection.settings.name, push.envelope) for push in pushes_in(item.package))
+
+    def _index_key(self, row: object, tag: object) -> str:
+        if (row is None) == (tag is None):
+            raise InvalidArgument("find_jobs() takes either a row or tag=.")
+        if row is not None:
+            return key_of_row(self._records, row)
+        if not isinstance(tag, str):
+            raise InvalidArgument(f"A tag must be a string, not {type(tag).__name__}.")
+        return tag_key(tag)
+
+    def _current_scope(self) -> dict[str, str]:
+        carried = self._context.registry.carried
+        for name in carried.names(scope=None):
+            _warn_of_undeclared_scope(name)
+        return carried.scope_of(carried.read())
 
     def _check_deadlock(self, is_deferred: bool) -> None:
         if running.get(None) is not None:
@@ -123,157 +177,33 @@ class JobLookup:
 
     def _poll(self, driver: Inspectable, job_id: str, seconds: float) -> JobInfo[Any] | None:
         deadline, pause = clock.monotonic() + seconds, _FIRST_POLL_INTERVAL
-        while (info := self._read_or_predict(driver, job_id)) is not None and self._matches(info.name):
+        resolver = JobResolver(self._records, driver, hides_expired_results=True)
+        while (info := resolver.resolve(job_id)) is not None and self._matches(info.name):
             if info.has_ended or (left := deadline - clock.monotonic()) <= 0:
                 return info
             time.sleep(min(pause, left))
             pause = min(1.5 * pause, _MAX_POLL_INTERVAL)
         return None
 
-    def _read(self, driver: Inspectable, job_id: str) -> JobInfo[Any] | None:
-        record = find_record(driver, job_id)
-        while True:
-            current = job_id if record is None else record.job_id
-            # After a manual retry, the record has a new id, and a new job may have reused the original id.
-            job = _find(driver, current) or (None if current == job_id else _find(driver, job_id))
-            if job is not None:
-                # Read the record again if the job may have yielded meanwhile, which moves its progress into the record.
-                is_released = isinstance(job, StoredJob) and job.progress is None and job.history
-                return self._describe(driver, job, find_record(driver, job.envelope.id) if is_released else record)
-            # The job may have been queued, finished or been retried since the record was read.
-            had_record = record is not None
-            record = find_record(driver, job_id) or (record and find_record(driver, record.first_id))
-            if record is None or (had_record and record.job_id == current):
-                return self._describe_ended(driver, current, record)
 
-    def _read_or_predict(self, driver: Inspectable, job_id: str) -> JobInfo[Any] | None:
-        info = self._read(driver, job_id)
-        if info is not None and info.state is not JobState.ENDED:
-            return info
-        if (part := info or self._describe_part(driver, job_id)) is not None and not part.has_ended:
-            return part
-        # A link or callback may have been queued since it was looked for. From now on, it cannot appear any more.
-        return self._read(driver, job_id) or part
-
-    def _describe(self, driver: Inspectable, job: StoredJob | FailedJob, record: StoredRecord | None) -> JobInfo[Any]:
-        data, is_own = RecordData(), record is not None and record.job_id == job.envelope.id
-        if record is not None and is_own:
-            with suppress(MalformedEnvelope, NewerVersion):  # the job's worker reports this
-                data = self._records.load(record)
-        data = data if data.belongs_to(job) else RecordData()
-        started_at = (data.started_at if data.pushed_at == job.pushed_at else None) or history.first_start(job)
-        info = self._describe_envelope(job.envelope, data.meta_updates)
-        info = replace(info, attempt=job.counters.attempts, progress=data.progress, dispatched_at=_time(job.pushed_at))
-        if isinstance(job, FailedJob):
-            error = f"{job.error.type}: {job.error.message}".splitlines()[0][:500]
-            return replace(
-                info, state=JobState.FAILED, error=error, started_at=_time(started_at), ended_at=_time(job.failed_at)
+def key_of_row(records: AppRecords, row: object) -> str:
+    """Return the index key of a model instance, or of text such as ``order:1234``. Raises `InvalidArgument`."""
+    if isinstance(row, str):
+        names = records.context.registry.model_names()
+        if not any(row.startswith(f"{name}:") for name in names):
+            raise InvalidArgument(
+                f"{row[:100]!r} is not a row. Write a model's name and a primary key, as in 'order:1234'. The "
+                f"registered models are: {', '.join(names) or 'none'}."
             )
-        if job.state is State.RESERVED:
-            started_at = started_at or running_since(driver, job, record if is_own else None)
-        return replace(
-            info,
-            state=JobState.RUNNING if job.state is State.RESERVED else JobState.WAITING,
-            progress=job.progress or data.progress,
-            error=history.latest_failure(job.history),
-            started_at=_time(started_at),
-        )
-
-    def _describe_envelope(self, envelope: Envelope, meta_updates: Mapping[str, JSON] | None = None) -> JobInfo[Any]:
-        meta = self._meta_decoder({**self._records.meta_of(envelope), **(meta_updates or {})})
-        return JobInfo(envelope.id, envelope.name, JobState.WAITING, queue=envelope.queue, _decode_meta=meta)
-
-    def _describe_ended(self, driver: Inspectable, job_id: str, record: StoredRecord | None) -> JobInfo[Any] | None:
-        data = read_ending(
-            self._records, driver, job_id, RecordData() if record is None else self._records.load(record)
-        )
-        if record is None and data.ended_at is None:
-            return None
-        return JobInfo(
-            job_id,
-            data.name,
-            JobState.DONE if data.has_value else JobState.ENDED,
-            data.attempt,
-            data.progress,
-            queue=data.queue,
-            dispatched_at=_time(data.pushed_at),
-            started_at=_time(data.started_at),
-            ended_at=_time(data.ended_at),
-            reason=cast("EndReason | None", data.end_reason),
-            _decode_value=_Decoder(self._records, AppRecords.result_of, data.name or self._name, data),
-            _decode_meta=self._meta_decoder({**data.meta, **data.meta_updates}),
-        )
-
-    def _describe_part(self, driver: Inspectable, job_id: str) -> JobInfo[Any] | None:
-        """Describe a link or callback that has not been queued, from the workflow that its id refers to."""
-        workflow_id, number = split_part_id(job_id)
-        match find_workflow(driver, workflow_id) if number else None:
-            case StoredChain() as chain:
-                for envelope in (*chain.waiting, chain.catch):
-                    if envelope is not None and envelope.id == job_id:
-                        return replace(self._describe_envelope(envelope), dispatched_at=_time(chain.created_at))
-                return None
-            case StoredBatch() as batch:
-                if number not in BATCH_PARTS.values():
-                    return None
-                info = self._describe_unqueued(driver, job_id, part_id(workflow_id, FIRST_MEMBER_PART))
-                return _describe_callback(replace(info, dispatched_at=_time(batch.created_at)), batch, number)
-        return self._describe_dropped_link(driver, job_id)
-
-    def _describe_dropped_link(self, driver: Inspectable, job_id: str) -> JobInfo[Any] | None:
-        """Describe a job whose chain has ended before reaching it."""
-        chain_id, number = split_part_id(job_id)
-        first_id = part_id(chain_id, 1)
-        if number < 2 or (first := self._read(driver, first_id)) is None or not first.has_ended:
-            return None
-        last = first
-        for link in range(2, min(number, _SEARCHED_LINKS)):
-            following = self._read(driver, part_id(chain_id, link))
-            if following is None:
-                break
-            last = following
-        info = replace(self._describe_unqueued(driver, job_id, first_id), state=JobState.ENDED)
-        if last.reason in ("cancelled", "forgotten"):
-            return replace(info, reason=last.reason, ended_at=last.ended_at)
-        # A catch job is skipped if its chain succeeds. Of any other job, only the end of the chain is known.
-        if number == MAX_PART:
-            return replace(info, reason="skipped", ended_at=last.ended_at)
-        return info
-
-    def _describe_unqueued(self, driver: Inspectable, job_id: str, sibling_id: str) -> JobInfo[Any]:
-        """Describe a job that cannot be read, with the dispatch metadata of another job of its workflow."""
-        record = find_record(driver, sibling_id)
-        if (sibling := _find(driver, sibling_id if record is None else record.job_id)) is not None:
-            meta: Mapping[str, JSON] = self._records.meta_of(sibling.envelope)
-        else:
-            record = find_record(driver, sibling_id)
-            data = RecordData() if record is None else self._records.load(record)
-            meta = read_ending(self._records, driver, sibling_id, data).meta
-        return JobInfo(job_id, None, JobState.WAITING, _decode_meta=self._meta_decoder(meta))
-
-    def _meta_decoder(self, meta: Mapping[str, JSON]) -> _Decoder | None:
-        return _Decoder(self._records, AppRecords.decode_meta, meta) if meta else None
-
-
-class _Decoder:
-    """A call of an `AppRecords` method that can be copied and pickled, which the app's own objects cannot.
-
-    Copies share the app. An unpickled decoder has no `records`, and uses those of the current app.
-    """
-
-    def __init__(self, records: AppRecords | None, method: Callable[..., Any], *arguments: object) -> None:
-        self._records = records
-        self._method = method
-        self._arguments = arguments
-
-    def __call__(self) -> Any:
-        return self._method(self._records or current_state().records, *self._arguments)
-
-    def __deepcopy__(self, memo: object) -> Self:
-        return self
-
-    def __reduce__(self) -> tuple[type[Self], tuple[object, ...]]:
-        return type(self), (None, self._method, *self._arguments)
+        return row_key(row)
+    row = row._get_current_object() if isinstance(row, LocalProxy) else row
+    try:
+        reference = records.context.serializer.references.identify(row, allow_deleted=True)
+    except (NotRegistered, UnserializableJob) as error:
+        raise InvalidArgument(f"The row {error}") from None
+    if reference is None:
+        raise InvalidArgument(f"A row is a model instance or text such as 'order:1234', not {type(row).__name__}.")
+    return row_key(reference)
 
 
 def live_workers(driver: Driver, queue: str | None) -> list[WorkerInfo]:
@@ -295,16 +225,6 @@ def live_workers(driver: Driver, queue: str | None) -> list[WorkerInfo]:
     ]
 
 
-def _describe_callback(info: JobInfo[Any], batch: StoredBatch, number: int) -> JobInfo[Any]:
-    """Add the state of a callback that is not stored, and is not known to have run."""
-    is_then = number == BATCH_PARTS[Role.THEN]
-    if batch.finished_at is None or (is_then and batch.failed and not batch.cancelled_at):  # a retry may yet succeed
-        return info
-    is_skipped = batch.cancelled_at if is_then else number == BATCH_PARTS[Role.CATCH] and not batch.failed
-    ended = replace(info, state=JobState.ENDED)
-    return replace(ended, reason="skipped", ended_at=_time(batch.finished_at)) if is_skipped else ended
-
-
 def _swept_store(driver: Driver) -> Driver:
     store = store_of(driver)
     if not store.durable and isinstance(store, KeepsRecords):  # no worker sweeps in-memory records
@@ -312,11 +232,18 @@ def _swept_store(driver: Driver) -> Driver:
     return store
 
 
-def _time(timestamp: float | None) -> datetime | None:
-    return None if timestamp is None else clock.as_datetime(timestamp)
+def _parse_state(state: object) -> JobState | None:
+    if state is not None and state not in list(JobState):
+        raise InvalidArgument(
+            f"state must be one of {', '.join(JobState)}, not {state!r}. To select by outcome, compare job.outcome."
+        )
+    return None if state is None else JobState(str(state))
 
 
-def _find(driver: Inspectable, job_id: str) -> StoredJob | FailedJob | None:
-    # Check the failed jobs last, so that a job that fails between the two reads is still found.
-    job = driver.find_in_store(job_id)
-    return driver.find_failed(job_id) if job is None and isinstance(driver, StoresFailedJobs) else job
+@cache
+def _warn_of_undeclared_scope(name: str) -> None:
+    message = (
+        "find_jobs() also returns jobs that carry another %r. If that value is a tenant, add scope=True to its "
+        "jobs.carry(); otherwise add scope=False."
+    )
+    log.write(logger, logging.WARNING, message, name)

@@ -7,13 +7,14 @@ from typing import Any
 import pytest
 
 from ..._internal.ids import new_id
-from ...driver import Inspectable, TracksProgress
+from ...driver import Inspectable, KeepsHistory, TracksProgress
 from ...driver.envelope import Ack, After, At, Counters, Progress, Reservation
 from ...driver.operator_capabilities import ListsAllJobs, ListsInOrder, MeasuresQueues, RemembersEnds, ReportsJobStates
 from ...driver.pushes import Push
 from ...driver.stored import Levels, Sizes, State
 from ...errors import InvalidArgument
 from .arranging import existing, reserve
+from .outcomes import HistoryContract
 from .support import Advance, Contract, envelope, fail, id_list, pop, pop_one, push, release, room_for
 
 
@@ -293,10 +294,11 @@ def _in_order(driver: ListsInOrder, *, limit: int = 2, **filters: Any) -> list[s
     return ids
 
 
-class RemembersEndsContract(Contract):
+class RemembersEndsContract(HistoryContract):
     """The tests for the capability `RemembersEnds`."""
 
     capability = RemembersEnds
+    extensions = (KeepsHistory,)
 
     def test_ended_at_is_reported_only_for_finished_and_cancelled_jobs(self, driver: RemembersEnds) -> None:
         done, released, waiting, cancelled = push(driver, 4)
