@@ -13,6 +13,7 @@ from ..._internal.ids import part_id, split_part_id
 from ...app_state import current_state
 from ...driver import Inspectable, history
 from ...driver.envelope import Ending, Envelope, Ties
+from ...driver.pushes import FIRST_MEMBER_PART
 from ...driver.stored import FailedJob, State, StoredBatch, StoredOutcome, StoredRecord
 from ...errors import MalformedEnvelope, NewerVersion
 from ...records.info import EndReason, JobInfo, JobOutcome, JobState
@@ -97,6 +98,8 @@ class JobDescriber:
         data = read_ending(self._records, self._driver, job_id, self._load(record))
         if stored is not None:
             data = _with_history(data, stored)
+            if stored.outcome == "skipped" and not stored.attempts:  # a duplicate was never stored
+                data = replace(data, meta=self._meta_of_workflow(job_id))
         if record is None and data.ended_at is None:
             return None
         info: JobInfo[Any] = JobInfo(
@@ -121,15 +124,10 @@ class JobDescriber:
         """Whether a job without a record once had a result, and its id is past `remember_ids`."""
         return stored is not None and stored.outcome == "returned" and ended_at(self._driver, stored.job_id) is None
 
-    def describe_from_sibling(self, job_id: str, sibling_id: str) -> JobInfo[Any]:
-        """Describe a job that cannot be read, with the dispatch metadata of another job of its workflow."""
-        record = find_record(self._driver, sibling_id)
-        if (sibling := find_in_store(self._driver, sibling_id if record is None else record.job_id)) is not None:
-            meta: Mapping[str, JSON] = self._records.meta_of(sibling.envelope)
-        else:
-            data = self._load(find_record(self._driver, sibling_id))
-            meta = read_ending(self._records, self._driver, sibling_id, data).meta
-        return JobInfo(job_id, None, JobState.WAITING, _decode_meta=_meta_decoder(self._records, meta))
+    def describe_unstored(self, job_id: str) -> JobInfo[Any]:
+        """Describe a link or callback of which only its workflow's metadata is known."""
+        meta = _meta_decoder(self._records, self._meta_of_workflow(job_id))
+        return JobInfo(job_id, None, JobState.WAITING, _decode_meta=meta)
 
     def find_last_link(self, chain_id: str, *, before: int) -> JobInfo[Any] | None:
         """Describe the last known link of a chain that has ended without a trace in the history."""
@@ -140,6 +138,15 @@ class JobDescriber:
                 break
             last = link
         return last
+
+    def _meta_of_workflow(self, job_id: str) -> Mapping[str, JSON]:
+        """Return the dispatch metadata of the first link or member of this job's workflow."""
+        is_batch = isinstance(find_workflow(self._driver, part_id(job_id, 0)), StoredBatch)
+        first_id = part_id(job_id, FIRST_MEMBER_PART if is_batch else 1)
+        record = find_record(self._driver, first_id)
+        if (first := find_in_store(self._driver, first_id if record is None else record.job_id)) is not None:
+            return self._records.meta_of(first.envelope)
+        return read_ending(self._records, self._driver, first_id, self._load(find_record(self._driver, first_id))).meta
 
     def _with_workflow(self, info: JobInfo[Any], owner: str | None) -> JobInfo[Any]:
         workflow = find_workflow(self._driver, owner or split_part_id(info.id)[0])

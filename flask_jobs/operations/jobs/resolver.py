@@ -16,7 +16,7 @@ from ..._internal.ids import MAX_PART, created_at, part_id, split_part_id
 from ...dispatch.planned import find_planned
 from ...driver import Inspectable, KeepsHistory, StoresFailedJobs
 from ...driver.digests import digests_in
-from ...driver.pushes import BATCH_PARTS, FIRST_MEMBER_PART, Role
+from ...driver.pushes import BATCH_PARTS, Role
 from ...driver.stored import FailedJob, StoredBatch, StoredChain, StoredOutcome
 from ...errors import CapabilityMissing
 from ...records.info import JobInfo, JobOutcome, JobState
@@ -134,7 +134,7 @@ class JobResolver:
             last = self.resolve(nearest.job_id) or self._describer.describe_ended(nearest.job_id, None, nearest)
         if last is None or last.state in (JobState.WAITING, JobState.RUNNING, JobState.FAILED):
             return None
-        info = self._describer.describe_from_sibling(job_id, part_id(workflow_id, 1))
+        info = self._describer.describe_unstored(job_id)
         info = replace(info, state=JobState.ENDED, chain=workflow_id)
         if (outcome := _outcome_after(last, is_catch=number == MAX_PART)) is None:
             return info
@@ -143,7 +143,7 @@ class JobResolver:
     def _describe_callback(self, job_id: str, batch: StoredBatch) -> JobInfo[Any] | None:
         number = split_part_id(job_id)[1]
         is_then = number == BATCH_PARTS[Role.THEN]
-        info = self._describer.describe_from_sibling(job_id, part_id(batch.id, FIRST_MEMBER_PART))
+        info = self._describer.describe_unstored(job_id)
         info = replace(info, batch=batch.id, dispatched_at=as_time(batch.created_at))
         may_run = batch.finished_at is None or (is_then and batch.failed and not batch.cancelled_at)
         if may_run and not isinstance(self._driver, KeepsHistory):  # such a driver cannot list planned callbacks

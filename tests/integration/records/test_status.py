@@ -87,7 +87,11 @@ def test_what_the_store_does_not_know_about_a_plain_job_is_none(jobs, double):
     jobs.work_one()
     info = jobs.find_job(sent)
 
-    assert (info.state, info.queue, info.dispatched_at, info.started_at, info.reason) == ("ended", *[None] * 4)
+    assert (info.state, info.queue, info.dispatched_at, info.started_at, info.reason) == (
+        "ended",
+        "default",
+        *[None] * 3,
+    )
     assert (info.meta, seconds(info.ended_at, dt.datetime.now(dt.UTC))) == ({}, 0)
 
 
@@ -337,7 +341,7 @@ def test_links_after_one_that_was_dropped_as_a_duplicate_have_ended(jobs, double
     chain = jobs.chain([double(1), single(), double(2)], meta=OWNER)
     drain(jobs)
 
-    assert states(jobs, chain.job_ids) == ["ended"] * 3
+    assert states(jobs, chain.job_ids) == ["ended", "skipped", "skipped"]
 
 
 @on("sqlite", "redis")
