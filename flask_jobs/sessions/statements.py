@@ -72,6 +72,7 @@ _OTHER_LOCK = re.compile(
 )
 
 _WRITTEN_TABLE = re.compile(
+    r"(?:BEGIN NOT ATOMIC|WITH stored AS \()?"  # how a dispatch that also writes the index begins
     r"""\s*(?P<verb>UPDATE|DELETE\s+FROM|(?:INSERT|REPLACE)(?:\s+\w+){0,2}?\s+INTO)\s+(?P<table>[\w."`]+)""",
     re.IGNORECASE,
 )

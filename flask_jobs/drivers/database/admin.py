@@ -16,6 +16,7 @@ from ...driver.validation import is_queue_name, queue_name
 from ..transitions import chunked
 from .chains import ends_of_removed
 from .compiler import Compiler, constant, limited, lowest, padded, parameter, placeholders
+from .history.writer import HistoryWriter
 from .listing import Listing
 from .receipts import EndedJobs
 from .rows import JOB_COLUMNS, job_row
@@ -48,6 +49,7 @@ class AdminQueries(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promota
     """Administrative operations. Each is a single transaction of bounded size."""
 
     ended_jobs: EndedJobs
+    history: HistoryWriter
     workflows: Workflows
 
     def size(self, queue: str) -> Sizes:
@@ -139,6 +141,7 @@ class AdminQueries(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promota
             row = {"job_id": job_id, "settlement": None}
             found = transaction.rows(self._queue_statements.cancellable, row)
             if found and transaction.run(self._queue_statements.record_cancelled, row):
+                self.history.record_removed(transaction, jobs, [job_id])
                 self.bookings.release(transaction, job_id)
                 transaction.run(self._queue_statements.cancel, row)
                 deleted[job_id] = found[0]
@@ -169,6 +172,7 @@ class AdminQueries(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promota
                 return 0
             rows = [{"row_seq": seq, "settlement": None} for seq, *_ in found]
             transaction.run_many(self._queue_statements.record_cleared, rows)
+            self.history.record_removed(transaction, jobs, [job_id for _, job_id, *_ in found])
             self.bookings.release(transaction, *[job_id for _, job_id, *_ in found])
             self.ended_jobs.prune(transaction, len(rows))
             cleared = transaction.run_many(self._queue_statements.remove, rows)

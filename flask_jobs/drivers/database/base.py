@@ -10,6 +10,7 @@ import sqlalchemy as sa
 from sqlalchemy.pool import PoolProxiedConnection
 
 from ... import clock as clocks
+from ...driver import KeepsHistory
 from ...driver.validation import seconds
 from ...errors import ConfigurationError, ConnectionLost, JobsError, Stored
 from .compiler import Compiler
@@ -23,7 +24,7 @@ from .servers.errors import ReadOnly
 from .statements import AppTransaction, OwnTransaction, PipelinedTransaction, Row, Transaction
 
 
-class DatabaseBase(SchemaChecks):
+class DatabaseBase(SchemaChecks, KeepsHistory):
     """Opens transactions on the driver's engine, or joins the app's, once the tables are known to exist.
 
     `clock` is "store" for server time or "local" for this process's time. `close` disposes of the engine only if the
@@ -154,6 +155,9 @@ class DatabaseBase(SchemaChecks):
         connection = self._connection_cache.check_out()
         try:
             with self.dialect.on_checkout(connection):
+                if self.own_access.is_check_due():
+                    self.own_access.check(connection)
+                    self.dialect.end_reading(connection)
                 yield connection
         except BaseException as error:
             if self._is_unusable(error, connection):
@@ -167,10 +171,35 @@ class DatabaseBase(SchemaChecks):
         """Join the app's transaction. Create missing tables in it if the dialect supports that."""
         with self.translating():
             schema_name = self._ensure_ready_within(connection)
+            self._check_history_within(connection, schema_name)
             with AppTransaction(connection, self.dialect, schema_name) as transaction:
                 yield transaction
                 if transaction.partitions and self.dialect.has_one_writer:
                     self.partitions.advance(transaction)
+
+    def writes_history(self, transaction: Transaction | None = None) -> bool:
+        """Whether outcomes and index entries are written in this transaction, or else in the driver's next one."""
+        if not self.keep_history:
+            return False
+        if type(transaction) is AppTransaction:
+            return self.app_access.can_write
+        if transaction is None and not self.own_access.can_write:
+            self.check_history()
+        return self.own_access.can_write
+
+    def check_history(self) -> None:
+        """Update `own_access` if that is due. Call it outside the driver's transactions."""
+        if self.own_access.is_check_due():
+            with self.translating(), self.checkout():
+                pass
+
+    def _check_history_within(self, connection: sa.Connection, schema_name: str | None) -> None:
+        access, is_file = self.app_access, self.dialect.creates_tables
+        if is_file and self.own_access.can_write:
+            access.can_write = True
+        # On SQLite, the tables may have been created in a transaction that the app has since rolled back.
+        elif self.keep_history and (access.is_check_due() or (is_file and access.can_write)):
+            access.check(connection.connection, schema_name)
 
     def can_use_own_connection(self, transaction: Transaction) -> bool:
         """Whether `transaction` is an app transaction, and the driver can use its own connection alongside it.

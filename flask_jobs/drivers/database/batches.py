@@ -8,14 +8,15 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from ...driver.envelope import Followed
+from ..._internal.ids import part_id
+from ...driver.envelope import Envelope, Followed
 from ...driver.pushes import BatchPush, Push, Pushed, Role
 from ...driver.stored import StoredBatch
 from ..transitions import End, callbacks_due, counted, with_members
 from .chains import JobEnd, PlannedJobs
 from .compiler import Compiler, constant, limited, parameter, update_columns
 from .push import JobInserter
-from .schema import batches
+from .schema import DROPPED, batches, planned
 from .servers.charsets import Charsets
 from .statements import Transaction
 
@@ -49,7 +50,7 @@ class Batches:
         if not self._inserter.keys.insert(transaction, self._statements.insert, row):
             return [Pushed(push.envelope.id, stored=False) for push in batch.members]
         self._planned.keep(transaction, batch.id, [(role, 0, push) for role, push in batch.callbacks.items()])
-        results = self._inserter.store(transaction, batch.members)
+        results = self._store_members(transaction, batch.members)
         # Recount only if necessary, because reading the batch's row makes serializable transactions abort each other.
         if not results or not all(result.stored for result in results):
             self._count_members(transaction, batch.id, results, assumed=len(batch.members))
@@ -58,7 +59,7 @@ class Batches:
     def add(self, transaction: Transaction, batch_id: str, members: Sequence[Push]) -> list[Pushed] | None:
         """Push more members. Return None if the batch has finished; the caller must then roll back."""
         # Store members before locking the batch, so that members finishing meanwhile do not wait for the inserts.
-        results = self._inserter.store(transaction, members)
+        results = self._store_members(transaction, members)
         return results if self._count_members(transaction, batch_id, results) else None
 
     def handle_ends(self, transaction: Transaction, batch_id: str, job_ends: Sequence[JobEnd]) -> list[Followed]:
@@ -76,6 +77,8 @@ class Batches:
             elif ended.end is not End.FAILED:
                 # A failed callback still needs its batch, because it may be retried.
                 after = replace(after, callbacks=after.callbacks - 1)
+                if ended.end is End.REMOVED:
+                    self._planned.count_dropped(transaction, batch_id)
         return self._update(transaction, batch, after, now)
 
     def find(self, transaction: Transaction, batch_id: str) -> StoredBatch | None:
@@ -103,6 +106,25 @@ class Batches:
             self._planned.drop(transaction, ids)
         return len(ids)
 
+    def remove_planned(self, transaction: Transaction, job_id: str) -> Envelope | None:
+        """Remove and return a callback that is not queued yet."""
+        batch_id = part_id(job_id, 0)
+        if self._lock(transaction, batch_id) is None:
+            return None
+        for role, job in self._planned.callbacks(transaction, batch_id).items():
+            if job.id == job_id:
+                self._planned.discard(transaction, batch_id, role)
+                if role is not Role.CATCH:
+                    self._planned.count_dropped(transaction, batch_id)
+                return job
+        return None
+
+    def _store_members(self, transaction: Transaction, members: Sequence[Push]) -> list[Pushed]:
+        results = self._inserter.store(transaction, members)
+        skipped = [push.envelope for push, result in zip(members, results, strict=True) if result.holder is not None]
+        self._inserter.history.record_unqueued(transaction, skipped, "skipped")
+        return results
+
     def _count_members(
         self, transaction: Transaction, batch_id: str, results: Sequence[Pushed], *, assumed: int = 0
     ) -> bool:
@@ -129,6 +151,8 @@ class Batches:
         found = [self._planned.push_planned(transaction, batch.id, role) for role in due]
         followed = [one for one in found if one is not None]
         pushed = sum(one.holder is None for one in followed)
+        for _ in range(len(followed) - pushed):
+            self._planned.count_dropped(transaction, batch.id)
         after = replace(after, callbacks=after.callbacks + pushed)
         if after != batch:
             row = {f"{name}_now": getattr(after, name) for name in (*_COUNTS, *_TIMESTAMPS)}
@@ -141,14 +165,15 @@ _FIELDS = [field.name for field in fields(StoredBatch) if field.name in batches.
 
 
 def _load_batch(row: Sequence[Any]) -> StoredBatch:
-    found = dict(zip(_FIELDS, row, strict=True))
+    found = dict(zip([*_FIELDS, "dropped_callbacks"], row, strict=False))  # a locking read omits the last
     return StoredBatch(**{**found, "allow_failures": bool(found["allow_failures"])})
 
 
 class _BatchStatements:
     def __init__(self, compile_: Compiler) -> None:
         columns = [batches.c[name] for name in _FIELDS]
-        row = sa.select(*columns)
+        is_dropped = (planned.c.owner == batches.c.id, planned.c.role == sa.literal_column(f"'{DROPPED}'"))
+        row = sa.select(*columns, sa.select(sa.func.count()).where(*is_dropped).scalar_subquery())
         page = limited(row.order_by(batches.c.id.desc()))
         self.insert = compile_(_insert(compile_))
         self.find = compile_(row.where(_BATCH))

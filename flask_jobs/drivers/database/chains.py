@@ -10,14 +10,15 @@ from typing import Any
 import sqlalchemy as sa
 
 from ..._internal import log
-from ...driver.envelope import Ack, Fail, Followed, Ties
+from ..._internal.ids import split_part_id
+from ...driver.envelope import Ack, Envelope, Fail, Followed, Ties
 from ...driver.pushes import ChainPush, Push, Pushed, Role
 from ...driver.stored import StoredChain
 from ..transitions import End, has_failed_before
 from .compiler import Compiler, column_parameters, constant, parameter, update_columns
 from .push import JobInserter, join_partitions
 from .rows import dump_push, load_push, load_ties
-from .schema import chains, planned
+from .schema import DROPPED, chains, planned
 from .statements import Transaction
 
 logger = logging.getLogger(__name__)
@@ -37,6 +38,7 @@ class Chains:
         new = column_parameters(chains, "id", "total", "job_id")
         self._insert = compile_(sa.insert(chains).values(**new, link=constant(1), created_at=compile_.now))
         self._advance = compile_(update_columns(chains, "link", "job_id").where(_CHAIN))
+        self._shorten = compile_(update_columns(chains, "total").where(_CHAIN))
         self._end = compile_(sa.delete(chains).where(_CHAIN))
 
     def push(self, transaction: Transaction, chain: ChainPush) -> Pushed:
@@ -78,6 +80,20 @@ class Chains:
             case _:
                 self._end_chain(transaction, chain_id)
                 return None
+
+    def remove_planned(self, transaction: Transaction, job_id: str) -> Envelope | None:
+        """Remove and return a catch job or a link that is not queued yet. Later links are removed with it."""
+        chain_id, link = split_part_id(job_id)
+        if not transaction.rows(self._lock, {"chain": chain_id}) or (chain := self.find(transaction, chain_id)) is None:
+            return None
+        if chain.catch is not None and chain.catch.id == job_id:
+            self._planned.discard(transaction, chain_id, Role.CATCH)
+            return chain.catch
+        job = next((job for job in chain.waiting if job.id == job_id), None)
+        if job is not None:
+            self._planned.drop_links(transaction, chain_id, link)
+            transaction.run(self._shorten, {"chain": chain_id, "total_now": link - 1})
+        return job
 
     def replace_failed_link(self, transaction: Transaction, ties: Ties, new_id: str) -> None:
         """Record which job has replaced a chain's failed link."""
@@ -127,6 +143,10 @@ class PlannedJobs:
         self._find = compile_(compile_.dialect.latest_committed(sa.select(planned.c.push).where(_OWNER, _ROLE, _PLACE)))
         self._take = compile_(sa.delete(planned).where(_OWNER, _ROLE, _PLACE))
         self._drop = compile_(sa.delete(planned).where(_OWNER))
+        is_later = planned.c.place >= parameter("place", sa.Integer)
+        self._drop_links = compile_(sa.delete(planned).where(_OWNER, _ROLE, is_later))
+        self._callbacks = compile_(sa.select(planned.c.role, planned.c.push).where(_OWNER, _PLACE))
+        self._places = compile_(compile_.dialect.latest_committed(sa.select(planned.c.place).where(_OWNER, _ROLE)))
 
     def keep(self, transaction: Transaction, owner: str, pushes: Sequence[tuple[Role, int, Push]]) -> None:
         """Store these pushes, keyed by owner, role and position."""
@@ -137,6 +157,21 @@ class PlannedJobs:
             rows.append({"owner": owner, "role": role.value, "place": place, "push": text})
         if rows:
             transaction.run_many(self._keep, rows)
+            self._inserter.history.index(transaction, [push.envelope for _, _, push in pushes])
+
+    def callbacks(self, transaction: Transaction, owner: str) -> dict[Role, Envelope]:
+        """Return the readable callbacks that are not queued yet."""
+        rows = transaction.rows(self._callbacks, {"owner": owner, "place": 0})
+        return {Role(role): push.envelope for role, text in rows if (push := load_push(text)) is not None}
+
+    def count_dropped(self, transaction: Transaction, batch_id: str) -> None:
+        """Record that the batch has lost one more callback."""
+        row = {"owner": batch_id, "role": DROPPED, "push": ""}
+        transaction.run(self._keep, {**row, "place": len(transaction.rows(self._places, row)) + 1})
+
+    def drop_links(self, transaction: Transaction, chain_id: str, first: int) -> None:
+        """Delete the chain's links from this position on."""
+        transaction.run(self._drop_links, {"owner": chain_id, "role": Role.LINK.value, "place": first})
 
     def push_planned(self, transaction: Transaction, owner: str, role: Role, place: int = 0) -> Followed | None:
         """Push the planned job at this position. Return None if it is missing or unreadable."""
@@ -152,6 +187,8 @@ class PlannedJobs:
             return None
         (result,) = self._inserter.store_chunk(transaction, [push])
         join_partitions(transaction, [push])
+        if result.holder is not None:
+            self._inserter.history.record_unqueued(transaction, [push.envelope], "skipped")
         return Followed(push.envelope, result.holder)
 
     def discard(self, transaction: Transaction, owner: str, role: Role) -> None:

@@ -24,6 +24,8 @@ from ..transitions import check_names
 from .admin import AdminQueries
 from .compiler import parameter
 from .failed import FailedJobs
+from .history.operations import HistoryOperations
+from .history.pruning import HistoryPruner
 from .lines import provisional_heads
 from .notes import Notes
 from .partitions import Partitions
@@ -39,6 +41,7 @@ from .servers.mysql.push import MysqlJobInserter
 from .servers.postgresql.dialect import Postgresql
 from .servers.postgresql.exchange import PostgresqlJobReserver, PostgresqlSettlementWriter, SingleRoundTrip
 from .servers.postgresql.partitions import PostgresqlPartitions
+from .servers.postgresql.pruning import PostgresqlHistoryPruner
 from .servers.postgresql.push import PostgresqlJobInserter
 from .servers.postgresql.store import PostgresqlStore
 from .servers.postgresql.watch import NotificationWatch
@@ -62,7 +65,9 @@ PAUSE_FACTOR = 50
 """The pause after a scan is at least this multiple of the scan's duration."""
 
 
-class TableDriver(Leases, WorkflowOperations, AdminQueries, FailedJobs, Notes, KeepsLocks, KeepsTables):
+class TableDriver(
+    HistoryOperations, Leases, WorkflowOperations, AdminQueries, FailedJobs, Notes, KeepsLocks, KeepsTables
+):
     """Stores jobs in tables, using its own engine (see `open_engine` and `engine_beside`).
 
     Unlike `DatabaseDriver`, it cannot push or cancel jobs in the app's transactions.
@@ -95,6 +100,8 @@ class TableDriver(Leases, WorkflowOperations, AdminQueries, FailedJobs, Notes, K
         self.partitions = parts.partitions(self.compile, self.notifier)
         self._inserter = parts.inserter(self, self.ended_jobs)
         self.keys = self._inserter.keys
+        self.history = self._inserter.history
+        self.pruner_class = parts.pruner
         self.workflows = Workflows(self.compile, self._inserter, self.partitions)
         self._reserver = parts.reserver(self.compile, retry_after=self.retry_after)
         self.settlement_writer = parts.settlement_writer(self.compile, self.ended_jobs, self.notifier, self.workflows)
@@ -132,6 +139,7 @@ class TableDriver(Leases, WorkflowOperations, AdminQueries, FailedJobs, Notes, K
         names = checked_queues(queues)
         self.delete_old_failed()
         self._advance_stopped_partitions()
+        self.prune_history(0)
         if self._was_empty:
             summary = self._summarize(names)
             if not summary.has_work:
@@ -144,6 +152,7 @@ class TableDriver(Leases, WorkflowOperations, AdminQueries, FailedJobs, Notes, K
         """Apply each settlement atomically, then push follow-up jobs. Return the stale settlements."""
         if not settlements:
             return Settled()
+        self.prune_history(len(settlements))
         if self._single_round_trip is not None and self._single_round_trip.can_settle(settlements):
             return self._single_round_trip.settle(settlements)
         settlements = self._with_available_lines(settlements)
@@ -156,6 +165,7 @@ class TableDriver(Leases, WorkflowOperations, AdminQueries, FailedJobs, Notes, K
         names = checked_queues(queues)
         self.delete_old_failed()
         self._advance_stopped_partitions()
+        self.prune_history(len(settlements))
         settled, popped = self._exchange(settlements, names, token, room)
         self._was_empty = not popped.reservations
         self._throttle.record_pop(is_empty=not popped.reservations)
@@ -377,6 +387,7 @@ class _Parts(NamedTuple):
     partitions: type[Partitions] = Partitions
     store: type[DatabaseStore] = DatabaseStore
     single_round_trip: type[SingleRoundTrip] | None = None
+    pruner: type[HistoryPruner] = HistoryPruner
 
 
 _PARTS: Mapping[type[Dialect], _Parts] = {
@@ -389,6 +400,7 @@ _PARTS: Mapping[type[Dialect], _Parts] = {
         partitions=PostgresqlPartitions,
         store=PostgresqlStore,
         single_round_trip=SingleRoundTrip,
+        pruner=PostgresqlHistoryPruner,
     ),
 }
 

@@ -11,7 +11,8 @@ import sqlalchemy as sa
 
 from ...driver import PORTION, history
 from ...driver.causes import cause_of
-from ...driver.envelope import Counters, ErrorRecord, Hook
+from ...driver.digests import DIGEST_LENGTH, MAX_DIGESTS, REFS
+from ...driver.envelope import Counters, Envelope, ErrorRecord, Hook
 from ...driver.operator_capabilities import GroupsFailedJobs, RetriesInPlace, SpreadsRetries
 from ...driver.stored import FailedJob, FailureCause
 from ...driver.validation import queue_name, seconds
@@ -19,6 +20,7 @@ from ..transitions import key_held, moved_deadline, retried
 from .chains import ends_of_forgotten
 from .compiler import Compiler, constant, limited, padded, parameter, placeholders, update_columns
 from .diagnostics import Diagnostics
+from .history.writer import HistoryWriter
 from .push import MAX_KEY_ATTEMPTS, UniqueKeys, conflict_error, holds_key, key_until_parameters
 from .records import Records
 from .rows import FAILED_COLUMNS, FailedRow, load_ties
@@ -35,6 +37,7 @@ _ROW = failed.c.seq == parameter("row_seq", sa.BigInteger)
 class FailedJobs(Records, Diagnostics, GroupsFailedJobs, RetriesInPlace, SpreadsRetries):
     """Stores failed jobs until they are retried or deleted."""
 
+    history: HistoryWriter
     keys: UniqueKeys
     workflows: Workflows
 
@@ -120,6 +123,7 @@ class FailedJobs(Records, Diagnostics, GroupsFailedJobs, RetriesInPlace, Spreads
             found = [*map(_Retried._make, transaction.rows(self._failed_statements.to_retry, {"job_id": job_id}))]
             if found and body is not None:
                 transaction.run(self._failed_statements.set_body, {"job_id": job_id, "new_body": body})
+                found = [job._replace(body_start=body) for job in found]
             retried_ids, holder = self._put_back(transaction, found, lambda: new_id)
             if holder is not None:
                 row = transaction.rows(self._failed_statements.find, {"job_id": job_id})[0]
@@ -168,6 +172,7 @@ class FailedJobs(Records, Diagnostics, GroupsFailedJobs, RetriesInPlace, Spreads
     def _delete_failed(self, job_id: str, *, is_flushed: bool) -> bool:
         with self.writing() as transaction:
             found = transaction.rows(self._failed_statements.forgettable, {"job_id": job_id})
+            self.history.record_removed(transaction, failed, [job_id] if found else [])
             if not found or not transaction.run(self._failed_statements.forget, {"job_id": job_id}):
                 return False
             self.workflows.handle_ends(transaction, ends_of_forgotten(found, is_flushed=is_flushed))
@@ -191,6 +196,7 @@ class FailedJobs(Records, Diagnostics, GroupsFailedJobs, RetriesInPlace, Spreads
             found = transaction.rows(old[tuple(filters)], chunk)
             if not found:
                 return 0
+            self.history.record_removed(transaction, failed, [job_id for _, job_id, *_ in found])
             flushed = transaction.run_many(self._failed_statements.remove, [{"row_seq": seq} for seq, *_ in found])
             self.workflows.handle_ends(transaction, ends_of_forgotten([row[1:] for row in found], is_flushed=True))
             return flushed
@@ -223,6 +229,8 @@ class FailedJobs(Records, Diagnostics, GroupsFailedJobs, RetriesInPlace, Spreads
         holders = self._insert_again(transaction, found, rows, is_delayed=spread is not None)
         retried_ = [(job, row) for job, row, holder in zip(found, rows, holders, strict=True) if holder is None]
         if retried_:
+            retries = [(job.as_retry(str(row["new_id"])), job.attempts) for job, row in retried_]
+            self.history.record_retries(transaction, retries)
             transaction.run_many(self._failed_statements.remove, [row for _, row in retried_])
             self.notifier.wake_after_commit(transaction, {job.queue for job, _ in retried_})
             self._update_chains(transaction, retried_)
@@ -286,6 +294,12 @@ class _Retried(NamedTuple):
     history: str | None
     ties: str | None
     unique_key: str | None
+    name: str
+    body_start: str
+
+    def as_retry(self, new_id: str) -> Envelope:
+        """Return the retry as the history needs it, with only the part of the body that holds the digests."""
+        return Envelope(new_id, self.name, self.queue, str(self.body_start), self.id)
 
     def as_parameters(self, new_id: str, now: float) -> dict[str, object]:
         entry = retried(self.id, Counters(self.attempts), now)
@@ -301,7 +315,9 @@ class _Retried(NamedTuple):
 
 class _FailedStatements:
     def __init__(self, compile_: Compiler) -> None:
-        retried_columns = [failed.c[name] for name in _Retried._fields]
+        length = constant(len(REFS) + MAX_DIGESTS * (DIGEST_LENGTH + 1))
+        body_start = sa.func.substr(failed.c.body, constant(1), length)
+        retried_columns = [*(failed.c[name] for name in _Retried._fields[:-1]), body_start]
         of_id = failed.c.id == _ID
         skip_locked, for_update = compile_.dialect.skip_locked, compile_.dialect.for_update
         by_id = sa.select(*retried_columns).where(of_id).order_by(failed.c.seq.desc())

@@ -9,11 +9,13 @@ from typing import Any
 
 import sqlalchemy as sa
 
+from ...driver.digests import REFS
 from ...driver.envelope import After, Envelope, Key, Ties
 from ...driver.pushes import Push, Pushed
 from ..transitions import chunked
 from .base import DatabaseBase
 from .compiler import Compiler, column_parameters, constant, lowest, padded, parameter, placeholders
+from .history.writer import HistoryWriter
 from .receipts import EndedJobs
 from .rows import dump_ties, timestamp_parameters
 from .schema import DELAYED, READY, WAITING, ended, failed, jobs
@@ -29,6 +31,7 @@ class JobInserter:
         compile_ = database.compile
         self._database = database
         self.keys = UniqueKeys(compile_)
+        self.history = HistoryWriter(database)
         self._ended_jobs = ended_jobs
         # With concurrent writers, rows would stay locked until the app's transaction ends, and block other pushes.
         self._has_one_writer = compile_.dialect.has_one_writer
@@ -51,6 +54,8 @@ class JobInserter:
     def store_in_one_statement(self, pushes: Sequence[Push]) -> list[Pushed] | None:
         """Store the jobs in one statement. Return None if that is not possible."""
         if len(pushes) > 1 or pushes[0].front or pushes[0].envelope.ties is not None:
+            return None
+        if pushes[0].envelope.body.startswith(REFS) and self.history.is_enabled():
             return None
         self._ended_jobs.prune_in_own_transaction(self._database, 1)
         result = self._database.run_autocommit(self._insert, push_row(pushes[0], "", {}), durable=True)
@@ -114,7 +119,13 @@ class JobInserter:
                 self.keys.free_expired(transaction, job_id)
 
     def store_chunk(self, transaction: Transaction, pushes: Sequence[Push]) -> list[Pushed]:
-        """Store up to `PORTION` jobs, skipping duplicates."""
+        """Store and index up to `PORTION` jobs, skipping duplicates."""
+        results = self._insert_chunk(transaction, pushes)
+        stored = (push.envelope for push, result in zip(pushes, results, strict=True) if result.stored)
+        self.history.index(transaction, stored)
+        return results
+
+    def _insert_chunk(self, transaction: Transaction, pushes: Sequence[Push]) -> list[Pushed]:
         # Distinguishes the rows of this push from rows stored earlier.
         push_token = secrets.token_hex(8)
         heads = self.heads(transaction, pushes)

@@ -10,6 +10,7 @@ import sqlalchemy as sa
 from sqlalchemy.dialects import mysql
 from sqlalchemy.schema import CreateColumn, CreateIndex, CreateTable, SchemaItem
 
+from ...driver.digests import DIGEST_LENGTH
 from ...driver.locks import READABLE
 
 # SQLite autoincrements a column only if it has exactly this type.
@@ -38,6 +39,8 @@ TABLE_OPTIONS: Mapping[str, Any] = {
 
 
 READY, DELAYED, RESERVED, WAITING = 0, 1, 2, 3
+
+DROPPED = "dropped"
 
 VERSION = 1
 
@@ -124,6 +127,36 @@ ended = _table(
     sa.Index("ix_flask_jobs_ended_id", "id"),
 )
 
+
+def _ascii(length: int) -> sa.String:
+    """Return a string type that is compared by bytes, which is faster than by PostgreSQL's default collation."""
+    return sa.String(length).with_variant(sa.String(length, collation="C"), "postgresql")
+
+
+# How jobs left the store. On PostgreSQL, an identity column needs no privilege on its sequence.
+outcomes = _table(
+    "flask_jobs_outcomes",
+    sa.Column("seq", SEQUENCE, sa.Identity(), primary_key=True, autoincrement=True),
+    sa.Column("at", sa.Double, nullable=False),
+    sa.Column("attempts", sa.Integer, nullable=False),
+    sa.Column("id", _ascii(36), nullable=False),
+    sa.Column("outcome", sa.String(10), nullable=False),
+    sa.Column("name", sa.String(120), nullable=False),
+    sa.Column("queue", sa.String(80), nullable=False),
+    sa.Column("retried_as", sa.String(36)),
+    sa.Index("ix_flask_jobs_outcomes_id", "id"),
+)
+
+# The jobs that refer to a row or have a tag. `at` is when the job was last known to exist.
+refs = _table(
+    "flask_jobs_refs",
+    sa.Column("digest", _ascii(DIGEST_LENGTH), primary_key=True),
+    sa.Column("job_id", sa.String(36), primary_key=True),
+    sa.Column("at", sa.Double, nullable=False),
+    sa.Index("ix_flask_jobs_refs_at", "at"),
+    options={"sqlite_with_rowid": False, **TABLE_OPTIONS},
+)
+
 # An unfinished chain, with the 1-based position and job id of its current link, which is waiting, running or failed.
 chains = _table(
     "flask_jobs_chains",
@@ -149,6 +182,7 @@ batches = _table(
 )
 
 # Serialized pushes that are not due yet: later chain links, and callbacks of chains and batches.
+# A row with the role `DROPPED` has no push, and counts a callback that its batch has lost.
 planned = _table(
     "flask_jobs_planned",
     sa.Column("owner", sa.String(36), primary_key=True),

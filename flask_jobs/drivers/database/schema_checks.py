@@ -14,6 +14,7 @@ from ...driver import Driver
 from ...errors import ConfigurationError, JobsError, SchemaMissing, Stored, StoreRefused
 from . import schema
 from .direct_url import DirectUrl
+from .history.access import HistoryAccess
 from .servers.dialect import Dialect
 from .servers.engines import dialect_of, engine_beside
 from .servers.errors import POOLER_WARNING, NotAllowed, Translation, describe_lagging_sequence
@@ -42,6 +43,8 @@ class SchemaChecks(Driver):
         self._is_complete = False
         self._required: set[str] = set()
         self._schema: str | None = None
+        self.own_access = HistoryAccess(self.dialect)
+        self.app_access = HistoryAccess(self.dialect)  # the app may connect as a different user
 
     def prepare(self) -> None:
         """Create the tables, check their version, and enable SQLite's write-ahead log.
@@ -66,6 +69,10 @@ class SchemaChecks(Driver):
             self._ensure_tables()
             self._check_server()
             self.dialect.advance_sequences(self.engine)
+            with self._connecting() as connection:
+                self.own_access.check(connection.connection)
+        if not self.app_access.can_write:
+            self.app_access.reset()
         self._ready = True
 
     def problems(self) -> list[str]:
@@ -160,7 +167,13 @@ class SchemaChecks(Driver):
             self._ready = self._is_complete = False
             self._required.clear()
             self._schema = None
+        if isinstance(translated, SchemaMissing | NotAllowed):
+            self._recheck_history()
         return translated
+
+    def _recheck_history(self) -> None:
+        self.own_access.reset()
+        self.app_access.reset()
 
     @contextmanager
     def _connecting(self) -> Iterator[sa.Connection]:
@@ -221,6 +234,7 @@ class SchemaChecks(Driver):
                 return
         with self.dialect.creating_tables(self.engine) as connection:
             self._create_tables(connection)
+        self._recheck_history()
 
     def _missing_sql(self, connection: sa.Connection) -> list[str]:
         return schema.missing_sql(connection, self.dialect.tables_elsewhere(connection))

@@ -39,6 +39,7 @@ class SettlementWriter:
     ) -> None:
         self._compile = compile_
         self._workflows = workflows
+        self._history = workflows.history
         self._notifier = notifier
         self._ended_jobs = ended_jobs
         self._row_locks = RowLocks(compile_)
@@ -105,12 +106,15 @@ class SettlementWriter:
 
     def _ack(self, transaction: OwnTransaction, acks: Sequence[Ack]) -> list[Callable[[], int]]:
         """Acknowledge the jobs that are still reserved. Return callables that report the row counts."""
-        counts: list[Callable[[], int]] = []
-        for holder, numbers in rows_by_token(acks).items():
-            for chunk in in_chunks("seq", sorted(numbers)):
-                parameters = {"holder": holder, **chunk}
-                counts.append(transaction.run_later(self._record_ends(len(chunk)), parameters))
-                transaction.run_later(self._remove_all(len(chunk)), parameters)
+        chunks = [
+            (len(chunk), {"holder": holder, **chunk})
+            for holder, numbers in rows_by_token(acks).items()
+            for chunk in in_chunks("seq", sorted(numbers))
+        ]
+        counts = [transaction.run_later(self._record_ends(size), parameters) for size, parameters in chunks]
+        self._history.record_acks(transaction, acks)
+        for size, parameters in chunks:
+            transaction.run_later(self._remove_all(size), parameters)
         return counts
 
     def end_with_ties(self, transaction: OwnTransaction, acks: Sequence[Ack]) -> Sequence[Ack]:

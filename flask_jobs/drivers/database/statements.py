@@ -27,13 +27,14 @@ _NAMED_PARAMETER = re.compile(r"%\((\w+)\)s")
 def multi_row_insert(insert: Statement, rows: Sequence[Parameters]) -> tuple[Statement, Parameters]:
     """Turn a single-row insert into a multi-row insert, for servers with named parameters."""
     head, values, row = insert.text.partition(" VALUES ")
+    row, on_conflict, action = row.partition(" ON CONFLICT ")
     texts: list[str] = []
     parameters: dict[str, object] = {}
     for index, params in enumerate(rows):
         # Parameters shared by all rows, such as the local clock's time, keep their names.
         texts.append(_NAMED_PARAMETER.sub(_renaming(index, params), row))
         parameters |= {f"{name}_{index}": value for name, value in params.items()}
-    return Statement(head + values + ", ".join(texts), None), parameters
+    return Statement(head + values + ", ".join(texts) + on_conflict + action, None), parameters
 
 
 def _renaming(index: int, params: Parameters) -> Callable[[re.Match[str]], str]:

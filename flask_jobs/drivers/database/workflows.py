@@ -120,7 +120,8 @@ class Workflows:
         self._inserter = inserter
         self._partitions = partitions
         self.lines = partitions.lines
-        planned = PlannedJobs(compile_, inserter)
+        self.history = inserter.history
+        self.planned = planned = PlannedJobs(compile_, inserter)
         self.chains = Chains(compile_, inserter, planned)
         self.batches = Batches(compile_, inserter, planned)
 

@@ -255,6 +255,14 @@ class Dialect(ABC):
         The insert waits for other transactions that have inserted or deleted a conflicting row.
         """
 
+    @abstractmethod
+    def insert_ignoring_duplicates(self, table: sa.Table, row: Values) -> sa.Insert:
+        """Build an INSERT … VALUES that skips existing rows. It can be passed to `multi_row_insert`."""
+
+    @abstractmethod
+    def history_access(self, connection: PoolProxiedConnection, tables: Sequence[str]) -> tuple[bool, bool]:
+        """Return whether all these history tables can be read, and written. An open transaction remains usable."""
+
     def is_duplicate(self, error: BaseException) -> bool:
         """Whether this is a duplicate key error from `insert_unless_taken`. The transaction remains usable."""
         return False
@@ -291,6 +299,9 @@ class OnConflictDialect(Dialect):
 
     def insert_unless_taken(self, table: sa.Table, row: Values, *where: Condition) -> sa.Insert:
         return self.insert(table).from_select(list(row), select_row(row, *where)).on_conflict_do_nothing()
+
+    def insert_ignoring_duplicates(self, table: sa.Table, row: Values) -> sa.Insert:
+        return self.insert(table).inline().values(**row).on_conflict_do_nothing()
 
 
 Parameters = Mapping[str, object]

@@ -10,7 +10,7 @@ import sqlite3
 import threading
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -105,6 +105,14 @@ class Sqlite(OnConflictDialect):
             self.begin(connection.connection)
             yield connection
             connection.commit()
+
+    def history_access(self, connection: PoolProxiedConnection, tables: Sequence[str]) -> tuple[bool, bool]:
+        with closing(connection.cursor()) as cursor:
+            for table in tables:
+                cursor.execute(f"PRAGMA table_info({table})")
+                if not cursor.fetchall():
+                    return False, False
+        return True, True
 
     def ensure_app_transaction(self, connection: sa.Connection) -> None:
         raw = connection.connection.driver_connection

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from functools import partial
 from typing import Any
 
@@ -163,6 +163,14 @@ class Mysql(base.Dialect):
     def insert_unless_taken(self, table: sa.Table, row: Values, *where: Condition) -> sa.Insert:
         return sa.insert(table).from_select(list(row), base.select_row(row, *where))
 
+    def insert_ignoring_duplicates(self, table: sa.Table, row: Values) -> sa.Insert:
+        return sa.insert(table).inline().values(**row).prefix_with("IGNORE")
+
+    def history_access(self, connection: PoolProxiedConnection, tables: Sequence[str]) -> tuple[bool, bool]:
+        can_read = all(_is_allowed(connection, f"SELECT * FROM {table} WHERE false") for table in tables)
+        writes = (write.format(table=table) for table in tables for write in _EMPTY_WRITES)
+        return can_read, can_read and all(_is_allowed(connection, write) for write in writes)
+
     def is_duplicate(self, error: BaseException) -> bool:
         return number(error) == DUPLICATE
 
@@ -171,6 +179,28 @@ class Mysql(base.Dialect):
 
     def translate(self, error: BaseException, engine: sa.Engine, stored: Stored) -> JobsError | None:
         return translate(error, engine, stored)
+
+
+_EMPTY_WRITES = (
+    "INSERT INTO {table} SELECT * FROM {table} WHERE false",
+    "UPDATE {table} SET at = 0 WHERE false",
+    "DELETE FROM {table} WHERE false",
+)
+
+
+def _is_allowed(connection: PoolProxiedConnection, statement: str) -> bool:
+    """Whether the statement's tables exist and the user may run it. The catalog omits the privileges of roles."""
+    try:
+        with closing(connection.cursor()) as cursor:
+            cursor.execute(f"EXPLAIN {statement}")
+            cursor.fetchall()
+    except Exception as error:  # the app's connection may use any DBAPI
+        code = getattr(error, "errno", None) or number(error)
+        if code in _ERROR_CODES.no_tables or code in _ERROR_CODES.no_permission:
+            return False
+        if code not in _ERROR_CODES.read_only:
+            raise
+    return True
 
 
 DUPLICATE = 1062

@@ -7,16 +7,18 @@ from collections.abc import Iterator, Sequence
 
 import sqlalchemy as sa
 
+from .....driver.digests import digests_in
 from .....driver.envelope import Envelope
 from .....driver.pushes import Push, Pushed
 from .....errors import StoreRefused
 from ...base import DatabaseBase
-from ...compiler import parameter
+from ...compiler import Compiler, padded, parameter, placeholders
+from ...history.writer import index_entries
 from ...push import JobInserter, have_ties, have_unused_ids, id_is_used, key_digests, push_row, push_rows, row_values
 from ...receipts import EndedJobs
-from ...schema import jobs, schema
-from ...statements import OwnTransaction, Transaction, multi_row_insert
-from ..dialect import Parameters
+from ...schema import jobs, refs, schema
+from ...statements import AppTransaction, OwnTransaction, Transaction, multi_row_insert
+from ..dialect import Parameters, Statement
 from .dialect import SEE_ALL, Mysql
 
 # Bytes of job data per statement, well below the smallest max_allowed_packet in use.
@@ -24,6 +26,9 @@ _STATEMENT_BYTES = 1_000_000
 
 # Bytes reserved for the parts of a statement other than the job's body.
 _STATEMENT_OVERHEAD = 10_000
+
+# Bytes of job data up to which jobs and their index entries share a statement. An entry is 12 times its digest's size.
+_COMPOUND_BYTES = 64_000
 
 
 class MysqlJobInserter(JobInserter):
@@ -37,6 +42,7 @@ class MysqlJobInserter(JobInserter):
         self._insert_row = {
             tied: compile_(sa.insert(jobs).values(**row_values(compile_, tied=tied))) for tied in (False, True)
         }
+        self._index_if_unused = compile_.for_each_size(lambda size: _index_if_unused(compile_, size))
         self._lock_version_row = compile_(dialect.for_update(sa.select(schema.c.version)))
         is_pushed = (jobs.c.id == parameter("id", sa.String), jobs.c.token == parameter("push", sa.String))
         self._remove_pushed = compile_(sa.delete(jobs).where(*is_pushed))
@@ -50,11 +56,14 @@ class MysqlJobInserter(JobInserter):
         self.check_size(envelope, envelope.body)
         self._ended_jobs.prune_in_own_transaction(self._database, 1)
         row = push_row(pushes[0], secrets.token_hex(8), {})
-        return [Pushed(envelope.id, stored=self._store_autocommit(row))]
+        before = [self._insert_row[False]]
+        if (digests := digests_in(envelope.body)) and self.history.is_enabled():
+            row |= (entries := padded("digest", digests))
+            before.append(self._index_if_unused(len(entries)))
+        return [Pushed(envelope.id, stored=self._store_autocommit(row, before))]
 
-    def _store_autocommit(self, row: Parameters) -> bool:
+    def _store_autocommit(self, row: Parameters, before: Sequence[Statement]) -> bool:
         try:
-            before = [self._insert_row[False]]
             return not self._database.run_autocommit(self._remove_if_used, row, durable=True, before=before).row_count
         except Exception as error:  # only the dialect knows the DBAPI's exception class
             if not self._dialect.is_duplicate(error):
@@ -62,11 +71,37 @@ class MysqlJobInserter(JobInserter):
             return False
 
     def store_chunk(self, transaction: Transaction, pushes: Sequence[Push]) -> list[Pushed]:
-        """Store up to `PORTION` jobs, skipping duplicates."""
+        """Store and index up to `PORTION` jobs, skipping duplicates."""
         for push in pushes:
             self.check_size(push.envelope, push.envelope.body)
         if not isinstance(transaction, OwnTransaction):
             self._free_expired_keys(pushes)
+        if isinstance(transaction, AppTransaction) and self._store_compound(transaction, pushes):
+            return [Pushed(push.envelope.id) for push in pushes]
+        return super().store_chunk(transaction, pushes)
+
+    def _store_compound(self, transaction: AppTransaction, pushes: Sequence[Push]) -> bool:
+        """Store and index all jobs in one round trip, or return False. Only MariaDB has compound statements."""
+        is_mariadb = getattr(transaction.connection.dialect, "is_mariadb", False)
+        if not (is_mariadb and have_unused_ids(transaction, pushes) and self.history.is_enabled(transaction)):
+            return False
+        envelopes = [push.envelope for push in pushes]
+        if sum(len(job.body) for job in envelopes) > _COMPOUND_BYTES or not (entries := index_entries(envelopes)):
+            return False
+        heads, tied = self.heads(transaction, pushes), have_ties(pushes)
+        rows = push_rows(pushes, "", heads, tied=tied, queued=transaction.provisional_heads)
+        insert, job_parameters = multi_row_insert(self._insert_row[tied], rows)
+        index, entry_parameters = multi_row_insert(self.history.insert_entry, entries)
+        compound = Statement(f"BEGIN NOT ATOMIC {insert.text}; {index.text}; END", None)
+        try:
+            transaction.run(compound, {**job_parameters, **entry_parameters})
+        except sa.exc.DBAPIError as error:
+            if not self._dialect.is_duplicate(error):
+                raise
+            return False
+        return True
+
+    def _insert_chunk(self, transaction: Transaction, pushes: Sequence[Push]) -> list[Pushed]:
         push_token = secrets.token_hex(8)
         heads = self.heads(transaction, pushes)
         results: list[Pushed] = []
@@ -145,6 +180,14 @@ class MysqlJobInserter(JobInserter):
                 f"The job {envelope.name} ({envelope.id}) takes {size} bytes to send and the server's "
                 f"max_allowed_packet is {limit}; nothing was written. Increase that setting or reduce the job's size."
             )
+
+
+def _index_if_unused(compile_: Compiler, size: int) -> sa.Insert:
+    """Build the insert of one job's index entries, unless its id belongs to a failed or recently finished job."""
+    digests = [sa.select(digest.label("digest")) for digest in placeholders("digest", size, sa.String)]
+    entries = sa.select(sa.union_all(*digests).subquery().c.digest, parameter("id", sa.String), compile_.now)
+    unused = entries.where(*(~is_used for is_used in id_is_used(compile_)))
+    return sa.insert(refs).prefix_with("IGNORE").from_select(["digest", "job_id", "at"], unused)
 
 
 def _parts(rows: Sequence[Parameters]) -> Iterator[list[Parameters]]:

@@ -15,7 +15,7 @@ from sqlalchemy.dialects import postgresql
 from sqlalchemy.pool import PoolProxiedConnection
 
 from .....errors import JobsError, Stored
-from ...schema import ended, failed, jobs, schema
+from ...schema import ended, failed, jobs, outcomes, schema
 from ..dialect import NO_OP, IntervalWatch, OnConflictDialect, Rows, SingleStatement, Statement, StatementResult, Watch
 from ..errors import NotAllowed, describe_lagging_sequence
 from . import protocol, sessions
@@ -77,6 +77,12 @@ _OVERRIDE_SETTINGS = "SELECT old.*, {} FROM (SELECT {} OFFSET 0) AS old".format(
 )
 
 _RESTORE_SETTINGS = sa.text("SELECT " + ", ".join(f"set_config('{name}', :{name}, true)" for name in QUERY_SETTINGS))
+
+# Both columns are NULL if the table is missing.
+_TABLE_ACCESS = """
+SELECT has_table_privilege(t, 'SELECT'),
+    has_table_privilege(t, 'INSERT') AND has_table_privilege(t, 'UPDATE') AND has_table_privilege(t, 'DELETE')
+FROM to_regclass(convert_from(decode('{name}', 'hex'), 'UTF8')) AS t"""
 
 _NOW = "extract(epoch FROM statement_timestamp())::float8"
 
@@ -166,7 +172,10 @@ class Postgresql(OnConflictDialect):
                 yield connection
 
     def tables_ahead_of_sequence(self, connection: sa.Connection) -> list[str]:
-        names = (jobs.name, failed.name, ended.name)
+        names = [jobs.name, failed.name, ended.name]
+        can_read, _ = self.history_access(connection.connection, [outcomes.name])
+        if can_read:
+            names.append(outcomes.name)
         return [name for name in names if connection.exec_driver_sql(_IS_SEQUENCE_BEHIND.format(table=name)).scalar()]
 
     def advance_sequences(self, engine: sa.Engine) -> None:
@@ -193,6 +202,12 @@ class Postgresql(OnConflictDialect):
             if is_readable and (is_visible if has_default_path else is_pooled and len(found) == 1):
                 return name, _query(connection, f"SELECT max(version) FROM {name}.{schema.name}")[0][0]
         return None
+
+    def history_access(self, connection: PoolProxiedConnection, tables: Sequence[str]) -> tuple[bool, bool]:
+        # The names are inlined as hex, because the app's DBAPI may have any parameter style.
+        queries = [_TABLE_ACCESS.format(name=table.encode().hex()) for table in tables]
+        rows = _query(connection, " UNION ALL ".join(queries))
+        return all(row[0] for row in rows), all(row[0] and row[1] for row in rows)
 
     def is_pooled(self, connection: PoolProxiedConnection) -> bool:
         # A pooler reports its own process id. pg8000 does not expose the reported id.

@@ -86,7 +86,7 @@ def _refused(code: str, cause: BaseException, where: str) -> JobsError | None:
     translated = _ERROR_CODES.error_for(code, _message(cause), where)
     if translated is not None:
         return translated
-    if code == "23505" and re.search(r"\bflask_jobs(_failed|_ended)?_pkey\b", str(cause)):
+    if code == "23505" and re.search(r"\bflask_jobs(_failed|_ended|_outcomes)?_pkey\b", str(cause)):
         return StoreRefused(
             f"{where} refused a row because a sequence is behind its table ({_message(cause)}); nothing was written. "
             "Run `flask jobs init-db` to advance it."
@@ -147,7 +147,7 @@ def _send_prepared(
     """Run a prepared statement with these values."""
     raw, converter = _connection_parts(connection, module)
     if converter is None:
-        return _send_by_cursor(raw, f"EXECUTE {name} ({', '.join(['%s'] * len(values))})", values, module)
+        return _send_by_cursor(raw, _execute_sql(name, ["%s"] * len(values)), values, module)
     texts = converter.dump_sequence(values, [module.adapt.PyFormat.TEXT] * len(values))
     with raw.lock:
         raw.pgconn.send_query_prepared(name.encode(), texts)
@@ -272,5 +272,9 @@ def _prepared_statement(text: str) -> _PreparedStatement:
     name = f"flask_jobs_{hashlib.sha256(text.encode()).hexdigest()[:24]}"
     parameters = tuple(dict.fromkeys(_PARAMETER.findall(text)))
     numbered = _PARAMETER.sub(lambda found: f"${parameters.index(found[1]) + 1}", text)
-    arguments = ", ".join(f"%({parameter})s" for parameter in parameters)
-    return _PreparedStatement(name, parameters, f"PREPARE {name} AS {numbered}; ", f"EXECUTE {name} ({arguments})")
+    arguments = [f"%({parameter})s" for parameter in parameters]
+    return _PreparedStatement(name, parameters, f"PREPARE {name} AS {numbered}; ", _execute_sql(name, arguments))
+
+
+def _execute_sql(name: str, arguments: Sequence[str]) -> str:
+    return f"EXECUTE {name} ({', '.join(arguments)})" if arguments else f"EXECUTE {name}"

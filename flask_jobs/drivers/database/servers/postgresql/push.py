@@ -7,6 +7,7 @@ import zlib
 from collections.abc import Sequence
 
 from .....driver import PORTION
+from .....driver.digests import digests_in
 from .....driver.pushes import Push, Pushed
 from ...base import DatabaseBase
 from ...push import JobInserter, have_ties, have_unused_ids, key_digests, push_rows, results_of
@@ -44,14 +45,16 @@ class PostgresqlJobInserter(JobInserter):
         # Only the single-job statement needs all columns. Omitting them saves time with many jobs.
         rows = push_rows(pushes, "", {}, tied=len(pushes) == 1 or tied)
         queues = {push.envelope.queue for push in pushes}
+        entries = self._entries(None, rows)
         if len(pushes) == 1:
-            params = {**rows[0], **keys}
-            store, before = self._store_one[bool(keys)], [self._free_keys] if keys else []
+            params = {**rows[0], **keys, **entries}
+            store, before = self._store_one[bool(keys), bool(entries)], [self._free_keys] if keys else []
             stored = self._database.run_autocommit(store, params, durable=True, before=before, wakes=queues).rows
             results = [Pushed(pushes[0].envelope.id, stored=bool(stored))]
         else:
-            params = _row_parameters(rows, within=False)
-            found = self._database.run_autocommit(self._store[False], params, durable=True, wakes=queues).rows
+            params = _row_parameters(rows, within=False) | entries
+            store = self._store[False, bool(entries)]
+            found = self._database.run_autocommit(store, params, durable=True, wakes=queues).rows
             results = results_of(pushes, {id_ for (id_,) in found})
         if not keys or results[0].stored:
             return results
@@ -72,7 +75,9 @@ class PostgresqlJobInserter(JobInserter):
             else:
                 transaction.run(self._free_keys, keys)
         if is_new:
-            results = [Pushed(pushes[0].envelope.id, transaction.run(self._store_new[bool(keys)], rows[0]) > 0)]
+            entries = self._entries(transaction, rows)
+            store = self._store_new[bool(keys), bool(entries)]
+            results = [Pushed(pushes[0].envelope.id, transaction.run(store, rows[0] | entries) > 0)]
         else:
             results = results_of(pushes, self._insert_returning_skipped(transaction, rows, are_new=are_new))
         self._database.notifier.wake_after_commit(transaction, {push.envelope.queue for push in pushes})
@@ -91,9 +96,17 @@ class PostgresqlJobInserter(JobInserter):
         self, transaction: Transaction, rows: Sequence[Parameters], *, are_new: bool = False
     ) -> set[str]:
         """Store the rows, and return the ids of the skipped rows."""
-        store = (self._store_all_new if are_new else self._store)[any(row.get("unique_key") for row in rows)]
+        entries = self._entries(transaction, rows)
+        has_keys = any(row.get("unique_key") for row in rows)
+        store = (self._store_all_new if are_new else self._store)[has_keys, bool(entries)]
         params = _row_parameters(rows, within=not isinstance(transaction, OwnTransaction))
-        return {id_ for (id_,) in transaction.rows(store, params)}
+        return {id_ for (id_,) in transaction.rows(store, params | entries)}
+
+    def _entries(self, transaction: Transaction | None, rows: Sequence[Parameters]) -> dict[str, object]:
+        """Return the parameter of the statements in `WITH_INDEX`, or nothing if no job is to be indexed."""
+        # Reversed, because the first job with a repeated id is the one that is stored.
+        found = {row["id"]: ",".join(digests_in(str(row["body"]))) for row in reversed(rows)}
+        return {"entries": json.dumps(found)} if any(found.values()) and self.history.is_enabled(transaction) else {}
 
     def _resolve_conflicts(
         self, transaction: Transaction, results: Sequence[Pushed], rows: Sequence[Parameters]
@@ -105,10 +118,12 @@ class PostgresqlJobInserter(JobInserter):
         ]
 
 
-def _for_each_target(text: str, *, local_clock: bool) -> dict[bool, Statement]:
+def _for_each_target(text: str, *, local_clock: bool) -> dict[tuple[bool, bool], Statement]:
+    """Compile a `STORE` statement, keyed by whether the jobs have unique keys, and whether they are indexed."""
     return {
-        has_keys: text_statement(text.replace("{target}", target), local_clock=local_clock)
+        (has_keys, indexes): text_statement(variant.replace("{target}", target), local_clock=local_clock)
         for has_keys, target in sql.CONFLICT_TARGETS.items()
+        for indexes, variant in ((False, text), (True, sql.WITH_INDEX[text]))
     }
 
 

@@ -44,17 +44,19 @@ stored AS (
     ORDER BY g.place
     ON CONFLICT {target} DO NOTHING
     RETURNING id
-)
+)"""
+
+_SKIPPED = """
 SELECT g.id FROM given g WHERE NOT EXISTS (SELECT FROM stored s WHERE s.id = g.id)"""
 
-STORE = _STORE.replace("{where}", _IS_UNUSED)
+STORE = _STORE.replace("{where}", _IS_UNUSED) + _SKIPPED
 """Stores new jobs, and returns the ids of jobs skipped because their id is used or their unique key is held.
 
 `within` is true in an app transaction, which may have any isolation level. `(SELECT {now})` is computed once instead of
 per row.
 """
 
-STORE_ALL_NEW = _STORE.replace("{where}", "")
+STORE_ALL_NEW = _STORE.replace("{where}", "") + _SKIPPED
 """Like `STORE`, for newly generated ids in the app's transaction. It searches no table."""
 
 CONFLICT_TARGETS = {False: "(id)", True: ""}
@@ -97,6 +99,22 @@ VALUES (
 )
 ON CONFLICT {target} DO NOTHING"""
 """Stores one job with a newly generated id in the app's transaction. It reads no table, so there is nothing to plan."""
+
+# `entries` maps each job's id to its digests, which are separated by commas.
+_INDEXED = """
+indexed AS (
+    INSERT INTO flask_jobs_refs (digest, job_id, at)
+    SELECT unnest(string_to_array((SELECT %(entries)s::jsonb) ->> id::text, ',')), id, (SELECT {now}) FROM stored
+    ON CONFLICT DO NOTHING
+)"""
+
+WITH_INDEX = {
+    STORE: STORE.replace(_SKIPPED, f",{_INDEXED}{_SKIPPED}"),
+    STORE_ALL_NEW: STORE_ALL_NEW.replace(_SKIPPED, f",{_INDEXED}{_SKIPPED}"),
+    STORE_ONE: f"WITH stored AS ({STORE_ONE}), {_INDEXED} SELECT id FROM stored",
+    STORE_NEW: f"WITH stored AS ({STORE_NEW} RETURNING id), {_INDEXED} SELECT id FROM stored",
+}
+"""The variant of each `STORE` statement that also indexes the stored jobs."""
 
 FREE_KEYS = """
 UPDATE flask_jobs SET unique_key = NULL, key_until = NULL
@@ -151,12 +169,21 @@ LOCK_LIVE = f"WITH {_LIVE} SELECT count(*) FROM live"
 _ACKNOWLEDGE = f"""{_LIVE},
 gone AS (
     DELETE FROM flask_jobs j WHERE j.id = ANY (ARRAY (SELECT id FROM live))
-    RETURNING j.id, j.pushed_at, 'ack ' || j.seq || ':' || j.token AS settlement
+    RETURNING j.id, j.name, j.queue, j.attempts, j.pushed_at, 'ack ' || j.seq || ':' || j.token AS settlement
 ),
 noted AS (
     INSERT INTO flask_jobs_ended (id, settlement, at, until)
     SELECT id, settlement, {{now}}, pushed_at + %(remember_ids)s FROM gone
     RETURNING seq
+)"""
+
+# `outcomes` maps receipts to outcomes, and omits those of jobs that simply succeeded.
+_RECORDED = """
+recorded AS (
+    INSERT INTO flask_jobs_outcomes (id, name, queue, attempts, at, outcome)
+    SELECT id, name, queue, attempts, (SELECT {now}),
+        coalesce(%(outcomes)s::jsonb ->> substr(settlement, 5), 'succeeded')
+    FROM gone
 )"""
 
 ACK = f"""
@@ -361,3 +388,8 @@ def build_exchange(*, tied: bool = False, many_queues: bool = False, one_job: bo
         _RESERVE.replace("{unflushed}", "NULL" if tied else "(SELECT set_config('synchronous_commit', 'off', true))"),
     )
     return f"WITH {', '.join(parts)}"
+
+
+def with_outcomes(text: str) -> str:
+    """Return the variant of a statement that also records the outcomes of the jobs that it acknowledges."""
+    return text.replace(_ACKNOWLEDGE, f"{_ACKNOWLEDGE},{_RECORDED}")

@@ -1,0 +1,152 @@
+"""The database driver's implementation of `KeepsHistory`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from functools import cached_property
+
+import sqlalchemy as sa
+
+from .... import clock
+from ...._internal.ids import part_id
+from ....config.urls import mask_password
+from ....driver import PORTION
+from ....driver.digests import MAX_DIGESTS
+from ....driver.envelope import Envelope
+from ....driver.stored import StoredOutcome
+from ....errors import SchemaMissing, StoreRefused
+from ..base import DatabaseBase
+from ..compiler import Compiler, limited, parameter
+from ..schema import outcomes, refs
+from ..servers.errors import retry_on_conflict
+from ..workflows import Workflows
+from .pruning import HistoryPruner, select_start
+from .writer import HistoryWriter
+
+# The history is pruned after this many jobs or seconds, whichever comes first.
+_PRUNE_THRESHOLD = 500
+_PRUNE_INTERVAL = 60.0
+
+
+class HistoryOperations(DatabaseBase):
+    """Reads and prunes the history, and cancels planned jobs."""
+
+    history: HistoryWriter
+    pruner_class: type[HistoryPruner]
+    remember_ids: float
+    workflows: Workflows
+
+    _ended_since_pruning = 0
+    _prune_history_at = float("-inf")  # so that short-lived processes prune too
+
+    def find_outcome(self, job_id: str) -> StoredOutcome | None:
+        """Return the latest outcome of this job, or else of the nearest earlier part of its workflow."""
+        if not self._can_read_history():
+            return None
+        ids = {"first_id": part_id(job_id, 0), "job_id": job_id, "limit": 1}
+        rows = self.read_autocommit(self._history_statements.nearest, ids)
+        return StoredOutcome(*max(rows)[1:]) if rows else None
+
+    def find_by_digest(self, digest: str, *, ended: bool = True) -> Iterator[tuple[str, StoredOutcome | None]]:
+        """Return the job ids under this digest, highest first. Raises `SchemaMissing` if there is no index."""
+        if self.dialect.creates_tables and not self.has_tables():
+            return iter(())
+        if not self.own_access.can_read:
+            self.own_access.reset()
+        if self.keep_history and not self._can_read_history():
+            raise SchemaMissing(
+                f"Finding jobs by row or tag requires the tables {outcomes.name} and {refs.name} in "
+                f"{mask_password(self.engine.url)}. Run `flask jobs init-db`, and grant the user access to them."
+            )
+        return self._read_entries(digest) if self.keep_history else iter(())
+
+    def history_start(self) -> float | None:
+        """Return when the oldest outcome was stored, or None if there is none."""
+        if not self._can_read_history():
+            return None
+        start: float | None = self.read_autocommit(self._history_statements.start, {})[0][0]
+        return start
+
+    @retry_on_conflict
+    def record_discarded(self, envelopes: Sequence[Envelope]) -> None:
+        """Record and index jobs that were never stored."""
+        if not envelopes or not self.writes_history():
+            return
+        self.prune_history(len(envelopes))
+        with self.writing(durable=False) as transaction:
+            self.history.record_unqueued(transaction, envelopes, "discarded")
+
+    def planned_callbacks(self, batch_id: str) -> list[Envelope]:
+        """Return the callbacks that the batch has not queued."""
+        if not self.has_tables():
+            return []
+        with self.reading() as transaction:
+            return list(self.workflows.planned.callbacks(transaction, batch_id).values())
+
+    @retry_on_conflict
+    def cancel_planned(self, job_id: str) -> bool:
+        """Cancel a link or callback that is not queued yet, and return whether there was one."""
+        if not self.has_tables():
+            return False
+        chains, batches = self.workflows.chains, self.workflows.batches
+        with self.writing() as transaction:
+            job = chains.remove_planned(transaction, job_id) or batches.remove_planned(transaction, job_id)
+            if job is not None:
+                self.history.record_unqueued(transaction, [job], "cancelled")
+            return job is not None
+
+    def prune_history(self, ending: int) -> None:
+        """Prune the history if that is due, with an effort in proportion to the number of jobs that are ending."""
+        self._ended_since_pruning += ending
+        if self._ended_since_pruning < _PRUNE_THRESHOLD and clock.monotonic() < self._prune_history_at:
+            return
+        self._ended_since_pruning, self._prune_history_at = 0, clock.monotonic() + _PRUNE_INTERVAL
+        with suppress(SchemaMissing, StoreRefused):  # pruning can wait, and must not hold up a settlement
+            self.check_history()
+            # An entry is usually examined twice: before its job's outcome is deleted, and after.
+            chunks = 1 + 3 * ending * MAX_DIGESTS // PORTION
+            if self.own_access.can_write and all(self._prune_history_chunk() for _ in range(chunks)):
+                self._ended_since_pruning = _PRUNE_THRESHOLD  # the next call continues
+
+    def _prune_history_chunk(self) -> bool:
+        return self._history_pruner.prune_chunk(
+            keep=self.keep_history, at_least=self.remember_ids, max_outcomes=self.max_history
+        )
+
+    def _can_read_history(self) -> bool:
+        if not self.keep_history or not self.has_tables():
+            return False
+        self.check_history()
+        return self.own_access.can_read
+
+    def _read_entries(self, digest: str) -> Iterator[tuple[str, None]]:
+        page = {"digest": digest, "limit": PORTION}
+        rows = self.read_autocommit(self._history_statements.first_page, page)
+        while True:
+            yield from ((job_id, None) for (job_id,) in rows)
+            if len(rows) < PORTION:
+                return
+            rows = self.read_autocommit(self._history_statements.next_page, {**page, "job_id": rows[-1][0]})
+
+    @cached_property
+    def _history_pruner(self) -> HistoryPruner:
+        return self.pruner_class(self)
+
+    @cached_property
+    def _history_statements(self) -> _HistoryStatements:
+        return _HistoryStatements(self.compile)
+
+
+class _HistoryStatements:
+    def __init__(self, compile_: Compiler) -> None:
+        job_id, other = parameter("job_id", sa.String), outcomes.alias("other")
+        earlier = sa.select(other.c.id).where(other.c.id.between(parameter("first_id", sa.String), job_id))
+        nearest_id = limited(earlier.order_by(other.c.id.desc())).scalar_subquery()
+        names = ("seq", "id", "outcome", "at", "name", "queue", "attempts", "retried_as")
+        self.nearest = compile_(sa.select(*(outcomes.c[name] for name in names)).where(outcomes.c.id == nearest_id))
+        self.start = compile_(sa.select(select_start()))
+        entries = sa.select(refs.c.job_id).where(refs.c.digest == parameter("digest", sa.String))
+        page = limited(entries.order_by(refs.c.job_id.desc()))
+        self.first_page = compile_(page)
+        self.next_page = compile_(page.where(refs.c.job_id < job_id))
