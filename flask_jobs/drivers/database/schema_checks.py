@@ -71,6 +71,7 @@ class SchemaChecks(Driver):
             self.dialect.advance_sequences(self.engine)
             with self._connecting() as connection:
                 self.own_access.check(connection.connection)
+                self.dialect.end_reading(connection.connection)
         if not self.app_access.can_write:
             self.app_access.reset()
         self._ready = True
