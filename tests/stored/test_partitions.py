@@ -119,8 +119,8 @@ class OldScripts(Scripts):
     def run(self, name: str, *arguments: Any) -> Any:
         if name == "advance_partitions":
             return b"0"
-        if name == "settle":  # the earlier script takes no line limit for its one group of acks
-            arguments = (*arguments[:4], *arguments[5:])
+        if name == "settle":  # the earlier script takes no line limit or history for its one group of acks
+            arguments = (*arguments[:4], *arguments[7:])
         text = (EXAMPLES[0] / f"{name}.lua").read_text(encoding="utf-8")
         return self._server.run("EVAL", text, 1, self._key_prefix, "", "3600.0", "90.0", *arguments)
 

@@ -23,6 +23,7 @@ from .admin import RedisAdminQueries
 from .client import Server
 from .failed import RedisFailedJobs
 from .notes import RedisNotes
+from .outcomes import RedisHistory
 from .records import RedisRecords
 from .scripts import SEPARATOR, KeyNames, Scripts, member
 from .store import RedisStore
@@ -47,7 +48,15 @@ PARTITION_SCAN_CHUNK_DELAY = 0.1
 
 
 class RedisDriver(
-    RedisWorkflows, RedisAdminQueries, RedisFailedJobs, RedisNotes, RedisRecords, Renewable, TracksProgress, KeepsLocks
+    RedisWorkflows,
+    RedisAdminQueries,
+    RedisFailedJobs,
+    RedisNotes,
+    RedisRecords,
+    RedisHistory,
+    Renewable,
+    TracksProgress,
+    KeepsLocks,
 ):
     """Stores jobs in Redis or Valkey. `client` is either a URL or an existing client, which the caller must close.
 

@@ -20,7 +20,7 @@ from typing import Any
 
 from ... import clock
 from ...config import Clock
-from ...driver import PORTION
+from ...driver import PORTION, KeepsHistory
 from ...errors import ConfigurationError
 from ..transitions import chunked
 from .client import Server, UnknownScript
@@ -85,15 +85,22 @@ class Scripts:
     ) -> None:
         self._server = server
         self._key_prefix = key_prefix
-        self._remember_ids = repr(remember_ids)
-        self._retry_after = repr(retry_after)
+        self._remember_ids = repr(remember_ids).encode()
+        self._retry_after = repr(retry_after).encode()
         self._has_local_clock = clock == "local"
+        self.limit_history(KeepsHistory.keep_history, KeepsHistory.max_history)
+
+    def limit_history(self, keep_history: float, max_history: int) -> None:
+        """Set the limits to which the scripts trim the history."""
+        self.keep_history = keep_history
+        self.max_history = max_history
+        self._history_limits = f"{max_history} {keep_history!r}".encode() if keep_history else b""
 
     def run(self, name: str, *arguments: Argument) -> Any:
         """Run a script and return its reply, with all text as bytes."""
         script = load(name)
         now = repr(clock.now()) if self._has_local_clock else ""
-        call = (1, self._key_prefix, now, self._remember_ids, self._retry_after, *arguments)
+        call = (1, self._key_prefix, now, self._remember_ids, self._retry_after, self._history_limits, *arguments)
         try:
             return self._server.run("EVALSHA", script.digest, *call)
         except UnknownScript:
@@ -147,6 +154,8 @@ class KeyNames:
     ``batches``           sorted set   ids of batches, all with score 0, to paginate by id
     ``batches:over``      sorted set   ids of batches that may be pruned, by the time they finished
     ``ended:*``           hashes       remembered ids and settlements
+    ``refs``              sorted set   digest and id of stored, failed and planned jobs, all with score 0
+    ``history``           hash         segments of the log of outcomes; the string ``history:tail`` is the newest
     ``lock:KEY``          hash         holders of a lock; ``locks`` has the time of the next sweep
     ``limit:KEY``         hash         where to start searching for capacity in a rate limit
     ``slices:KEY``        sorted set   job starts in each time slice of a rate limit

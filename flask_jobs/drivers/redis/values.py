@@ -43,6 +43,7 @@ from ...driver.stored import FailedJob, PlaceInLine, State, StoredBatch, StoredC
 from ...driver.validation import checked_queues
 from ...errors import InvalidArgument
 from ..transitions import End, load_progress, storable
+from .outcome_lines import entry_text, summary_text
 from .scripts import SEPARATOR, Argument
 
 _LINE_SEPARATOR = "\x1e"
@@ -141,8 +142,8 @@ def stored_chain(chain_id: str, found: Mapping[bytes, bytes]) -> StoredChain | N
             link=link,
             job_id=decoded(found[b"job"]),
             created_at=float(found[b"created"]),
-            waiting=tuple(map(_planned, planned)),
-            catch=_planned(found[b"catch"]) if b"catch" in found else None,
+            waiting=tuple(map(planned_envelope, planned)),
+            catch=planned_envelope(found[b"catch"]) if b"catch" in found else None,
         )
     except (KeyError, ValueError):
         return None
@@ -152,7 +153,7 @@ def stored_batch(batch_id: str, state: Sequence[bytes | None]) -> StoredBatch | 
     """Build a batch from the script's reply. Returns None if the batch is missing or corrupt."""
     try:
         name, *texts = [decoded(part or b"") for part in state]
-        total, pending, done, failed, skipped, allow, created, cancelled, finished, callbacks, pushing = texts
+        total, pending, done, failed, skipped, allow, created, cancelled, finished, callbacks, pushing, dropped = texts
         return StoredBatch(
             id=batch_id,
             name=name,
@@ -167,6 +168,7 @@ def stored_batch(batch_id: str, state: Sequence[bytes | None]) -> StoredBatch | 
             finished_at=_number(finished),
             callbacks=int(callbacks),
             is_whole=int(pushing) == 0,
+            dropped_callbacks=int(dropped or 0),
         )
     except ValueError:
         return None
@@ -237,7 +239,7 @@ def _job_parts(job_id: bytes, value: bytes, *, delivered: int = 0) -> _JobParts:
     )
 
 
-def _planned(push: bytes) -> Envelope:
+def planned_envelope(push: bytes) -> Envelope:
     """Parse a planned push into an envelope. Raises `ValueError` if the data is corrupt."""
     job_id, queue, _, _, _, name, origin, ties, _, body = decoded(push).split(SEPARATOR, 9)
     return Envelope(job_id, name, queue, body, origin or None, _ties(ties, queue) if ties else None)
@@ -349,20 +351,23 @@ def pop_arguments(queues: Sequence[str], token: str, room: Room) -> list[Argumen
 
 def settle_arguments(settlements: Sequence[Settlement]) -> tuple[list[Argument], list[Settlement]]:
     """Build the settle script's arguments. Also returns the settlements, ordered to match the script's indexes."""
-    acks: defaultdict[tuple[str, str, str, int], list[Settlement]] = defaultdict(list)
+    acks: defaultdict[tuple[str, str, str, int, bytes], list[Settlement]] = defaultdict(list)
     others: list[Release | Fail] = []
     for settlement in settlements:
         match settlement:
             case Ack():
                 held = settlement.reservation
-                # The outcome matters only to a job's unique key, chain and batch.
-                end = "" if held.envelope.ties is None else End.of(settlement).value
-                acks[held.envelope.queue, held.receipt, end, settlement.line_limit or 0].append(settlement)
+                job = held.envelope
+                summary = summary_text(settlement.outcome, held.counters.attempts, job.name, job.queue)
+                # The end matters only to a job's unique key, chain and batch.
+                end = "" if job.ties is None else End.of(settlement).value
+                acks[job.queue, held.receipt, end, settlement.line_limit or 0, summary].append(settlement)
             case Release() | Fail():
                 others.append(settlement)
     arguments: list[Argument] = [len(acks)]
     for key, group in acks.items():
-        arguments += [*key, len(group), *[ack.reservation.envelope.id for ack in group]]
+        jobs = [ack.reservation.envelope for ack in group]
+        arguments += [*key, "".join(map(entry_text, jobs)), len(jobs), *[job.id for job in jobs]]
     arguments.append(len(others))
     for other in others:
         arguments += _settlement_arguments(other)

@@ -6,7 +6,7 @@
 local found = {}
 for i = 1, next_number() do
   local state = redis.pcall('HMGET', key_prefix .. 'batch:' .. next_argument(), 'name', 'total', 'pending', 'done',
-    'failed', 'skipped', 'allow', 'created', 'cancelled', 'finished', 'callbacks', 'open')
+    'failed', 'skipped', 'allow', 'created', 'cancelled', 'finished', 'callbacks', 'open', 'dropped')
   found[i] = state.err and {} or state
 end
 return found

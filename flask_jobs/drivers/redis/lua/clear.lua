@@ -3,7 +3,8 @@
 --
 -- Arguments: queue, limit.
 -- Returns the number of deleted jobs.
--- uses: common job_fields ended_keys ended_jobs notify
+-- uses: common trimming(history_segments trimming) history(history)
+-- uses: job_fields ended_keys ended_jobs notify
 -- uses: workflows(failed_indexes unique_keys(unique_keys) partitions(partitions) lines(lines) store_job enqueue workflows)
 -- uses: rate_limit_bookings
 local MAX_BYTES, CHUNK_SIZE = 8000000, 100

@@ -8,7 +8,8 @@
 --     count, then id and rest of each stored job
 -- Returns:
 --   one result per member: 1 if it was stored, 0 if its id is known, or the id of the job that holds its unique key
--- uses: common job_fields ended_keys ended_jobs notify
+-- uses: common trimming(history_segments trimming) history(history)
+-- uses: job_fields ended_keys ended_jobs notify
 -- uses: workflows(failed_indexes unique_keys(unique_keys) partitions(partitions) lines(lines) store_job enqueue store_many workflows batch_members)
 local id, name, allow = next_arguments(3)
 local callbacks = {['then'] = next_argument(), catch = next_argument(), finally = next_argument()}
@@ -24,6 +25,7 @@ if is_new then
   for role, planned in pairs(callbacks) do
     if planned ~= '' then
       call('HSET', batch.key, role, planned)
+      history().index_planned(planned)
     end
   end
   call('ZADD', key_prefix .. 'batches', 0, id)

@@ -2,7 +2,8 @@
 --
 -- Arguments: chain id, planned push of `catch` (empty for none), count, planned push of each link.
 -- Returns the result of `store_job` for the first link.
--- uses: common ended_keys notify unique_keys(unique_keys) partitions(partitions) lines(lines) store_job enqueue
+-- uses: common trimming(history_segments trimming) history(history)
+-- uses: ended_keys notify unique_keys(unique_keys) partitions(partitions) lines(lines) store_job enqueue
 local id, catch, total = next_argument(), next_argument(), next_number()
 local key = key_prefix .. 'chain:' .. id
 if call('EXISTS', key) == 1 then
@@ -17,8 +18,11 @@ write_queues()
 call('HSET', key, 'total', total, 'link', '1', 'job', (string.match(first, PLANNED)), 'created', NOW)
 if catch ~= '' then
   call('HSET', key, 'catch', catch)
+  history().index_planned(catch)
 end
 for link = 2, total do
-  call('HSET', key, link, next_argument())
+  local planned = next_argument()
+  call('HSET', key, link, planned)
+  history().index_planned(planned)
 end
 return result

@@ -4,7 +4,8 @@
 -- or '' to keep the old one; count, then the old and new id of each job.
 -- Returns the indexes of the retried jobs; then the index of each job whose unique key is held, with the job that
 -- holds it.
--- uses: common job_fields ended_keys ended_jobs notify failed_indexes failed_causes failed_records unique_keys(unique_keys)
+-- uses: common trimming(history_segments trimming) history(history)
+-- uses: job_fields ended_keys ended_jobs notify failed_indexes failed_causes failed_records unique_keys(unique_keys)
 -- uses: partitions(partitions) job_records
 local MAX_BYTES = 8000000
 local delay, every, new_body = next_number(), next_number(), next_argument()
@@ -43,10 +44,12 @@ local function retry(old, new, fields)
     return holder
   end
   delete_failed(old, fields)
+  history().record_job(old, 'retried', value_of(fields), new)
   move_record(old, new)
   reset(fields, old)
   local value, queue = value_of(fields), fields[QUEUE]
   call('HSET', JOBS, new, value)
+  history().index(history().entry(new, value))
   local partition, stops = string.match(fields[TIES], PARTITION_PATTERN)
   local due = delay and now + delay + every * #done
   if partition and not is_line(partition) and not partitions().replace_head(partition, old, new) then

@@ -20,11 +20,18 @@ local function end_reservations(queue, receipt, count)
 end
 
 -- `ending` is empty for jobs without a unique key, chain or batch.
-local function acknowledge(queue, receipt, ending, line_limit, count)
+local function acknowledge(queue, receipt, ending, line_limit, summary, entries, count)
   local mark, live, late = mark_of('ack', receipt), end_reservations(queue, receipt, count)
   if #live > 0 then
     delete_progress(live)
     remember_ended(live, mark)
+    for _, reservation in ipairs(late) do
+      local start = string.find(entries, '\t' .. reservation[2], 1, true)
+      if start then
+        entries = sub(entries, 1, start - 1) .. sub(entries, string.find(entries, '\t', start + 1, true) or #entries + 1)
+      end
+    end
+    history().record(summary, entries)
     if ending == '' then
       call('HDEL', JOBS, unpack(live))
     else
@@ -41,7 +48,8 @@ end
 -- Reads the settlement arguments, settles the jobs and returns the reply (see settle.lua).
 local function settle()
   for _ = 1, next_number() do
-    acknowledge(next_argument(), next_argument(), next_argument(), next_number(), next_number())
+    local queue, receipt, ending, line_limit, summary, entries, count = next_arguments(7)
+    acknowledge(queue, receipt, ending, tonumber(line_limit), summary, entries, tonumber(count))
   end
   local count = next_number()
   if count > 0 then

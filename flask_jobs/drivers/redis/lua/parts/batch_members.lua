@@ -24,13 +24,14 @@ end
 -- member whose unique key is held is skipped. Its id is remembered, so that it is counted only once.
 function workflows.add_members(batch, expires_at)
   local opener, is_last = next_argument(), next_argument() ~= ''
-  local ids, results = push_jobs()
+  local ids, results, values = push_jobs()
   for i, result in ipairs(results) do
     if result == 1 then
       batch.pending, batch.total = batch.pending + 1, batch.total + 1
     elseif result ~= 0 then
       batch.skipped, batch.total = batch.skipped + 1, batch.total + 1
       remember_ended({ids[i]}, mark_of('skip', ''))
+      history().record_job(ids[i], 'skipped', values[i])
     end
   end
   hold_open(batch, opener, expires_at, is_last)

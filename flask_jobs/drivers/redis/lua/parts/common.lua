@@ -1,7 +1,9 @@
 -- The prelude of every script. KEYS[1] is the connection's key prefix, whose hash tag selects the Cluster slot. All
--- scripts share the first three arguments: the current time (empty to use the server's clock), how long the ids of
--- finished jobs are remembered, and the lease duration, both in seconds. The script's own arguments follow.
+-- scripts share the first four arguments: the current time (empty to use the server's clock), how long the ids of
+-- finished jobs are remembered, the lease duration, both in seconds, and the history's maximum size and age (empty if
+-- it is off). The script's own arguments follow.
 local SEP, LINE_SEP = '\31', '\30'
+local BEFORE_DIGESTS = '\31{"refs":"'
 local call, sub = redis.call, string.sub
 local key_prefix = KEYS[1]
 local JOBS, PROGRESS = key_prefix .. 'jobs', key_prefix .. 'progress'
@@ -33,7 +35,7 @@ if NOW == '' then
   NOW = time[1] .. '.' .. string.rep('0', 6 - #time[2]) .. time[2]
 end
 local now = tonumber(NOW)
-local remember_ids, retry_after = next_number(), next_number()
+local remember_ids, retry_after, history_limits = next_number(), next_number(), next_argument()
 
 -- Parses a time: '+5' is five seconds from now, '5' is a timestamp, and an empty string is nil.
 local function parse_time(text)

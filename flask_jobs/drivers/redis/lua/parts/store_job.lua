@@ -53,5 +53,8 @@ local function store_job(id, queue, deadline, name, rest)
   if digest then
     unique_keys().take(digest, bound, id)
   end
+  if string.find(rest, BEFORE_DIGESTS, 1, true) then
+    history().index(history().entry(id, rest))
+  end
   return 1, value
 end

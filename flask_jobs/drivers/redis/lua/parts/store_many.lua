@@ -33,7 +33,7 @@ local function known_ids(ids)
   return known
 end
 
--- Stores the jobs in the next arguments. Returns their ids, and the result of `store_job` for each. Jobs without a
+-- Stores the jobs in the next arguments. Returns their ids, and the results and values of `store_job`. Jobs without a
 -- unique key are written together.
 local function push_jobs()
   local ids, rests, groups = read_jobs()
@@ -42,6 +42,7 @@ local function push_jobs()
   end
   local known = known_ids(ids)
   local results, entries, group, head = {}, {}, nil, nil
+  local values, indexed = {}, {}
   for i, id in ipairs(ids) do
     local rest = rests[i]
     if groups[i] ~= group then
@@ -51,16 +52,22 @@ local function push_jobs()
     if known[id] then
       results[i] = 0
     elseif unique_key_in(rest) then
-      results[i] = push_job(id, group[1], group[2], group[3], group[4], group[5], rest)
+      results[i], values[i] = push_job(id, group[1], group[2], group[3], group[4], group[5], rest)
       known[id] = results[i] == 1
     else
       results[i], known[id] = 1, true
       entries[#entries + 1], entries[#entries + 2] = id, head .. rest
       add_to_queue(id, group[1], group[2], group[3], rest)
+      if string.find(rest, BEFORE_DIGESTS, 1, true) then
+        indexed[#indexed + 1] = history().entry(id, rest)
+      end
     end
   end
   if #entries > 0 then
     call('HSET', JOBS, unpack(entries))
   end
-  return ids, results
+  if #indexed > 0 then
+    history().index(table.concat(indexed))
+  end
+  return ids, results, values
 end

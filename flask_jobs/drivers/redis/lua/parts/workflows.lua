@@ -48,6 +48,9 @@ local function push_planned(planned, owner, queue)
       followed[#followed + 1] = part
     end
   end
+  if type(result) == 'string' then
+    history().record_job(push[1], 'skipped', value)
+  end
   return push[1], result
 end
 
@@ -144,6 +147,8 @@ local function push_callback(batch, role, queue)
     local _, result = push_planned(planned, batch.id, queue)
     if result == 1 then
       batch.callbacks = batch.callbacks + 1
+    elseif result ~= 0 then
+      call('HINCRBY', batch.key, 'dropped', 1)
     end
   end
 end
@@ -205,6 +210,9 @@ local function update_batch(batch, id, queue, is_callback, ending, again)
   elseif ending ~= 'failed' then
     -- A failed callback may be retried, and must still find its batch.
     batch.callbacks = math.max(0, batch.callbacks - 1)
+    if ending == 'removed' or ending == 'forgotten' then
+      call('HINCRBY', batch.key, 'dropped', 1)
+    end
   end
   if not is_callback or closed > 0 then
     workflows.push_callbacks(batch, queue)
@@ -245,6 +253,7 @@ end
 
 -- Reports that a waiting job was deleted.
 function workflows.job_removed(id, queue, value)
+  history().record_job(id, 'cancelled', value)
   report_end(id, queue, value, 'removed')
 end
 
