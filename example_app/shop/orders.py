@@ -1,4 +1,4 @@
-"""Validation and storage of orders."""
+"""Validation, storage and cancellation of orders."""
 
 from __future__ import annotations
 
@@ -8,12 +8,14 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from ..extensions import db
-from ..models import Customer, Order, OrderLine
+from flask_jobs import CapabilityMissing, JobInfo
+
+from ..extensions import db, jobs
+from ..models import Customer, Order, OrderLine, OrderStatus
 from ..payments import CARDS, METHODS
 from .catalogue import PRODUCTS
 from .jobs import fulfil
-from .transfers import request_payment
+from .transfers import request_payment, update_if_unpaid
 
 MAX_QUANTITY = 100
 
@@ -79,6 +81,27 @@ def place(request: Request) -> Order:
         fulfil(order)
     db.session.commit()  # pushes the jobs; if it fails, none is pushed
     return order
+
+
+def cancel(order: Order) -> bool:
+    """Cancel an order that awaits its transfer, together with its waiting jobs. Return whether it is cancelled."""
+    if order.status is OrderStatus.UNPAID:
+        update_if_unpaid(order, status=OrderStatus.CANCELLED)
+        db.session.refresh(order)  # the transfer may have arrived first
+    if order.status is not OrderStatus.CANCELLED:
+        return False
+    for job in jobs_of(order, state="waiting"):
+        jobs.cancel(job.id)
+    db.session.commit()  # cancels the jobs; if it fails, they stay
+    return True
+
+
+def jobs_of(order: Order, *, state: str | None = None) -> list[JobInfo[Any]]:
+    """Return the jobs that were given this order, newest first."""
+    try:
+        return list(jobs.find_jobs(order, state=state))
+    except CapabilityMissing:  # the connection keeps no history
+        return []
 
 
 def _customer(request: Request) -> Customer:

@@ -38,7 +38,7 @@ class AwaitTransfer(MailingJob):
         invoice = current_job.step("invoice", invoice_of, order)
         current_job.step("mail", lambda: send(letters.transfer_mail(invoice, days=PAY_WITHIN.days)))
         if not current_job.wait_until("paid", lambda: order.payment is not None, timeout=PAY_WITHIN):
-            current_job.step("cancel", _update_if_unpaid, order, status=OrderStatus.CANCELLED)
+            current_job.step("cancel", update_if_unpaid, order, status=OrderStatus.CANCELLED)
         if order.payment is not None:  # also true if the payment arrived between the last check and the cancellation
             current_job.step("fulfil", jobs.chain, [SendInvoice(order), ShipOrder(order)], catch=HoldOrder(order))
 
@@ -50,13 +50,14 @@ def record_payment(order: Order, payment: str, cents: int) -> bool:
     """
     if order.transfer_job_id is None or order.invoice is None or cents != order.invoice.total_cents:
         return False
-    _update_if_unpaid(order, status=OrderStatus.PAID, payment=payment)
+    update_if_unpaid(order, status=OrderStatus.PAID, payment=payment)
     db.session.commit()  # first, so that the job sees the payment when it wakes
     jobs.run_now(order.transfer_job_id)  # otherwise the job would notice at its next check, within ten minutes
     return order.payment == payment
 
 
-def _update_if_unpaid(order: Order, *, status: OrderStatus, payment: str | None = None) -> None:
+def update_if_unpaid(order: Order, *, status: OrderStatus, payment: str | None = None) -> None:
+    """Update the order unless it is paid or cancelled. The caller commits."""
     # The condition is part of the UPDATE, so only one of a concurrent payment and cancellation takes effect.
     is_unpaid = sa.and_(Order.payment.is_(None), Order.status != OrderStatus.CANCELLED)
     db.session.execute(sa.update(Order).where(Order.id == order.id, is_unpaid).values(status=status, payment=payment))

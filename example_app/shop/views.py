@@ -61,9 +61,20 @@ def place_order() -> ResponseReturnValue:
 
 @shop.get("/orders/<int:order_id>")
 def show_order(order_id: int) -> ResponseReturnValue:
-    """Show one order."""
+    """Show one order and its jobs."""
     order = db.get_or_404(Order, order_id)
-    return jsonify(_as_json(order)) if _wants_json() else render_template("shop/order.html", order=order)
+    if _wants_json():
+        return jsonify(_as_json(order))
+    return render_template("shop/order.html", order=order, order_jobs=orders.jobs_of(order))
+
+
+@shop.post("/orders/<int:order_id>/cancel")
+def cancel_order(order_id: int) -> ResponseReturnValue:
+    """Cancel an unpaid order and its waiting jobs."""
+    order = db.get_or_404(Order, order_id)
+    if not orders.cancel(order):
+        abort(409, f"This order is {order.status.value}: only orders that await a transfer can be cancelled.")
+    return redirect(url_for(".show_order", order_id=order.id), code=303)
 
 
 @shop.get("/orders/<int:order_id>/invoice")

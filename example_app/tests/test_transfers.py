@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 from typing import Any
 
@@ -154,3 +155,30 @@ def test_a_job_does_not_adopt_the_order_that_follows_a_deleted_one(client: Flask
     client.post("/orders", json=BY_TRANSFER)
 
     jobs_fake.drain(resume=True)[0].assert_failed_with(ModelNotFound)
+
+
+def listed_jobs(client: FlaskClient, order_id: int) -> dict[str, str]:
+    return dict(re.findall(r'<th scope="row">(.+)</th>\s+<td>(\w+)</td>', client.get(f"/orders/{order_id}").text))
+
+
+@pytest.mark.usefixtures("waiting")
+def test_cancelling_an_order_cancels_only_its_own_jobs(client: FlaskClient) -> None:
+    client.post("/orders", json=BY_TRANSFER)
+
+    client.post("/orders/1/cancel")
+
+    assert state(client) == ("cancelled", None)
+    assert listed_jobs(client, 1)["billing.await-transfer"] == "cancelled"
+    assert "waiting" not in listed_jobs(client, 1).values()
+    assert listed_jobs(client, 2)["billing.await-transfer"] == "waiting"
+
+
+@pytest.mark.usefixtures("waiting")
+def test_a_paid_order_cannot_be_cancelled(client: FlaskClient, jobs_fake: FakeQueue) -> None:
+    webhook(client)
+
+    response = client.post("/orders/1/cancel")
+    jobs_fake.drain()
+
+    assert response.status_code == 409
+    assert listed_jobs(client, 1)["warehouse.ship-order"] == "succeeded"
