@@ -176,6 +176,9 @@ class Run(Protocol):
     def store_time(self) -> float:
         """Estimate the current time on the clock of the job's connection."""
 
+    def is_last_attempt(self) -> bool:
+        """Whether raising an error now would fail the job permanently."""
+
     def should_stop(self) -> bool:
         """Whether the worker is stopping or the job is about to time out."""
 
@@ -248,24 +251,33 @@ class JobContext:
         self.run = run
 
     @property
+    def _reservation(self) -> Reservation:
+        return self.run.reservation
+
+    @property
     def id(self) -> str:
         """The job's id."""
-        return self.run.reservation.envelope.id
+        return self._reservation.envelope.id
 
     @property
     def name(self) -> str:
         """The name under which the job was stored."""
-        return self.run.reservation.envelope.name
+        return self._reservation.envelope.name
 
     @property
     def queue(self) -> str:
         """The queue from which the worker fetched the job."""
-        return self.run.reservation.envelope.queue
+        return self._reservation.envelope.queue
 
     @property
     def attempt(self) -> int:
         """The number of this attempt, starting at 1."""
-        return self.run.reservation.attempt
+        return self._reservation.attempt
+
+    @property
+    def is_last_attempt(self) -> bool:
+        """Whether raising an error now would fail the job permanently."""
+        return self.run.is_last_attempt()
 
     @property
     def scheduled_for(self) -> dt.datetime:
@@ -278,7 +290,7 @@ class JobContext:
     @property
     def chain(self) -> ChainPosition | None:
         """The job's position in its chain, or None."""
-        ties = self.run.reservation.envelope.ties
+        ties = self._reservation.envelope.ties
         return None if ties is None or ties.chain is None else ChainPosition(ties.chain, ties.link)
 
     @property
@@ -372,11 +384,16 @@ class JobContext:
 running: ContextVar[Run] = ContextVar("flask_jobs.running")
 """The running attempt in this context."""
 
+hook_context: ContextVar[JobContext] = ContextVar("flask_jobs.hook_context")
+"""The job whose `failed()` hook runs in this context. Its attempt has ended, so `running` is not set."""
+
 
 def _current() -> JobContext:
     try:
         return JobContext(running.get())
     except LookupError:
+        if (context := hook_context.get(None)) is not None:
+            return context
         raise NoCurrentJob("No job is running, so current_job is unavailable. In a test, use jobs.run(job).") from None
 
 

@@ -2,7 +2,7 @@
 
 The signals are blinker signals, sent by the app object. Receivers get ``job_id``, ``job_name``, ``queue``, ``attempt``
 and ``connection``, and the details of the transition (``job``, ``error``, ``delay``, ``reason``, ``seconds``). Errors
-in receivers and log handlers are logged and ignored. A log line never lists the job's fields.
+in receivers and log handlers are logged and ignored. A log line may name the job's rows, but no other fields.
 """
 
 from __future__ import annotations
@@ -70,6 +70,8 @@ queue_resumed = _signals.signal("queue-resumed", "A queue is resumed.")
 OWN_SIGNALS = tuple(_signals.values())
 """All signals of this package."""
 
+_OUTCOME_SIGNALS = (job_processed, job_released, job_failed, job_discarded)
+
 
 def has_dispatch_listeners() -> bool:
     """Whether dispatches are logged or have a signal receiver. If not, callers can skip `JobEvents.dispatched`."""
@@ -91,7 +93,8 @@ class JobEvents:
     """Reports job events for one connection. `app` is the sender of the signals, and is unwrapped if it is a proxy.
 
     `trace_failure` records a failed store operation as a span. `check_duplicate` takes a job that the store has dropped
-    and the id of its key's holder, and warns if the job is probably lost work.
+    and the id of its key's holder, and warns if the job is probably lost work. `label_rows` returns the text that
+    names a job's rows at the end of an outcome's line.
     """
 
     def __init__(
@@ -102,7 +105,9 @@ class JobEvents:
         trace_failure: Callable[[str, Envelope, BaseException | str], None] = lambda *_: None,
         remember_removal: Callable[[StoredJob | FailedJob, str], None] = lambda *_: None,
         check_duplicate: Callable[[Envelope, str], None] = lambda *_: None,
+        label_rows: Callable[[Envelope], str] = lambda _: "",
     ) -> None:
+        self._label_rows = label_rows
         self.trace_failure = trace_failure
         self.check_duplicate = check_duplicate
         self._remember_removal = remember_removal
@@ -278,6 +283,9 @@ class JobEvents:
             if shown is not None and (path := _changed_file(shown)) is not None:
                 line += " (%s has changed since the app was loaded: restart to run the new code)"
                 args += (path,)
+            if signal in _OUTCOME_SIGNALS and (rows := self._label_rows(envelope)):
+                line += " %s"
+                args += (rows,)
             log.write(lifecycle, level, line, *names, *args, fields=fields, error=shown)
         _send(signal, self.app, fields | details)
 

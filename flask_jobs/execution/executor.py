@@ -14,7 +14,7 @@ from functools import partial
 from .. import clock
 from .._internal import log
 from .._internal.redaction import Redactor, current_redactor
-from ..control import JobInterrupted, running
+from ..control import JobInterrupted, hook_context, running
 from ..driver import ContextFactory, Driver
 from ..driver.envelope import Envelope, Hook, Progress, Reservation, Settlement
 from ..errors import (
@@ -33,8 +33,10 @@ from ..registry.options import JobOptions, Resolver, WorkerDefaults, override, r
 from ..serializer.metadata import options_of
 from . import policy, sentry
 from .coroutines import await_result
+from .hook_context import HookContext
 from .outcome import Interrupted, NewerThanWorker, Outcome, Raised, Skipped, UnknownJobName, Unretryable
-from .pipeline import GRACE, AppRuntime, AttemptRecord, JobRun, Timer, WorkerRuntime
+from .pipeline import GRACE, JobRun
+from .runtime import AppRuntime, AttemptRecord, Timer, WorkerRuntime
 from .skipping import missing_row_reason
 
 logger = logging.getLogger(__name__)
@@ -201,6 +203,7 @@ class Executor:
             return Hook.NONE
         if type(job).failed is Job.failed:
             return Hook.NONE
+        hook_context.set(HookContext(reservation, driver, self._app))
         try:
             seconds = limit(job)
             timer(seconds, lambda: await_result(job.failed(error), seconds), grace=GRACE)  # type: ignore[func-returns-value,arg-type]

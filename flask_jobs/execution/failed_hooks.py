@@ -19,7 +19,7 @@ from ..scoreboard.writer import NullWriter
 from ..serializer.metadata import options_of
 from .executor import Attempt, Executor
 from .outcome import NewerThanWorker, UnknownJobName, Unretryable
-from .pipeline import Timer
+from .runtime import Timer
 
 logger = logging.getLogger(__name__)
 

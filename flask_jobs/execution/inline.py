@@ -15,9 +15,9 @@ from . import policy
 from .executor import Attempt, Executor
 from .failed_hooks import FailedHooks
 from .outcome import Interrupted, Raised, TimedOut
-from .pipeline import Timer
 from .reporter import OutcomeReporter
 from .runner import FinishedJob, HeldJob, JobRunner
+from .runtime import Timer
 from .timeouts import SignalTimer, can_use_signals
 
 # Inline jobs run inside the caller's code, so they have no time limit unless they set their own.
@@ -70,7 +70,9 @@ class InlineWorker:
         has_queue: bool = True,
     ) -> None:
         self._driver = driver
-        self.runner = JobRunner(driver, executor, jitter=random.random, defaults=defaults, timer=timer)
+        self.runner = JobRunner(
+            driver, executor, jitter=random.random, defaults=defaults, timer=timer, can_retry=has_queue
+        )
         hooks = FailedHooks(driver, executor, timer=timer, defaults=defaults)
         self._reporter = OutcomeReporter(events, hooks.call, has_queue=has_queue)
 

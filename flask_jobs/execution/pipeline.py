@@ -7,12 +7,13 @@ import datetime as dt
 import inspect
 import logging
 import math
+import random
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextvars import Context, copy_context
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import lru_cache, partial
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING
 
 from .. import clock
 from .._internal import log
@@ -24,25 +25,24 @@ from ..control import (
     JobInterrupted,
     JobStopped,
     JobTimeout,
-    MiddlewareServices,
     Only,
     PauseKind,
     ReleaseJob,
-    Steps,
 )
-from ..driver import Driver, HoldsKeys, RunsLines
-from ..driver.envelope import Envelope, Event, Progress, Reservation
+from ..driver import HoldsKeys, RunsLines
+from ..driver.envelope import Event, Progress, Reservation
 from ..driver.locks import Store
 from ..driver.operator_capabilities import Promotable
 from ..errors import ConfigurationError, MissingCommit, ModelNotFound
 from ..events import log_fields
 from ..job import Job, Middleware, TaskJob, advice_on_missing_field, body_of
-from ..registry.options import JobOptions, RecordOptions, WorkerDefaults
-from ..scoreboard.writer import NullWriter
+from ..registry.options import JobOptions
 from ..serializer.metadata import tick_of
+from . import policy
 from .coroutines import await_result, close_coroutine
 from .outcome import Done, Interrupted, Outcome, Raised, Released, Skipped, TimedOut, Unretryable
-from .skipping import Resumer, SkipRules, missing_row_reason
+from .runtime import AppRuntime, AttemptRecord, WorkerRuntime
+from .skipping import SkipRules, missing_row_reason
 
 if TYPE_CHECKING:
     from ..dispatch.results import Batch
@@ -60,77 +60,6 @@ _STOPPING_SHARE, _STOPPING_SECONDS = 0.1, 5.0
 
 # The number of heads for a line whose jobs no longer need its lock, because a deploy has removed or changed the lock.
 _UNLOCKED_LINE_LIMIT = 100
-
-
-class Timer(Protocol):
-    """Calls a function with a time limit. `JobTimeout` and `JobInterrupted` are only raised inside that function."""
-
-    def __call__(self, limit: float, body: Callable[[], None], *, grace: float = 0) -> None:
-        """Call `body` and interrupt it after `limit` plus `grace` seconds. A `limit` of 0 means no limit."""
-
-
-def untimed(limit: float, body: Callable[[], None], *, grace: float = 0) -> None:
-    """Call `body` without enforcing a time limit."""
-    body()
-
-
-def never() -> bool:
-    """Return False. The default for `is_stopping`."""
-    return False
-
-
-class AttemptRecord(Steps, Protocol):
-    """The checkpoints and the result of an attempt. Implemented by `records.checkpoints.Checkpoints`."""
-
-    steps_run: list[str]
-    can_dry_run: bool
-
-    @property
-    def only(self) -> str | None: ...
-    @property
-    def is_half_done(self) -> bool: ...
-    @property
-    def earlier_seconds(self) -> float: ...
-    def start(self) -> Outcome | None: ...
-    def call_body(self, body: Callable[[], object]) -> object: ...
-    def reject_running_step(self) -> None: ...
-    def body_returned(self, value: object) -> None: ...
-    def body_raised(self, error: BaseException) -> None: ...
-    def warn(self, kind: str, message: str) -> None: ...
-    def conclude(self, outcome: Outcome) -> Outcome: ...
-    def has_finished_despite(self, outcome: Outcome) -> bool: ...
-    def result(self) -> object: ...
-
-
-@dataclass(frozen=True, slots=True, eq=False, repr=False)
-class WorkerRuntime:
-    """The resources that a worker provides to each attempt. `driver` stores the job, batch, unique key and record."""
-
-    driver: Driver
-    defaults: WorkerDefaults
-    timer: Timer
-    is_stopping: Callable[[], bool]
-    scoreboard: NullWriter
-
-
-@dataclass(frozen=True, slots=True, eq=False, repr=False)
-class AppRuntime:
-    """The resources that the app provides to each attempt.
-
-    `middleware` wraps every job, and gets its limiters and stores from `services`. `record_options` looks up
-    `keep_result` and `atomic` for a job, and `new_checkpoints` opens the record of an attempt. `remember_skip` stores
-    why a job was skipped.
-    """
-
-    middleware: Sequence[Middleware]
-    services: MiddlewareServices
-    find_batch: Callable[[str | None], Batch | None]
-    reload_rows: Callable[[Envelope], None]
-    track_writes: Callable[[], WriteTracker | None]
-    record_options: Callable[[Envelope], RecordOptions | None]
-    new_checkpoints: Callable[[JobRun], AttemptRecord]
-    resumption: Resumer
-    remember_skip: Callable[[JobRun, Skipped], None]
 
 
 class JobRun:
@@ -306,10 +235,18 @@ class JobRun:
 
     def scheduled_for(self) -> dt.datetime:
         """Return the job's scheduled time, or its dispatch time if it was not dispatched by a schedule."""
-        tick = tick_of(self.reservation.envelope)
-        if tick is not None:
-            return dt.datetime.fromtimestamp(tick.at, time_zone(tick.zone))
-        return dt.datetime.fromtimestamp(self.reservation.pushed_at, time_zone(self.services.timezone))
+        return scheduled_time(self.reservation, self.services.timezone)
+
+    def is_last_attempt(self) -> bool:
+        """Whether raising an error now would fail the job permanently."""
+        assert self.options is not None
+        if not self._worker.can_retry:
+            return True
+        if self.reservation.retry_until is not None and self.options.backoff is None:
+            # The random delay decides whether a retry meets the deadline, so the settlement must use the same one.
+            delay = policy.default_backoff(self.reservation.attempt, random.random())
+            self.options = replace(self.options, backoff=(delay,))
+        return policy.would_fail(self.reservation, self.options, self.store_time())
 
     def find_batch(self) -> Batch | None:
         """Return the job's batch, or None if it is not part of a batch."""
@@ -505,6 +442,14 @@ class JobRun:
                 return Raised(error)
             case _:
                 return Raised(error)
+
+
+def scheduled_time(reservation: Reservation, default_zone: str) -> dt.datetime:
+    """Return the time of the job's tick, or else of its dispatch."""
+    tick = tick_of(reservation.envelope)
+    if tick is not None:
+        return dt.datetime.fromtimestamp(tick.at, time_zone(tick.zone))
+    return dt.datetime.fromtimestamp(reservation.pushed_at, time_zone(default_zone))
 
 
 def _may_have_booked(reservation: Reservation) -> bool:

@@ -118,6 +118,13 @@ def decide(
             assert_never(outcome)
 
 
+def would_fail(reservation: Reservation, options: JobOptions, now: float) -> bool:
+    """Whether an error at the store's time `now` would fail the job permanently."""
+    if reservation.retry_until is None:  # the delay is irrelevant, so the job's `backoff()` is not called
+        options = replace(options, backoff=None)
+    return isinstance(decide(reservation, Raised(Exception()), options, now=now, jitter=0), Fail)
+
+
 def postpone_failure(fail: Fail, now: float) -> Release:
     """Release a job instead of failing it, because it may in fact have finished. The attempt still counts."""
     reservation = fail.reservation

@@ -22,7 +22,7 @@ from ..scoreboard.writer import NullWriter
 from . import policy
 from .executor import Attempt, Executor
 from .outcome import Done, Unretryable
-from .pipeline import Timer, WorkerRuntime, never, untimed
+from .runtime import Timer, WorkerRuntime, never, untimed
 from .stop_requests import StopRequest, read_stop_request, was_released
 from .timeouts import stopped
 
@@ -38,6 +38,7 @@ class JobRunner:
     `defaults` apply to options that a job does not set. `timer` enforces time limits. `is_stopping` returns whether the
     worker is stopping. `scoreboard` reports each attempt's phase to the supervisor. `jitter` returns a number from 0 to
     1. `announced_stops` contains the ids of the jobs for which the supervisor has seen a stop request.
+    `can_retry` is false if the caller fails a job at its first error.
     """
 
     def __init__(
@@ -51,13 +52,14 @@ class JobRunner:
         is_stopping: Callable[[], bool] = never,
         scoreboard: NullWriter | None = None,
         announced_stops: Container[str] = (),
+        can_retry: bool = True,
     ) -> None:
         self._announced_stops = announced_stops
         self._progress_driver = driver if isinstance(driver, TracksProgress) else None
         self._executor = executor
         self._jitter = jitter
         defaults, scoreboard = defaults or WorkerDefaults(), scoreboard or NullWriter()
-        self._worker = WorkerRuntime(driver, defaults, timer, is_stopping, scoreboard)
+        self._worker = WorkerRuntime(driver, defaults, timer, is_stopping, scoreboard, can_retry)
 
     def run(self, held_job: HeldJob) -> FinishedJob:
         """Run the job and decide its settlement. The settlement is not sent to the store."""
@@ -103,7 +105,8 @@ class JobRunner:
             try:
                 with redacting(attempt.redactor):
                     if attempt.checkpoints.has_finished_despite(attempt.outcome):
-                        attempt, settlement = replace(attempt, outcome=Done()), Ack(held_job.reservation)
+                        attempt = replace(attempt, outcome=Done(attempt.checkpoints.has_result))
+                        settlement = self._apply_policy(held_job, attempt)
             except (JobInterrupted, JobsError):
                 assert isinstance(settlement, Fail)
                 settlement = policy.postpone_failure(settlement, held_job.store_time())

@@ -24,7 +24,7 @@ from .. import clock
 from .._internal import log
 from .._internal.threads import install_handler, is_installed, restore_handler
 from ..control import JobInterrupted, JobStopped, JobTimeout
-from .pipeline import Timer
+from .runtime import Timer
 
 logger = logging.getLogger(__name__)
 

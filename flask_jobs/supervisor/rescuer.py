@@ -22,7 +22,8 @@ from .._internal import log
 from .._internal.threads import CallThread
 from ..control import JobTimeout
 from ..driver import Driver, KeepsRecords, StoresFailedJobs
-from ..driver.envelope import Ack, Fail, Hook, Release, Reservation, Settled
+from ..driver.envelope import Fail, Hook, Release, Reservation, Settled
+from ..driver.stored import StoredRecord
 from ..errors import ConnectionLost, MalformedEnvelope, NewerVersion, StoreRefused, WorkerDied
 from ..events import JobEvents
 from ..execution import policy
@@ -204,27 +205,23 @@ class Rescuer:
             options = JobOptions.from_json(running.options) if running.options else options
         seconds = dead_worker.died_at - began
         decide = partial(policy.decide, now=reservation.now, jitter=random.random(), seconds=seconds or None)
+        if isinstance(outcome, Done) and isinstance(self._driver, KeepsRecords):
+            # The scoreboard does not say whether the job has stored a result.
+            outcome = _success_in(self._driver.find_record(job.id), reservation) or outcome
         settlement = decide(reservation, outcome, options)
         if isinstance(settlement, Release) and (request := read_stop_request(self._driver, reservation)):
             outcome = Unretryable(stopped(request.by))
             settlement = decide(reservation, outcome, options)
-        if isinstance(settlement, Fail) and self._has_finished(reservation):
-            outcome, settlement = Done(), Ack(reservation)
+        if isinstance(settlement, Fail) and (success := self._find_success(reservation)):
+            outcome, settlement = success, decide(reservation, success, options)
         started_at = (reservation.now or clock.now()) - (clock.monotonic() - began)
         return Attempt(outcome, options, None, seconds, started_at=started_at), settlement
 
-    def _has_finished(self, reservation: Reservation) -> bool:
-        """Whether the worker stored the job's result before it died. Waits for any commit in progress."""
+    def _find_success(self, reservation: Reservation) -> Done | None:
+        """Return the success that the worker stored before it died, if any. Waits for any commit in progress."""
         if not isinstance(self._driver, KeepsRecords):
-            return False
-        record = self._driver.claim_record(reservation, create=False)
-        try:
-            # The signature is not verified, because the worker may have a newer key. Anyone who can forge this flag can
-            # also delete the job.
-            data = None if record is None else load_record(record, Unsigned())
-        except (MalformedEnvelope, NewerVersion):
-            return False
-        return data is not None and data.finished and data.belongs_to(reservation)
+            return None
+        return _success_in(self._driver.claim_record(reservation, create=False), reservation)
 
     def _recover_pending_pop(self, token: str, keep: Collection[str]) -> None:
         self._driver.recover(token, keep)
@@ -295,6 +292,16 @@ class DeadWorker:
                 return Interrupted(f"the worker process {self.cause}")
             case _:
                 return None
+
+
+def _success_in(record: StoredRecord | None, reservation: Reservation) -> Done | None:
+    try:
+        # The signature is not verified, because the worker may have a newer key. Anyone who can forge this flag can
+        # also delete the job.
+        data = None if record is None else load_record(record, Unsigned())
+    except (MalformedEnvelope, NewerVersion):
+        return None
+    return Done(data.has_value) if data is not None and data.finished and data.belongs_to(reservation) else None
 
 
 def _may_miss_hook(view: ThreadView, job: HeldEntry) -> bool:
