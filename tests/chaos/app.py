@@ -356,7 +356,7 @@ def record_replay_warning(record: logging.LogRecord) -> bool:
 
 
 def on_worker_started(app: Flask, **_: Any) -> None:
-    app.extensions["chaos"].record_event("worker")
+    app.extensions["chaos"].record_event("worker", is_old=not hasattr(Jobs, "find_jobs"))
 
 
 def on_job_processing(app: Flask, *, job: Any, job_id: str, attempt: int, **_: Any) -> None:

@@ -49,7 +49,7 @@ class Operator:
         labels = {job["id"]: job["display_name"] for job in listed if not job.keys() & {"chain", "batch"}}
         if chosen := self._rng.sample(sorted(labels), min(len(labels), 3)):
             for job_id in self._run("cancel", "--force", *chosen).get("cancelled", ()):
-                self._ledger.record_event("cancelled", label=labels[job_id])
+                self._ledger.record_event("cancelled", label=labels[job_id], id=job_id)
 
     def _stop(self) -> None:
         """Stop some of the jobs that sleep and wait, whether they are running or between attempts."""

@@ -19,6 +19,7 @@ from tests.chaos.faults import ALL, Faults
 from tests.chaos.ledger import Ledger, Line, Reader
 from tests.chaos.load import Load
 from tests.chaos.operator import Operator
+from tests.chaos.outcomes import check_outcomes
 from tests.chaos.stores import Connection, has_heads, held_locks, left_behind, open_store, proxied
 from tests.chaos.timeline import Timeline
 from tests.support.processes import ServerProcess
@@ -242,6 +243,7 @@ class Run:
             failed += page
         self._timeline = Timeline(self._lines)
         findings = Check(self._timeline, failed, self._written_pages() if self._is_atomic else ()).all()
+        check_outcomes(self._timeline, _outcome_of, findings)
         while driver.flush() or driver.prune_batches(older_than=0):
             pass
         locking = (line for line in self._lines if line.get("kind") in _LOCKS)
@@ -309,6 +311,11 @@ class Run:
         self._app.extensions["flask_jobs"].connections.close()
         self._reader.close()
         self._ledger.close()
+
+
+def _outcome_of(job_id: str) -> str | None:
+    info = jobs.find_job(job_id)
+    return None if info is None else info.outcome
 
 
 @contextmanager

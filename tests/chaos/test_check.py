@@ -5,8 +5,9 @@ from __future__ import annotations
 import pytest
 
 from tests.chaos.app import SLOTS
-from tests.chaos.check import Check
+from tests.chaos.check import Check, Findings
 from tests.chaos.ledger import Line
+from tests.chaos.outcomes import check_outcomes
 from tests.chaos.timeline import Timeline
 
 
@@ -55,3 +56,12 @@ def test_a_job_that_is_frozen_past_its_lease_holds_no_slot() -> None:
     frozen = line("fault", 2.05, pid=9, kind="freeze past lease", pids=[0])
 
     assert Check(Timeline([*concurrent_runs("serial", 2), frozen]), []).all().violations == []
+
+
+@pytest.mark.parametrize("outcome", ["succeeded", "failed", "cancelled", None])
+def test_a_job_that_ran_to_its_end_must_be_stored_as_succeeded(outcome: str | None) -> None:
+    findings = Findings()
+
+    check_outcomes(Timeline(KILLED_AND_RETRIED), lambda job_id: outcome, findings)
+
+    assert bool(findings.violations) == (outcome != "succeeded")

@@ -73,6 +73,8 @@ class Timeline:
         self.faults: Counter[str] = Counter()
         self.reclaimed: Counter[str] = Counter()
         self.lost: Counter[str] = Counter()
+        self.skipped: set[str] = set()
+        self.old_workers: set[int] = set()
         self.unverified = 0
         self.warnings: list[str] = []
         self.died_with_supervisor: set[int] = set()
@@ -101,6 +103,10 @@ class Timeline:
                     self._hits[pid].append(Hit(line["at"], line.get("until", line["at"]), cpu))
             case "reclaimed":
                 self.reclaimed[line["id"]] += 1
+            case "worker" if line.get("is_old"):
+                self.old_workers.add(line["pid"])
+            case "skipped":
+                self.skipped.add(line["id"])
             case "unverified":
                 self.unverified += 1
             case "warned":

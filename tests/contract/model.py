@@ -26,6 +26,7 @@ class ModelJob:
     traits: Traits
     queue: str = "default"
     state: str = "planned"
+    outcome: str | None = None
     due: float = 0.0
     has_failed: bool = False
     next_link: ModelJob | None = None
@@ -83,7 +84,7 @@ class Model:
             self.partitions[job.traits.partition].append(job)
         if job in self.failed:
             self.failed.remove(job)
-        job.state, job.due = "queued", clock.now() + delay
+        job.state, job.outcome, job.due = "queued", None, clock.now() + delay
         return True
 
     def push_batch(self, batch):
@@ -99,8 +100,8 @@ class Model:
     def stops_partition(self, job):
         return job.state == "failed" and job.traits.stops and job.traits.partition is not None
 
-    def end(self, job, state):
-        job.state = state
+    def end(self, job, state, outcome):
+        job.state, job.outcome = state, outcome
         self.release_key(job)
         if job in self.failed:
             self.failed.remove(job)

@@ -26,8 +26,8 @@ from flask_jobs.cli import jobs_cli
 from flask_jobs.driver.envelope import Ack
 from flask_jobs.driver.stored import State
 from flask_jobs.execution.inline import InlineWorker
-from flask_jobs.execution.pipeline import untimed
 from flask_jobs.execution.runner import HeldJob
+from flask_jobs.execution.runtime import untimed
 from flask_jobs.testing.contract.support import pop
 from tests.contract.model import Model, ModelBatch, Traits
 from tests.support.apps import Order
@@ -106,6 +106,7 @@ class FeaturesMachine(RuleBasedStateMachine):
         self.ids, self.reservations, self.expired = {}, {}, {}
         self.batches, self.on_commit, self.deferred_keys = [], [], set()
         self.limited_starts = Counter()
+        self.jobs_by_id, self.checked_outcomes = {}, {}
 
     def teardown(self):
         self.shop.session.rollback()
@@ -195,6 +196,7 @@ class FeaturesMachine(RuleBasedStateMachine):
         for reservation in reservations:
             job = self.job_of(reservation)
             assert job in runnable
+            self.jobs_by_id[reservation.envelope.id] = job
             job.state, self.reservations[job] = "running", reservation
             if job in self.expired:
                 assert self.driver.settle([Ack(self.expired.pop(job))]).stale
@@ -212,7 +214,7 @@ class FeaturesMachine(RuleBasedStateMachine):
             job.state, job.due = "queued", blocked.due
         else:
             assert job.batch.is_cancelled
-            self.model.end(job, "removed")
+            self.model.end(job, "removed", "skipped")
 
     def expect_outcome(self, job, outcome):
         self.limited_starts[clock.now() // WINDOW] += job.traits.is_limited
@@ -222,7 +224,7 @@ class FeaturesMachine(RuleBasedStateMachine):
         if outcome == "released":
             job.state, job.due = "queued", clock.now() + DELAY
         else:
-            self.model.end(job, outcome)
+            self.model.end(job, outcome, "succeeded" if outcome == "done" else "failed")
 
     @rule(outcomes=st.lists(outcomes, min_size=1, max_size=4))
     def work(self, outcomes):
@@ -244,7 +246,7 @@ class FeaturesMachine(RuleBasedStateMachine):
         def remove():
             assert bool(result) == (job.state == "queued" and self.ids[job] == result.id)
             if result:
-                self.model.end(job, "removed")
+                self.model.end(job, "removed", "cancelled")
 
         job = choose(self.model.in_state("queued", "running"), pick)
         # Whether a key that is freed later in the transaction admits an `until_processing` job depends on the store.
@@ -278,14 +280,14 @@ class FeaturesMachine(RuleBasedStateMachine):
         job = choose(self.model.failed, pick)
         self.command("flush --force" if everything else f"forget {self.ids[job]} --force")
         for forgotten in list(self.model.failed) if everything else [job]:
-            self.model.end(forgotten, "flushed" if everything else "removed")
+            self.model.end(forgotten, "flushed" if everything else "removed", "forgotten")
 
     @rule()
     def prune(self):
         self.command("prune --hours 0 --force")
         for job in list(self.model.failed):
             if not self.model.stops_partition(job):
-                self.model.end(job, "flushed")
+                self.model.end(job, "flushed", "forgotten")
 
     @rule(paused=st.booleans())
     def pause_or_resume(self, paused):
@@ -298,7 +300,7 @@ class FeaturesMachine(RuleBasedStateMachine):
         self.command("clear default --force")
         for job in self.model.in_state("queued"):
             if job.queue == "default":
-                self.model.end(job, "removed")
+                self.model.end(job, "removed", "cancelled")
 
     @invariant()
     def each_job_is_in_exactly_the_predicted_state(self):
@@ -309,8 +311,16 @@ class FeaturesMachine(RuleBasedStateMachine):
         for stored, state in found:
             job = self.job_of(stored)
             self.ids[job] = stored.envelope.id
+            self.jobs_by_id[stored.envelope.id] = job
             states.append((job.number, state))
         assert sorted(states) == [(job.number, job.state) for job in self.model.in_state("queued", "running", "failed")]
+
+    @invariant()
+    def each_id_of_a_job_has_the_predicted_outcome(self):
+        for job_id, job in self.jobs_by_id.items():
+            if self.checked_outcomes.get(job_id) != (job.state, job.outcome):
+                assert self.jobs.find_job(job_id).outcome == job.outcome
+                self.checked_outcomes[job_id] = job.state, job.outcome
 
 
 SLOW = [pytest.param(name, marks=pytest.mark.slow) for name in ("postgresql", "mariadb")]

@@ -159,3 +159,28 @@ def test_waiting_jobs_finish_when_the_releases_alternate(monkeypatch, first, sec
         "unreached": ["begun", "finished"],
         "pages": ["0", "1", "finished"],
     }
+
+
+def test_jobs_with_rows_run_once_and_only_the_new_release_records_success(monkeypatch):
+    monkeypatch.setenv("FLASK_APP", "rolling_history")
+    ids = {}
+
+    def ship_orders(phase):
+        for sender in PYTHONS:
+            ids.update(json.loads(run(sender, f"start {phase}-{sender}")))
+        wait_until(lambda: len(read_logs().get("shipped", ())) >= len(ids), what="the shipments", within=60)
+
+    run("old", "jobs init-db")
+    with worker("old"):
+        with worker("new"):
+            ship_orders("before")
+            run("new", "jobs init-db")
+            ship_orders("during")
+        with worker("new"):  # a running worker takes up to a minute to notice the new schema
+            ship_orders("after")
+
+    outcomes = dict(zip(ids, json.loads(run("new", f"outcomes {' '.join(ids.values())}")), strict=True))
+    assert sorted(read_logs()["shipped"]) == sorted(ids)
+    assert {outcome for label, outcome in outcomes.items() if label.endswith("to-old")} == {None}
+    assert outcomes["after-old-to-new"] == outcomes["after-new-to-new"] == "succeeded"
+    assert listed("new", "list") == listed("new", "failed") == []
