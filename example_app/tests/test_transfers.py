@@ -117,15 +117,15 @@ def test_a_transfer_after_the_cancellation_is_logged_for_a_refund(
 def test_a_payment_just_before_the_cancellation_is_fulfilled(
     client: FlaskClient, jobs_fake: FakeQueue, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    update = transfers._update_if_unpaid
+    update = transfers.update_if_unpaid
 
     def pay_first(order: Order, **values: Any) -> None:
-        monkeypatch.setattr(transfers, "_update_if_unpaid", update)
+        monkeypatch.setattr(transfers, "update_if_unpaid", update)
         with client.application.app_context():  # a separate session, as in the web process
             webhook(client)
         update(order, **values)
 
-    monkeypatch.setattr(transfers, "_update_if_unpaid", pay_first)
+    monkeypatch.setattr(transfers, "update_if_unpaid", pay_first)
     jobs_fake.drain(travel=True, resume=True)
 
     assert state(client) == ("shipped", "TRF-1")
