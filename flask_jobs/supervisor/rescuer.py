@@ -14,6 +14,7 @@ import random
 import threading
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -24,15 +25,16 @@ from ..control import JobTimeout
 from ..driver import Driver, KeepsRecords, StoresFailedJobs
 from ..driver.envelope import Fail, Hook, Release, Reservation, Settled
 from ..driver.stored import StoredRecord
-from ..errors import ConnectionLost, MalformedEnvelope, NewerVersion, StoreRefused, WorkerDied
+from ..errors import ConnectionLost, MalformedEnvelope, NewerVersion, SchemaMissing, StoreRefused, WorkerDied
 from ..events import JobEvents
 from ..execution import policy
 from ..execution.attempt_log import AttemptLog
 from ..execution.executor import Attempt, AttemptAndSettlement
-from ..execution.outcome import Died, Done, Interrupted, Outcome, Skipped, TimedOut, Unretryable
+from ..execution.outcome import EXPIRED, Died, Done, Interrupted, Outcome, Skipped, TimedOut, Unretryable
 from ..execution.reporter import LEASE_LOST_REASON, OutcomeReporter
 from ..execution.stop_requests import read_stop_request
 from ..execution.timeouts import stopped
+from ..records.endings import was_noted_as_expired
 from ..registry.options import JobOptions, WorkerDefaults, resolve
 from ..scoreboard.layout import TIMER_STOPPED, HeldEntry, JobStage, ThreadView
 from ..serializer.records import load_record
@@ -205,9 +207,7 @@ class Rescuer:
             options = JobOptions.from_json(running.options) if running.options else options
         seconds = dead_worker.died_at - began
         decide = partial(policy.decide, now=reservation.now, jitter=random.random(), seconds=seconds or None)
-        if isinstance(outcome, Done) and isinstance(self._driver, KeepsRecords):
-            # The scoreboard does not say whether the job has stored a result.
-            outcome = _success_in(self._driver.find_record(job.id), reservation) or outcome
+        outcome = self._add_stored_details(outcome, reservation)
         settlement = decide(reservation, outcome, options)
         if isinstance(settlement, Release) and (request := read_stop_request(self._driver, reservation)):
             outcome = Unretryable(stopped(request.by))
@@ -216,6 +216,15 @@ class Rescuer:
             outcome, settlement = success, decide(reservation, success, options)
         started_at = (reservation.now or clock.now()) - (clock.monotonic() - began)
         return Attempt(outcome, options, None, seconds, started_at=started_at), settlement
+
+    def _add_stored_details(self, outcome: Outcome, reservation: Reservation) -> Outcome:
+        """Add what the scoreboard does not say: that a success has a result, or that a skipped job had expired."""
+        with suppress(SchemaMissing):
+            if isinstance(outcome, Done) and isinstance(self._driver, KeepsRecords):
+                return _success_in(self._driver.find_record(reservation.envelope.id), reservation) or outcome
+        if isinstance(outcome, Skipped) and was_noted_as_expired(self._driver, reservation):
+            return Skipped(EXPIRED)
+        return outcome
 
     def _find_success(self, reservation: Reservation) -> Done | None:
         """Return the success that the worker stored before it died, if any. Waits for any commit in progress."""

@@ -22,7 +22,7 @@ def _allowed_outcomes(timeline: Timeline, trace: JobTrace | None) -> list[str | 
     if trace is not None and trace.cancels:
         return ["cancelled"]
     if trace is None or (trace.made.get("expires") and not trace.begins):
-        # A supervisor knows only that its dead worker skipped the job.
+        # A worker may be killed before it has noted why it skipped the job.
         return ["expired", "skipped", None] if timeline.old_workers else ["expired", "skipped"]
     if not trace.ends:
         return ["failed"]

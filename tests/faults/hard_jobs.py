@@ -94,7 +94,14 @@ class Misbehaving(Job):
                 WAYS[self.way](self.seconds)
 
     def failed(self, error: BaseException) -> None:
-        write_ledger("hook", way=self.way, tries=self.max_attempts, error=type(error).__name__, message=str(error))
+        write_ledger(
+            "hook",
+            job=current_job.id,
+            way=self.way,
+            tries=self.max_attempts,
+            error=type(error).__name__,
+            message=str(error),
+        )
 
 
 @jobs.register("faults.hard-to-put-off")

@@ -3,11 +3,17 @@
 import datetime as dt
 import logging
 from contextlib import suppress
+from dataclasses import replace
 
 import pytest
 
 from flask_jobs import Job, NoCurrentJob, current_job
+from flask_jobs.driver.envelope import Room
+from flask_jobs.execution.runner import HeldJob, JobRunner
+from flask_jobs.scoreboard.layout import HeldEntry, JobStage
 from tests.support.apps import Order
+from tests.support.processes import wait_until
+from tests.unit.supervisor.test_rescuer import Hooks, dead_with, start_rescuer
 
 
 @pytest.fixture
@@ -117,3 +123,23 @@ def test_the_log_names_the_first_rows_that_are_not_sensitive(shop, caplog):
         shop.jobs.run(merge(secret, orders)).assert_done()
 
     assert caplog.messages[-1].endswith(f" s {labels} and 2 more")
+
+
+@pytest.mark.parametrize(
+    ("outcome", "stage"), [("returned", JobStage.DONE), ("skipped", JobStage.SKIPPED), ("expired", JobStage.SKIPPED)]
+)
+def test_the_outcome_is_kept_if_the_worker_dies_before_settling(shop, outcome, stage):
+    @shop.jobs.task("quote", keep_result=60, expires=3600)
+    def quote():
+        if outcome == "skipped":
+            current_job.delete()
+
+    job_id, driver = shop.jobs.dispatch(quote()).id, shop.driver()
+    (held,) = driver.pop(["default"], "a", Room()).reservations
+    held = replace(held, now=held.now + 7200) if outcome == "expired" else held
+    JobRunner(driver, shop.state.executor("fake"), jitter=lambda: 0).attempt(HeldJob(held))
+
+    start_rescuer(driver, Hooks()).rescue(dead_with(HeldEntry(job_id, held.receipt, "default", "quote", 1, stage)))
+    wait_until(lambda: driver.find_outcome(job_id))
+
+    assert driver.find_outcome(job_id).outcome == outcome

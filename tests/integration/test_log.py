@@ -65,7 +65,7 @@ def test_log_output_matches_the_expected_lines_at_each_level(
     assert log_lines(caplog, "ERROR") == [error]
     assert log_lines(caplog, "WARNING") == [retried, error]
     assert log_lines(caplog, "INFO") == [
-        "INFO ship (queue default) cancelled",
+        "INFO ship (queue default) cancelled [row:order:1]",
         "INFO worker started on database (queues default)",
         "INFO note (queue default, attempt 1) processed in … s",
         retried,

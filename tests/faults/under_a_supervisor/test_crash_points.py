@@ -122,6 +122,7 @@ def test_the_failed_hook_runs_once_in_a_different_worker_after_a_job_crashes(sit
     assert code == 0
     assert sorted(failed.envelope.id for failed in site.failed()) == sorted(ids)
     assert {failed.hook for failed in site.failed()} == {Hook.RAN}
+    assert sorted(line["job"] for line in site.ledger("hook")) == sorted(ids)
     assert sorted((line["tries"], line["error"]) for line in site.ledger("hook")) == [
         (1, "WorkerDied"),
         (2, "WorkerDied"),
