@@ -34,7 +34,7 @@ from ..errors import ConfigurationError, InvalidArgument
 from ..events import JobEvents
 from ..execution.executor import AttemptScope, Executor, JobLoader
 from ..execution.inline import run_inline
-from ..execution.pipeline import AppRuntime
+from ..execution.runtime import AppRuntime
 from ..execution.timeouts import SignalTimer
 from ..job import Job, Middleware
 from ..middleware.rate_limited import RateLimited
@@ -45,6 +45,7 @@ from ..records.meta import meta_option
 from ..records.replay import Simulation
 from ..records.resumption import Resumption
 from ..records.service import AppRecords
+from ..records.stored_meta import read_stored_meta
 from ..records.waits import CheckpointsWithWaits
 from ..registry.options import read_or_default, record_options
 from ..registry.registry import Registry
@@ -52,6 +53,7 @@ from ..registry.schedules import Schedule
 from ..scheduling.scheduler import POLL_INTERVAL, ScheduleKeeper
 from ..serializer.late_references import LateReferences
 from ..serializer.metadata import JobTick
+from ..serializer.row_labels import label_rows
 from ..serializer.serializer import Serializer
 from ..serializer.signing import ENVELOPE_SALT, Signer, Unsigned
 from ..sessions.base import NoSessions, Sessions
@@ -207,6 +209,7 @@ class AppState:
             self._events[connection] = JobEvents(
                 self.app,
                 connection,
+                label_rows=lambda envelope: label_rows(self.serializer, envelope),
                 trace_failure=self._trace_failure,
                 remember_removal=partial(self._remember_removal, connection),
                 check_duplicate=partial(self._check_duplicate, connection),
@@ -264,6 +267,7 @@ class AppState:
             record_options=self.records.options_for,
             new_checkpoints=partial(CheckpointsWithWaits, self.records, connection, simulation),
             resumption=Resumption(self.records),
+            read_stored_meta=partial(read_stored_meta, self.records),
             remember_skip=partial(endings.remember_skip, self.records),
         )
         return Executor(loader=loader, scope=scope, app=app, events=self.events(connection))

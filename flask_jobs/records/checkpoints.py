@@ -179,6 +179,11 @@ class Checkpoints:
         self._log_late_error(getattr(outcome, "error", None))
         return True
 
+    @property
+    def has_result(self) -> bool:
+        """Whether the job's return value is stored."""
+        return self._data.has_value
+
     def result(self) -> object:
         """Decode the stored result, or raise `NoResult`."""
         return self._records.result_of(self._name, self._data)

@@ -18,7 +18,8 @@ from ..errors import MalformedEnvelope, NewerVersion, SchemaMissing, StoreError
 from ..execution.outcome import Skipped
 from ..execution.pipeline import JobRun
 from ..serializer.metadata import options_of
-from ..serializer.records import RecordData
+from ..serializer.records import RecordData, load_record
+from ..serializer.signing import Unsigned
 from .meta import STATUS_RETENTION, tracks_status
 from .service import AppRecords
 
@@ -47,6 +48,16 @@ def find_ending(records: AppRecords, driver: Driver, job_id: str) -> RecordData 
         if isinstance(driver, KeepsNotes) and (note := driver.find_note(_KIND, job_id)) is not None:
             return records.load(StoredRecord(job_id, job_id, None, "", note.text))
     return None
+
+
+def was_noted_as_expired(driver: Driver, job: Reservation) -> bool:
+    """Whether a worker has stored that the job expired. Ignores the signature, as the worker may have a newer key."""
+    job_id = job.envelope.id
+    with suppress(SchemaMissing, MalformedEnvelope, NewerVersion):
+        if isinstance(driver, KeepsNotes) and (note := driver.find_note(_KIND, job_id)) is not None:
+            data = load_record(StoredRecord(job_id, job_id, None, "", note.text), Unsigned())
+            return data.end_reason == "expired" and data.belongs_to(job)
+    return False
 
 
 def _remember(records: AppRecords, driver: Driver, job: Reservation | StoredJob | FailedJob, reason: str) -> None:

@@ -91,7 +91,7 @@ class RecordWriter:
         self.claimed = self.data
         self.earlier_seconds = self.data.run_seconds if self.data.steps or self.data.cursors else 0.0
         if self.data.finished:
-            self.end(Done(), DiscardJob("an earlier attempt finished the job"))
+            self.end(Done(self.data.has_value), DiscardJob("an earlier attempt finished the job"))
         return self._claim
 
     def begin_checkpoints(self) -> None:
