@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import asdict
 from functools import partial
 from itertools import islice
@@ -13,20 +13,21 @@ import click
 from .. import clock
 from ..driver import Inspectable
 from ..driver.envelope import Envelope, Hook, Ties
-from ..driver.stored import FailedJob, StoredBatch, StoredChain, StoredJob, StoredRecord
+from ..driver.stored import FailedJob, StoredBatch, StoredChain, StoredJob
 from ..driver.validation import normalized_id
 from ..operations import documents
 from ..operations.formatting import relative, short
 from ..operations.jobs.browsing import AnyJob, stored_jobs
 from ..operations.jobs.checkpoints import summarize_record
-from ..operations.jobs.explain import explain, explain_finished
-from ..operations.jobs.lookup import chain_of, find_stop_request, report_on
+from ..operations.jobs.explain import explain
+from ..operations.jobs.lookup import chain_of, find_stop_request, find_workflow, report_on
+from ..operations.jobs.outcomes import UnstoredJob, name_status
 from ..operations.notes.audit_log import Action
 from ..operations.notes.control_commands import Commands, read_commands
 from ..operations.notes.finished import EndedJob, find_finished, finished_body, finished_jobs
 from ..serializer.metadata import named, tick_of, trace_id
 from ..serializer.serializer import Description
-from . import lookup, parameters, workflows
+from . import indexed, lookup, parameters, workflows
 from .group import jobs_cli
 from .output import iso, plain, say, show_facts, show_json, show_json_with, show_lines, show_page
 from .schedules import explain_schedule
@@ -53,13 +54,32 @@ _HOOKS = {Hook.PENDING: "has not run yet", Hook.RAN: "has run", Hook.RAISED: "ra
 @click.option("--state", type=_STATES, help="List only jobs in this state.")
 @click.option("--limit", type=parameters.LIMIT, default=50, show_default=True, help="List at most this many jobs.")
 @click.option("--after", type=parameters.job_id, metavar="ID", help="List the jobs after this one.")
+@click.option("--row", metavar="MODEL:KEY", help="List the jobs that were given this row, such as order:1234.")
+@click.option("--tag", help="List the jobs with this tag.")
+@click.option("--scope", multiple=True, metavar="NAME=VALUE", help="Limit --row or --tag to one tenant.")
 @with_target
 def list_jobs(
-    *, queue: str | None, state: str | None, limit: int, after: str | None, target: CommandTarget, as_json: bool
+    *,
+    queue: str | None,
+    state: str | None,
+    limit: int,
+    after: str | None,
+    row: str | None,
+    tag: str | None,
+    scope: Sequence[str],
+    target: CommandTarget,
+    as_json: bool,
 ) -> None:
-    """List waiting and running jobs, sorted by id, oldest first. --state finished lists recently finished jobs."""
+    """List waiting and running jobs, sorted by id, oldest first. --state finished lists recently finished jobs.
+
+    --row and --tag list jobs in any state, newest first.
+    """
     driver = target.require(Inspectable)
     target.warn_of_misspelling(queue)
+    if row is not None or tag is not None or scope:
+        digests = indexed.select_digests(target, row=row, tag=tag, scope=scope)
+        indexed.list_indexed(target, digests, queue=queue, state=state, limit=limit, after=after, as_json=as_json)
+        return
     if state == documents.FINISHED:
         _list_finished(target, queue=queue, limit=limit, after=after, as_json=as_json)
         return
@@ -91,10 +111,10 @@ def show(*, id_: str, target: CommandTarget, as_json: bool) -> None:
             workflows.show_chain(target, chain, as_json=as_json)
         case StoredBatch() as batch:
             workflows.show_batch(target, batch, as_json=as_json)
-        case EndedJob() as ended:
+        case UnstoredJob(finished=EndedJob() as ended):
             _show_finished(target, ended, as_json=as_json)
-        case StoredRecord(job_id=job_id):
-            _show_record(target, job_id, as_json=as_json)
+        case UnstoredJob() as unstored:
+            _show_unstored(target, unstored, as_json=as_json)
         case job:
             _show_job(target, job, as_json=as_json)
 
@@ -116,10 +136,10 @@ def explain_job(*, id_: str, target: CommandTarget, as_json: bool) -> None:
             workflows.explain_chain(target, chain, as_json=as_json)
         case StoredBatch() as batch:
             workflows.explain_batch(target, batch, as_json=as_json)
-        case EndedJob() as ended:
-            _explain_finished_job(target, ended, as_json=as_json)
-        case StoredRecord(job_id=job_id):
-            _show_record(target, job_id, as_json=as_json)
+        case UnstoredJob(finished=EndedJob() as ended, sentence=sentence):
+            _explain_finished_job(target, ended, sentence, as_json=as_json)
+        case UnstoredJob() as unstored:
+            _show_unstored(target, unstored, as_json=as_json)
         case job:
             _explain_job(target, job, as_json=as_json)
 
@@ -159,8 +179,7 @@ def _find(target: CommandTarget, raw_id: str, *, is_quiet: bool) -> lookup.Found
     """Look up an id. If it leads to the retry of a failed job, say so."""
     found = lookup.find(target, raw_id)
     if not is_quiet and not isinstance(found, StoredChain | StoredBatch):
-        job = found.envelope if isinstance(found, StoredJob | FailedJob) else found
-        new_id = job.job_id if isinstance(job, StoredRecord) else job.id
+        new_id = found.info.id if isinstance(found, UnstoredJob) else found.envelope.id
         if (old_id := normalized_id(raw_id)) != new_id:
             say(f"{old_id} failed and was retried as {new_id}.")
     return found
@@ -274,23 +293,28 @@ def _show_finished(target: CommandTarget, job: EndedJob, *, as_json: bool) -> No
         show_facts((f"- {name}", value) for name, value in description["fields"].items())
 
 
-def _explain_finished_job(target: CommandTarget, job: EndedJob, *, as_json: bool) -> None:
+def _explain_finished_job(target: CommandTarget, job: EndedJob, sentence: str, *, as_json: bool) -> None:
     """Print when, where and how a job finished."""
     record = summarize_record(target, job.id)
-    sentence = explain_finished(job, clock.now(), has_expired=record.end_reason == "expired")
     document = {**documents.finished_job(job), "explanation": sentence, **record.document()}
     target.report(document, *map(plain, (sentence, *record.lines())), as_json=as_json)
 
 
-def _show_record(target: CommandTarget, job_id: str, *, as_json: bool) -> None:
-    """Print the recorded steps and result of a job that is no longer stored, and why it ended."""
-    record = summarize_record(target, job_id)
+def _show_unstored(target: CommandTarget, job: UnstoredJob, *, as_json: bool) -> None:
+    """Print how a job has ended, with its steps and result, or what it waits for if it is not queued yet."""
+    info, record = job.info, summarize_record(target, job.info.id)
+    document = {**record.document(), **documents.unstored_job(job)}
     if as_json:
-        document = {"id": job_id, "name": record.name, "state": "ended", "explanation": record.explain_end()}
-        show_json({"connection": target.name, **document, **record.document()})
-    else:
-        say(record.explain_end())
-        show_facts([("id", job_id), ("job", record.name or "unknown"), *record.facts()])
+        chain = find_workflow(target.driver, info.chain) if info.chain and not info.has_ended else None
+        if isinstance(chain, StoredChain):
+            document |= documents.chain(chain, lookup.find_job(target, chain.job_id))
+        show_json({"connection": target.name, **document})
+        return
+    status = "outcome" if info.has_ended else "state", name_status(info)
+    keys = ("queue", "attempts", "ended_at", "chain", "batch", "blocked_by")
+    known = [(key, document[key]) for key in keys if document[key]]
+    say(job.sentence)
+    show_facts([("id", info.id), ("job", info.name or "unknown"), status, *known, *record.facts()])
 
 
 def _finished_row(job: EndedJob, now: float) -> tuple[str, ...]:

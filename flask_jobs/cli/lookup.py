@@ -9,29 +9,23 @@ from typing import NoReturn
 
 import click
 
-from .. import clock
 from ..driver import PORTION, Inspectable, RunsBatches, StoresFailedJobs
-from ..driver.stored import State, StoredBatch, StoredChain, StoredRecord
+from ..driver.stored import State, StoredBatch, StoredChain
 from ..driver.validation import did_you_mean, normalized_id, split_short_id
 from ..operations.jobs.browsing import AnyJob, failed_jobs, stored_jobs
-from ..operations.jobs.explain import explain_unknown
 from ..operations.jobs.lookup import (
-    find_chain_of_link,
-    find_record,
     find_stored_job,
     find_workflow,
     first_newer,
-    id_of_retry,
-    trace_job,
 )
-from ..operations.notes.finished import EndedJob, ended_at, find_finished, finished_jobs
+from ..operations.jobs.outcomes import UnstoredJob, describe_reach, look_up_job, resolve_job
+from ..operations.notes.finished import finished_jobs
 from ..operations.schedules import read_schedules
-from ..records.endings import find_ending
 from . import output
 from .output import print_error
 from .target import CommandTarget
 
-Found = AnyJob | StoredChain | StoredBatch | EndedJob | StoredRecord
+Found = AnyJob | StoredChain | StoredBatch | UnstoredJob
 
 IdSource = Callable[[CommandTarget, str], Iterable[str]]
 
@@ -48,19 +42,12 @@ _DROPPED_HINT = (
 def find(target: CommandTarget, raw_id: str) -> Found:
     """Return the job, chain or batch with this id. For a failed job that was retried, return the new job.
 
-    A finished job can be found as long as its details, steps or result are retained. If nothing is found, the command
-    fails.
+    If nothing is found, the command fails.
     """
     id_ = normalized_id(raw_id)
     if id_ is None:
         _exit_with_unknown(target, raw_id, None)
-    driver = target.require(Inspectable)
-    found: Found | str | None = find_job(target, id_) or find_workflow(driver, id_) or trace_job(driver, id_)
-    if isinstance(found, str):
-        found = find_job(target, found) or find_finished(driver, found) or find_record(driver, found)
-    if (found := found or find_record(driver, id_)) is None and find_ending(target.state.records, driver, id_):
-        return StoredRecord(id_, id_, None, "", "")
-    return found or find_chain_of_link(driver, id_) or _exit_with_unknown(target, raw_id, id_)
+    return find_workflow(target.driver, id_) or look_up_job(target, id_) or _exit_with_unknown(target, raw_id, id_)
 
 
 def find_job(target: CommandTarget, job_id: str) -> AnyJob | None:
@@ -79,8 +66,8 @@ def retry_hint(target: CommandTarget, id_: str | None) -> str:
     if id_ is None:
         return ""
     driver = target.require(Inspectable)
-    if (new_id := id_of_retry(driver, id_)) is not None:
-        return f": it failed and was retried as {new_id}"
+    if (info := resolve_job(target, id_)) is not None and info.id != id_:
+        return f": it failed and was retried as {info.id}"
     job = driver.find(id_)
     is_delayed = job is not None and job.state is State.DELAYED
     return f": it is still waiting, and `flask jobs run-now {id_}` runs it immediately" if is_delayed else ""
@@ -144,10 +131,10 @@ def _exit_with_unknown(target: CommandTarget, raw_id: str, id_: str | None) -> N
         near = did_you_mean(raw_id, [schedule.name for schedule in read_schedules(target)], kind="the schedule ")
         print_error(f"{raw_id!r} is neither an id nor a schedule on connection {target.name!r}.{near}")
     else:
-        ended = ended_at(target.driver, id_)
-        hint = "" if ended is not None else _DROPPED_HINT.format(id_)
-        known = explain_unknown(ended, clock.now(), was_cancelled=target.require(Inspectable).was_cancelled(id_))
-        print_error(f"There is no job {raw_id!r} on connection {target.name!r}: {known}.{hint}")
+        print_error(
+            f"There is no job {raw_id!r} on connection {target.name!r}: it has ended, or never existed. "
+            f"{describe_reach(target.driver)}{_DROPPED_HINT.format(id_)}"
+        )
     raise click.exceptions.Exit(output.ERROR)
 
 

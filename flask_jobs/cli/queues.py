@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import click
 
-from ..dispatch.cancellation import find_latest
+from ..dispatch.cancellation import find_cancellable
 from ..driver import Clearable, Inspectable
 from ..driver.stored import State
 from ..driver.validation import normalized_id
@@ -96,7 +96,7 @@ def cancel(*, ids: Sequence[str], force: bool, target: CommandTarget, as_json: b
     waiting, running, unknown = list[str](), list[str](), list[str]()
     for raw_id in lookup.expand_ids(target, ids, lookup.stored_ids):
         job_id = normalized_id(raw_id)
-        if job_id is None or (job := find_latest(driver, job_id)) is None:
+        if job_id is None or (job := find_cancellable(driver, job_id)) is None:
             unknown.append(raw_id)
         else:
             (running if job.state is State.RESERVED else waiting).append(job.envelope.id)

@@ -21,21 +21,22 @@ from ..driver.validation import normalized_id, split_short_id
 from ..errors import InvalidArgument
 from ..execution.stop_requests import StopRequest
 from ..operations import documents
-from ..operations.formatting import iso
 from ..operations.jobs.batches import report_on_batch, report_on_batches
 from ..operations.jobs.browsing import SEARCHED_JOBS, AnyJob, Page, first_matches, listed_jobs
-from ..operations.jobs.checkpoints import RecordSummary, summarize_record
+from ..operations.jobs.checkpoints import summarize_record
 from ..operations.jobs.edit import position_lost_by_editing
-from ..operations.jobs.explain import describe_history, explain_finished
-from ..operations.jobs.lookup import chain_of, find_chain_of_link, find_stored_job, find_workflow, report_on, trace_job
+from ..operations.jobs.explain import describe_history
+from ..operations.jobs.lookup import chain_of, find_stored_job, find_workflow, report_on
+from ..operations.jobs.outcomes import UnstoredJob, describe_reach, look_up_job, name_status
 from ..operations.jobs.retries import Retry, latest_error
 from ..operations.jobs.search import Search
 from ..operations.jobs.selection import Selection, select_failed_of_batch
-from ..operations.notes.audit_log import Action, actions_on, is_last_seen_as_retry
+from ..operations.notes.audit_log import Action
 from ..operations.notes.control_commands import read_commands
-from ..operations.notes.finished import EndedJob, FinishedBodies, ended_at, find_finished, finished_body, finished_jobs
-from ..operations.notes.kinds import REMOVED_IDS, store_time
+from ..operations.notes.finished import EndedJob, FinishedBodies, find_finished, finished_body, finished_jobs
+from ..operations.notes.kinds import store_time
 from ..operations.notes.queue_sizes import count_failed, measure_queues, recent_queue_sizes
+from ..records.info import JobInfo
 from ..serializer.metadata import display_name
 from .dispatch_command import dispatch_command
 from .fields import editable
@@ -44,12 +45,6 @@ from .rendering import PAGE_ROWS, browser_zone, link
 from .responses import DashboardRequest, RequestError, wants_json
 
 _NEEDS_KEEP_FIELDS = "Searching finished jobs by argument or tag requires the keep_fields setting."
-
-# For how many seconds after a manual retry the job's page may infer its outcome.
-_RECENT_RETRY = 600.0
-
-# Maps each operator action that removes a job from the store to its past tense.
-_REMOVING_ACTIONS = {"retry": "retried", "forget": "deleted", "cancel": "cancelled"}
 
 
 def jobs(current: DashboardRequest) -> Response:
@@ -190,9 +185,16 @@ def finished_rows(
 def job(current: DashboardRequest, job_id: str) -> Response:
     """Show a job's state, history, error, arguments, chain and batch."""
     driver, id_ = current.bound.require(Inspectable), normalized_id(job_id)
-    found = None if id_ is None else find_stored_job(driver, id_)
+    workflow = None if id_ is None else find_workflow(driver, id_)
+    if isinstance(workflow, StoredChain) and workflow.job_id != id_:
+        return _redirect_to_job(workflow.job_id)
+    found = None if id_ is None or isinstance(workflow, StoredBatch) else look_up_job(current.bound, id_)
     if found is None:
-        return _missing_job(current, driver, job_id, id_)
+        return _unknown_job(current, job_id)
+    if (latest_id := found.info.id if isinstance(found, UnstoredJob) else found.envelope.id) != id_:
+        return _redirect_to_job(latest_id)
+    if isinstance(found, UnstoredJob):
+        return _unstored_job(current, found)
     found = current.visible(found)
     report = report_on(driver, found)
     if not current.access.may_act:
@@ -231,57 +233,51 @@ def job(current: DashboardRequest, job_id: str) -> Response:
     )
 
 
-def _missing_job(current: DashboardRequest, driver: Inspectable, raw_id: str, id_: str | None) -> Response:
-    """Show what is known about a job that is no longer stored. If it was retried, redirect to the new job."""
-    why = "Its record may have expired, or it is the id of a chain that has ended."
-    unknown = f"Job {raw_id} was not found on connection {current.connection}. {why}"
-    if id_ is None and split_short_id(raw_id) and not wants_json():
+def label_status(info: JobInfo[Any]) -> str:
+    """Return the name that every page uses for the status of a job that has ended or is not queued yet."""
+    status = name_status(info)
+    return "deleted" if status == "forgotten" else status
+
+
+def _unknown_job(current: DashboardRequest, raw_id: str) -> Response:
+    """Redirect a shortened id to the search. Any other id is not found."""
+    if normalized_id(raw_id) is None and split_short_id(raw_id) and not wants_json():
         return Response(status=303, headers={"Location": link("search", q=raw_id)})
-    if id_ is None:
-        raise RequestError(unknown, 404)
-    match trace_job(driver, id_):
-        case EndedJob() as ended:
-            return _finished_job(current, ended)
-        case str(new_id):
-            return _redirect_to_job(new_id)
-    actions = [*actions_on(driver, id_), *actions_on(driver, id_, kind=REMOVED_IDS)]
-    done = next((action for action in actions if action.what in _REMOVING_ACTIONS and not action.refused), None)
-    # Supervisors record finished jobs in chunks, so a job that has just finished may not be recorded yet.
-    at = ended_at(driver, id_)
-    record = summarize_record(current.bound, id_, hide_values=not current.access.may_act)
-    if done is None and at is None and not record.document():
-        if isinstance(chain := find_chain_of_link(driver, id_) or find_workflow(driver, id_), StoredChain):
-            return _redirect_to_job(chain.job_id)
-        raise RequestError(unknown, 404)
-    outcome = _REMOVING_ACTIONS[done.what] if done else _outcome(current, id_, record)
-    sentence = f"{done.who} {outcome} it" if done else "It was cancelled" if outcome == "cancelled" else None
-    document = {"id": id_, "ended_at": iso(at), "explanation": sentence, "outcome": outcome, **record.document()}
-    return current.show("ended_job.html", document, job=document, at=done.at if done else at, record=record)
+    why = f"Its record may have expired, or it is the id of a chain that has ended. {describe_reach(current.driver)}"
+    raise RequestError(f"Job {raw_id} was not found on connection {current.connection}. {why}", 404)
+
+
+def _unstored_job(current: DashboardRequest, job: UnstoredJob) -> Response:
+    """Show a job that has ended or is not queued yet."""
+    label = label_status(job.info)
+    if job.finished is not None:
+        return _finished_job(current, job.finished, sentence=job.sentence, outcome=job.info.outcome)
+    record = summarize_record(current.bound, job.info.id, hide_values=not current.access.may_act)
+    document = {**record.document(), **documents.unstored_job(job)}
+    if job.info.has_ended:  # clients of this page rely on the spellings "ended" and "deleted"
+        document["outcome"] = "ended" if label == "unknown" else label
+    return current.show("unstored_job.html", document, info=job.info, label=label, sentence=job.sentence, record=record)
 
 
 def _redirect_to_job(job_id: str) -> Response:
     return Response(status=303, headers={"Location": link("job", job_id=job_id, json=request.args.get("json"))})
 
 
-def _outcome(current: DashboardRequest, job_id: str, record: RecordSummary) -> str:
-    """Name the outcome of a job whose details are not recorded. Only a recent manual retry is presumed to succeed."""
-    if record.end_reason or record.finished:
-        return {"forgotten": "deleted"}.get(record.end_reason or "", record.end_reason or "succeeded")
-    # A second failure would still be stored, and a retried job neither expires nor is skipped with its batch.
-    since = store_time(current.driver) - min(_RECENT_RETRY, current.settings.keep_failed or _RECENT_RETRY)
-    return "succeeded" if is_last_seen_as_retry(current.driver, job_id, since=since) else "ended"
-
-
-def _finished_job(current: DashboardRequest, job: EndedJob) -> Response:
+def _finished_job(current: DashboardRequest, job: EndedJob, *, sentence: str, outcome: str | None) -> Response:
     """Show the retained details of a job that finished without an error."""
     body = finished_body(current.driver, job.id)
     description = current.state.serializer.describe(Envelope(job.id, job.name, job.queue, body)) if body else None
     fields = {} if description is None else {"tags": description["tags"], "fields": description["fields"]}
     record = summarize_record(current.bound, job.id, hide_values=not current.access.may_act)
-    sentence = explain_finished(job, clock.now(), has_expired=record.end_reason == "expired")
     document = current.redact({**documents.finished_job(job), "explanation": sentence, **fields, **record.document()})
     return current.show(
-        "finished_job.html", document, job=job, sentence=sentence, fields=document.get("fields"), record=record
+        "finished_job.html",
+        document,
+        job=job,
+        outcome=outcome,
+        sentence=sentence,
+        fields=document.get("fields"),
+        record=record,
     )
 
 

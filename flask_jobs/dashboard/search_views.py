@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import uuid
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
 from itertools import takewhile
 from typing import Any
 
@@ -12,11 +13,15 @@ from flask import Response, request
 from ..driver import PORTION, Inspectable, StoresFailedJobs
 from ..driver.operator_capabilities import ListsAllJobs
 from ..driver.validation import split_short_id
-from ..operations.jobs.browsing import first_matches
-from ..operations.jobs.lookup import find_stored_job, trace_job
+from ..errors import CapabilityMissing, SchemaMissing
+from ..operations.jobs.browsing import Page, first_matches
+from ..operations.jobs.indexed_search import SearchTerm, rows_named_by
+from ..operations.jobs.outcomes import describe_reach, look_up_job
+from ..operations.jobs.search import Search, split_terms
 from .failure_views import failed_rows
 from .job_views import finished_rows, queued_rows, url_for_id
 from .responses import DashboardRequest
+from .timeline import read_timeline
 
 # The row and time limits for each of the three result sections. In total, they cost about as much as searching a single
 # list.
@@ -25,12 +30,14 @@ _ROWS, _SECONDS = 20, 0.05
 # The minimum length of an id prefix. Shorter text, such as "feed" or "4711", is more likely a search term.
 _ID_PREFIX = 8
 
+_MAX_SKIPPED = 1_000_000
+
 
 def search(current: DashboardRequest) -> Response:
     """Show the first matching jobs in each state. A search for a full id redirects to its job, chain or batch."""
     driver, text = current.bound.require(Inspectable), request.args.get("q", "").strip()
     address = url_for_id(current, driver, text)
-    if address is not None and not _is_foreign_id(driver, text):
+    if address is not None and not _is_foreign_id(current, text):
         return Response(status=303, headers={"Location": address})
     query = current.search(text)
     prefix, _ = split_short_id(text) or ("", "")
@@ -45,16 +52,64 @@ def search(current: DashboardRequest) -> Response:
     if current.settings.keep_fields or not query.reads_bodies:
         sources["finished"] = finished_rows(current, query)
     found = {state: first_matches(rows, limit=_ROWS, scan=PORTION, seconds=_SECONDS) for state, rows in sources.items()}
-    query = query if any(page.rows for page in found.values()) else current.with_hint(query)
-    document = {
-        **{state: [row["document"] for row in page.rows] for state, page in found.items()},
-        "incomplete": [state for state, page in found.items() if page.last],
+    skip = min(max(request.args.get("skip", 0, type=int), 0), _MAX_SKIPPED)
+    timeline, notice = _search_index(current, text, found, skip=skip)
+    pages = found if timeline is None else {**found, "timeline": timeline}
+    query = query if any(page.rows for page in pages.values()) else _with_hint(current, query)
+    # Only indexed jobs can match "row:", so the scans have missed nothing.
+    needed = {"timeline": timeline} if timeline is not None and query.rows else pages
+    document: dict[str, Any] = {
+        **{state: [row["document"] for row in page.rows] for state, page in pages.items()},
+        "incomplete": [state for state, page in needed.items() if page.last],
         "problem": query.problem or None,
     }
-    return current.show("search.html", document, text=text, search=query, found=found)
+    if notice:
+        document["notice"] = notice
+    if timeline is not None:
+        document["skip"] = skip + timeline.read if timeline.last else None
+    return current.show(
+        "search.html",
+        document,
+        text=text,
+        search=query,
+        found=found,
+        timeline=timeline,
+        notice=notice,
+        incomplete=document["incomplete"],
+        next_skip=document.get("skip"),
+        reach=timeline and describe_reach(driver),
+        has_tenants=bool(current.state.registry.carried.names(scope=True)),
+    )
 
 
-def _is_foreign_id(driver: Inspectable, text: str) -> bool:
+def _search_index(
+    current: DashboardRequest, text: str, scans: Mapping[str, Page], *, skip: int
+) -> tuple[Page | None, str]:
+    """Return the timeline if the query names a row or tag, or else the reason why the index cannot be used."""
+    terms = [SearchTerm(current.bound, term, current.search(f'"{term}"')) for term in split_terms(text)]
+    if not any(term.digests for term in terms):
+        return None, ""
+    if not current.access.may_act and any(term.names_row for term in terms):
+        return None, "The 'view' role cannot search by row."
+    scanned = (row["id"] for page in scans.values() for row in page.rows)
+    try:
+        return read_timeline(current, terms, skip=skip, scanned=scanned), ""
+    except SchemaMissing:
+        reason = "No history is kept until you run `flask jobs init-db`."
+    except CapabilityMissing:
+        reason = describe_reach(current.driver)
+    return None, f"{reason} Only queued, failed and recently succeeded jobs were searched."
+
+
+def _with_hint(current: DashboardRequest, query: Search) -> Search:
+    models = current.state.registry.model_names()
+    if all(rows_named_by(f"row:{row}", models) for row in query.rows):
+        return current.with_hint(query)
+    advice = "Enter a model and a primary key after row:, such as row:order:1234."
+    return replace(query, problem=f"{advice} The registered models are: {', '.join(models) or 'none'}.")
+
+
+def _is_foreign_id(current: DashboardRequest, text: str) -> bool:
     """Whether a UUID is application data, such as a partition key, rather than a job id. Generated ids are UUIDv7."""
     parsed = uuid.UUID(text)
-    return parsed.version != 7 and not (find_stored_job(driver, str(parsed)) or trace_job(driver, str(parsed)))
+    return parsed.version != 7 and look_up_job(current.bound, str(parsed)) is None

@@ -12,6 +12,7 @@ from ..driver.envelope import Entry, Envelope, Event, Ties
 from ..driver.stored import FailedJob, FailureCause, State, StoredChain, StoredJob, StoredLine
 from ..execution.attempt_log import OUTCOMES
 from ..execution.stop_requests import StopRequest
+from ..records.info import JobInfo, JobState
 from ..scheduling.state import Tick
 from ..serializer.metadata import display_name, tick_of, trace_id
 from ..serializer.serializer import Description
@@ -19,6 +20,7 @@ from .findings import Finding
 from .formatting import duration, iso, relative
 from .jobs.batches import BatchReport
 from .jobs.lookup import JobReport
+from .jobs.outcomes import UnstoredJob
 from .locks import SlotStatus
 from .notes.audit_log import Action
 from .notes.finished import EndedJob
@@ -78,6 +80,29 @@ def finished_job(job: EndedJob) -> dict[str, Any]:
     }
 
 
+def job_status(info: JobInfo[Any]) -> dict[str, Any]:
+    """Serialize the status of a job in any state, omitting its error, metadata and result."""
+    return {
+        "id": info.id,
+        "name": info.name,
+        "queue": info.queue,
+        "state": "ended" if info.state is JobState.DONE else info.state.value,
+        "outcome": info.outcome,
+        "attempts": info.attempt,
+        "ended_at": None if info.ended_at is None else iso(info.ended_at.timestamp()),
+        "progress": info.progress and asdict(info.progress),
+        "chain": info.chain,
+        "batch": info.batch,
+        "blocked_by": info.blocked_by,
+    }
+
+
+def unstored_job(job: UnstoredJob) -> dict[str, Any]:
+    """Serialize a job that has ended or is not queued yet."""
+    reason = {} if job.info.reason is None else {"reason": job.info.reason}
+    return {**job_status(job.info), **reason, "explanation": job.sentence}
+
+
 def failure_cause(cause: FailureCause) -> dict[str, Any]:
     """Serialize a group of failed jobs that share a cause."""
     return {
@@ -120,6 +145,7 @@ def job_explanation(job: StoredJob | FailedJob, sentence: str) -> dict[str, Any]
         "name": job.envelope.name,
         "queue": job.envelope.queue,
         "state": _state(job),
+        "outcome": _outcome(job),
         "retried_from": job.envelope.retried_from,
         "explanation": sentence,
         "history": [_entry(entry) for entry in job.history],
@@ -166,6 +192,7 @@ def batch(report: BatchReport) -> dict[str, Any]:
         "finished_at": iso(stored.finished_at),
         "unfinished_callbacks": stored.callbacks,
         "failed_callbacks": list(report.failed_callbacks),
+        "dropped_callbacks": stored.dropped_callbacks,
     }
 
 
@@ -326,6 +353,7 @@ def _summary(job: StoredJob | FailedJob) -> dict[str, Any]:
         **({} if tick is None else {"schedule": tick.schedule, "scheduled_for": iso(tick.at)}),
         "queue": job.envelope.queue,
         "state": _state(job),
+        "outcome": _outcome(job),
         **asdict(job.counters),
     }
 
@@ -336,6 +364,10 @@ def _waiting_link(envelope: Envelope) -> dict[str, str]:
 
 def _state(job: StoredJob | FailedJob) -> str:
     return "failed" if isinstance(job, FailedJob) else STATES[job.state]
+
+
+def _outcome(job: StoredJob | FailedJob) -> str | None:
+    return "failed" if isinstance(job, FailedJob) else None
 
 
 def _entry(entry: Entry) -> dict[str, Any]:

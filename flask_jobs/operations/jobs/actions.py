@@ -5,13 +5,13 @@ If an operator is passed as `by`, the action is also recorded in the audit log, 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 
 from ..._internal.ids import new_id
 from ...app_state import BoundConnection
-from ...dispatch.cancellation import find_latest, latest_id
+from ...dispatch.cancellation import find_cancellable, find_latest, latest_id, remove_job
 from ...driver import Driver, Inspectable, KeepsNotes, Pausable, RunsBatches, StoresFailedJobs, history, validation
 from ...driver.operator_capabilities import Promotable
 from ...driver.stored import State, StoredJob
@@ -103,11 +103,11 @@ def forget_jobs(
 
 
 def cancel_jobs(bound: BoundConnection, ids: Iterable[str], *, by: str | None = None) -> ActionResult:
-    """Delete waiting jobs."""
+    """Delete waiting jobs, including links and callbacks that are not queued yet."""
     driver, events = bound.require(Inspectable), bound.events
     with _audited(driver, "cancel", by) as report:
-        for job_id, job in _stored(driver, ids, report):
-            if driver.cancel(job_id):
+        for job_id, job in _stored(driver, ids, report, find=find_cancellable):
+            if remove_job(driver, job):
                 events.removed(job, reason="cancelled")
                 report.done.append(job_id)
             elif driver.find(job_id) is not None:
@@ -210,10 +210,16 @@ def _audited(
             record_action(driver, replace(action, new_ids=tuple(report.new_ids)))
 
 
-def _stored(driver: Inspectable, ids: Iterable[str], result: ActionResult) -> Iterator[tuple[str, StoredJob]]:
+def _stored(
+    driver: Inspectable,
+    ids: Iterable[str],
+    result: ActionResult,
+    *,
+    find: Callable[[Inspectable, str], StoredJob | None] = find_latest,
+) -> Iterator[tuple[str, StoredJob]]:
     """Yield each stored job with its current id, following manual retries. Missing ids are reported as unknown."""
     for job_id in _valid(ids, result):
-        if (job := find_latest(driver, job_id)) is None:
+        if (job := find(driver, job_id)) is None:
             result.unknown.append(job_id)
         else:
             yield job.envelope.id, job

@@ -32,12 +32,23 @@ class BatchReport:
             return "running" if batch.is_whole else "partially pushed"
         if batch.failed or self.failed_callbacks:
             return "failed"
-        return "finishing" if batch.callbacks else "ended" if batch.skipped else "succeeded"
+        if batch.callbacks:
+            return "finishing"
+        return "ended" if batch.skipped or batch.dropped_callbacks else "succeeded"
+
+    @property
+    def dropped_notice(self) -> str:
+        """A sentence about the callbacks that were dropped, or an empty string."""
+        if not (count := self.batch.dropped_callbacks):
+            return ""
+        subject = "A callback was" if count == 1 else f"{count} callbacks were each"
+        return f"{subject} cancelled, deleted after failing, or dropped as a duplicate."
 
     def describe(self, now: float) -> str:
         """Describe the state with the most relevant time, such as ``running for 5 min``."""
         callbacks = ", callback failed" if self.failed_callbacks else ", callback unfinished"
-        return f"{_describe_members(self.batch, now)}{callbacks if self.batch.callbacks else ''}"
+        dropped = ", callback dropped" if self.batch.dropped_callbacks else ""
+        return f"{_describe_members(self.batch, now)}{callbacks if self.batch.callbacks else ''}{dropped}"
 
     def explain(self, now: float) -> str:
         """Describe the outcomes of the members, and any callbacks that have not succeeded."""
@@ -46,8 +57,9 @@ class BatchReport:
         unfinished = " A callback has not finished." if batch.callbacks > len(self.failed_callbacks) else ""
         return (
             f"{batch.total - batch.pending:,} of {batch.total:,} batch members have ended: {batch.done:,} done, "
-            f"{batch.failed:,} failed, {batch.skipped:,} skipped. {_latest_event(batch, now)}{failed}{unfinished}"
-        )
+            f"{batch.failed:,} failed, {batch.skipped:,} skipped. {_latest_event(batch, now)}{failed}{unfinished} "
+            f"{self.dropped_notice}"
+        ).rstrip()
 
 
 def report_on_batches(driver: Driver, batches: Sequence[StoredBatch]) -> list[BatchReport]:

@@ -20,13 +20,6 @@ from ..notes.finished import finished_body
 from .browsing import AnyJob
 from .lookup import find_record, read_ending
 
-_ENDINGS = {
-    "cancelled": "was cancelled",
-    "expired": "expired before it started",
-    "forgotten": "failed and was deleted",
-    "skipped": "was skipped",
-}
-
 
 @dataclass(frozen=True, slots=True)
 class RecordSummary:
@@ -71,12 +64,6 @@ class RecordSummary:
         checkpoints = {"steps": list(self.steps), "cursors": dict(self.cursors)}
         ending = {"finished": self.finished, "result": self.result, "problem": self.problem}
         return {**status, "record": {**checkpoints, **ending}}
-
-    def explain_end(self) -> str:
-        """Describe the outcome of a job when only its record remains."""
-        if self.end_reason in _ENDINGS:
-            return f"The job {_ENDINGS[self.end_reason]}."
-        return "The job succeeded." if self.finished else "The job has ended, and no success was recorded."
 
 
 def summarize_record(bound: BoundConnection, job: AnyJob | str, *, hide_values: bool = False) -> RecordSummary:

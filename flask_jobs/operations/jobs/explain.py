@@ -77,13 +77,6 @@ def explain_finished(job: EndedJob, now: float, *, has_expired: bool = False) ->
     return f"It {ended} {relative(job.ended_at, now)} on {job.host}; {ran}."
 
 
-def explain_unknown(ended_at: float | None, now: float, *, was_cancelled: bool = False) -> str:
-    """Describe a job that is not stored, by saying when it finished or that it may never have existed."""
-    if ended_at is None:
-        return "it has ended, or never existed"
-    return f"it {'was cancelled' if was_cancelled else 'ended'} {relative(ended_at, now)}, and no details were kept"
-
-
 def describe_history(entries: Sequence[Entry]) -> Iterator[tuple[float, str]]:
     """Yield the time and text of each event. The checks of one wait, and identical releases, are merged."""
     for (event, reason), (*earlier, last) in groupby(entries, key=lambda entry: (entry.event, entry.reason)):

@@ -1,19 +1,15 @@
-"""Looks up a job by id, follows its retries, and collects the details shown by the CLI and the dashboard."""
+"""Looks up a job by id, and collects the details shown by the CLI and the dashboard."""
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
 
 from ... import clock
-from ..._internal.ids import created_at, new_id, split_part_id
-from ...driver import PORTION, Driver, Inspectable, KeepsLocks, KeepsRecords, RunsBatches, RunsChains, StoresFailedJobs
-from ...driver.envelope import Event
+from ..._internal.ids import created_at
+from ...driver import Driver, Inspectable, KeepsLocks, KeepsRecords, RunsBatches, RunsChains, StoresFailedJobs
 from ...driver.stored import State, StoredBatch, StoredChain, StoredJob, StoredRecord
-from ...errors import ConnectionLost, StoreRefused
 from ...execution.attempt_log import DONE
 from ...execution.stop_requests import StopRequest
 from ...records.endings import find_ending
@@ -21,17 +17,14 @@ from ...records.service import AppRecords
 from ...serializer.records import RecordData
 from ..notes.audit_log import Action, actions_on
 from ..notes.control_commands import read_commands
-from ..notes.finished import EndedJob, ended_at, find_finished
+from ..notes.finished import ended_at, find_finished
 from ..notes.heartbeats import is_served, read_heartbeats
-from ..notes.kinds import RETRIED_IDS, NoteStore
 from ..queues import read_pauses, served_queues, similar_queue
 from .browsing import AnyJob, failed_jobs, stored_jobs
 from .explain import Explanation, explain
 
 _SEARCHED_JOBS = 1_000
 """The maximum number of jobs that `first_newer` scans. It applies separately to stored and failed jobs."""
-
-_JOBS_PER_NOTE = 500
 
 
 @dataclass(frozen=True, slots=True, eq=False, repr=False)
@@ -103,17 +96,6 @@ def find_workflow(driver: Driver, id_: str) -> StoredChain | StoredBatch | None:
     return chain or (driver.batch(id_) if isinstance(driver, RunsBatches) else None)
 
 
-def find_chain_of_link(driver: Driver, job_id: str) -> StoredChain | None:
-    """Return the chain in which the job with this id is waiting for its turn."""
-    chain = driver.chain(split_part_id(job_id)[0]) if isinstance(driver, RunsChains) else None
-    return chain if chain and any(link and link.id == job_id for link in (*chain.waiting, chain.catch)) else None
-
-
-def trace_job(driver: Inspectable, job_id: str) -> EndedJob | str | None:
-    """Trace a job that is no longer stored. Return its details if it finished, or its new id if it was retried."""
-    return find_finished(driver, job_id) or id_of_retry(driver, job_id)
-
-
 def find_record(driver: Driver, job_id: str) -> StoredRecord | None:
     """Return the record with the steps and result of this job, or of its latest retry."""
     return driver.find_record(job_id) if isinstance(driver, KeepsRecords) else None
@@ -143,25 +125,6 @@ def chain_of(driver: Driver, job: AnyJob) -> StoredChain | None:
     return driver.chain(ties.chain)
 
 
-def record_retries(driver: Driver, pairs: Sequence[tuple[str, str]]) -> None:
-    """Record the old and new ids of a bulk retry. Store errors are ignored, because the retry already happened."""
-    if not pairs:
-        return
-    chunks = (pairs[start : start + _JOBS_PER_NOTE] for start in range(0, len(pairs), _JOBS_PER_NOTE))
-    with suppress(ConnectionLost, StoreRefused):
-        NoteStore(driver).write_if_possible(RETRIED_IDS, {new_id(): json.dumps(dict(chunk)) for chunk in chunks})
-
-
-def id_of_retry(driver: Inspectable, old_id: str) -> str | None:
-    """Return the id of the job's latest retry, or None.
-
-    A retry that is no longer stored is found through its record, the audit log or the last 50,000 bulk retries.
-    """
-    if (record := find_record(driver, old_id)) is not None and record.job_id != old_id:
-        return record.job_id
-    return first_newer(driver, old_id, lambda job: _is_retry_of(job, old_id)) or _recorded_retry(driver, old_id)
-
-
 def first_newer(driver: Inspectable, old_id: str, predicate: Callable[[AnyJob], bool]) -> str | None:
     """Return the id of the first matching job created after `old_id`. Ids sort by creation time."""
 
@@ -173,21 +136,3 @@ def first_newer(driver: Inspectable, old_id: str, predicate: Callable[[AnyJob], 
     if isinstance(driver, StoresFailedJobs):
         failed = failed_jobs(driver, limit=_SEARCHED_JOBS, convert=summary)
     return next((job["id"] for jobs in (newer, failed) for job in jobs if job["is_match"]), None)
-
-
-def _recorded_retry(driver: Inspectable, old_id: str) -> str | None:
-    for action in actions_on(driver, old_id):
-        new_id = dict(zip(action.ids, action.new_ids, strict=False)).get(old_id)
-        if new_id is not None:
-            return _recorded_retry(driver, new_id) or new_id
-    for note in NoteStore(driver).newest(RETRIED_IDS, limit=PORTION):
-        if old_id in note.text and (new_id := json.loads(note.text).get(old_id)) is not None:
-            return _recorded_retry(driver, new_id) or str(new_id)
-    return None
-
-
-def _is_retry_of(job: AnyJob, old_id: str) -> bool:
-    """Whether the job is a direct or indirect retry of `old_id`."""
-    return job.envelope.retried_from == old_id or any(
-        entry.event is Event.RETRIED and entry.reason.endswith(old_id) for entry in job.history
-    )

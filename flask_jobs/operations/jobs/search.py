@@ -10,11 +10,13 @@ from difflib import get_close_matches
 
 from ...app_state import BoundConnection
 from ...driver import Inspectable, StoresFailedJobs, validation
+from ...driver.digests import digests_in
 from ...driver.envelope import Envelope
 from ...driver.validation import parse_duration
 from ...registry.options import read_or_default
 from ...serializer.codec import JSON
 from ...serializer.describing import has_value
+from ...serializer.index_keys import digests_in_any_scope, row_key
 from ...serializer.metadata import display_name, read_metadata
 from ..notes.heartbeats import read_heartbeats
 from ..queues import served_queues, similar_queue
@@ -22,7 +24,7 @@ from ..queues import served_queues, similar_queue
 ReadFields = Callable[[Envelope], Mapping[str, JSON]]
 """Returns a job's stored fields, excluding sensitive fields. See `Serializer.open_fields`."""
 
-QUALIFIERS = ("name", "queue", "error", "tag", "partition", "batch", "since", "until")
+QUALIFIERS = ("name", "queue", "error", "tag", "row", "partition", "batch", "since", "until")
 """The search qualifiers, which are written with a colon, as in ``queue:mail``."""
 
 _MAX_QUERY_LENGTH = 200
@@ -58,7 +60,8 @@ class Search:
     A bare word matches part of a name, error or partition key, or the shortened id of a job, its chain or its batch.
     ``partition:account:7``, ``queue:mail`` and ``tag:customer:7`` match exactly. ``name:invoice`` searches only names,
     and ``error:timeout`` only errors. ``order=4711`` matches a field's value, and ``address.city=Rome`` a nested value.
-    ``since:2h`` and ``until:14:30`` filter by when a job was dispatched, failed or finished.
+    ``since:2h`` and ``until:14:30`` filter by when a job was dispatched, failed or finished. ``row:order:7`` matches
+    the jobs that are indexed under that row.
 
     `problem` explains any part that was invalid and ignored. `shown` is the query without the queue and the field
     values, for users who may not see those.
@@ -72,34 +75,36 @@ class Search:
     until: float | None = None
     shown: str = ""
     covers_partitions: bool = True
+    rows: tuple[str, ...] = ()
 
     @classmethod
     def parse(cls, text: str, *, now: float, zone: dt.tzinfo = dt.UTC) -> Search:
         """Parse a query without ever raising. Durations are relative to `now`, and times and dates are in `zone`."""
         search = cls(problem=_LENGTH_ADVICE if len(text.strip()) > _MAX_QUERY_LENGTH else "")
-        for quoted in _WORD.findall(text.strip()[:_MAX_QUERY_LENGTH]):
-            if word := quoted.replace('"', ""):
-                search = search._with(word, now, zone)
+        for word in split_terms(text):
+            search = search._with(word, now, zone)
         return search
 
     @property
     def reads_jobs(self) -> bool:
         """Whether the query requires a scan. Filtering by queue alone does not."""
-        return bool(self.words or self.fields) or self.since is not None or self.until is not None
+        return bool(self.words or self.fields or self.rows) or self.since is not None or self.until is not None
 
     @property
     def reads_bodies(self) -> bool:
-        """Whether the query filters by fields or tags."""
-        return bool(self.fields) or any(word.startswith("tag:") for word in self.words)
+        """Whether the query filters by fields, rows or tags."""
+        return bool(self.fields or self.rows) or any(word.startswith("tag:") for word in self.words)
 
     def is_over(self, at: float) -> bool:
         """Whether a newest-first scan can stop at this timestamp."""
         return self.since is not None and at < self.since - _CLOCK_STEP
 
     def without_fields(self, problem: str) -> Search:
-        """Remove any field filters and stop matching partition keys. `problem` is the reason to report."""
-        is_affected = self.fields or any(word.startswith("partition:") for word in self.words)
-        return replace(self, fields=(), covers_partitions=False, problem=problem if is_affected else self.problem)
+        """Remove any field and row filters and stop matching partition keys. `problem` is the reason to report."""
+        is_affected = self.fields or self.rows or any(word.startswith("partition:") for word in self.words)
+        return replace(
+            self, fields=(), rows=(), covers_partitions=False, problem=problem if is_affected else self.problem
+        )
 
     def matches(self, envelope: Envelope, error: str = "", *, at: float, read_fields: ReadFields) -> bool:
         """Whether the job matches. `error` is its error text, and `at` is its dispatch, failure or finish time."""
@@ -107,6 +112,8 @@ class Search:
             return False
         partition = envelope.partition.said.lower() if envelope.partition and self.covers_partitions else ""
         if not all(_is_in(word, envelope, error=error.lower(), partition=partition) for word in self.words):
+            return False
+        if not all(_has_row(envelope, row) for row in self.rows):
             return False
         if not self.fields:
             return True
@@ -125,6 +132,8 @@ class Search:
             if at is None:
                 return replace(self, problem=_TIME_ADVICE)
             return replace(self, since=at, shown=shown) if kind == "since" else replace(self, until=at, shown=shown)
+        if colon and kind == "row":
+            return replace(self, rows=(*self.rows, value), shown=f"{self.shown} row:…".strip())
         if colon and kind == "partition":
             return replace(self, words=(*self.words, word.lower()), shown=f"{self.shown} partition:…".strip())
         if "=" not in word or (colon and kind in ("name", "error", "tag")):
@@ -134,6 +143,16 @@ class Search:
         if not value or not all(path):
             return replace(self, problem=_FIELD_ADVICE)
         return replace(self, fields=(*self.fields, (path, value.lower())), shown=f"{self.shown} {field}=…".strip())
+
+
+def split_terms(text: str) -> list[str]:
+    """Return the terms of a query, without their quotes."""
+    terms = (quoted.replace('"', "") for quoted in _WORD.findall(text.strip()[:_MAX_QUERY_LENGTH]))
+    return [term for term in terms if term]
+
+
+def _has_row(envelope: Envelope, row: str) -> bool:
+    return not set(digests_in(envelope.body)).isdisjoint(digests_in_any_scope(row_key(row)))
 
 
 def _is_in(word: str, envelope: Envelope, *, error: str, partition: str) -> bool:

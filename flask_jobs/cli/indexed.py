@@ -1,0 +1,100 @@
+"""Implements `list --row` and `list --tag`, which read the index and cover jobs in any state."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import islice
+from typing import Any
+
+import click
+
+from .. import clock
+from ..driver import Inspectable
+from ..driver.stored import FailedJob
+from ..errors import InvalidArgument
+from ..operations import documents
+from ..operations.formatting import relative
+from ..operations.jobs.lookup import find_in_store, find_stop_request
+from ..operations.jobs.outcomes import describe_reach, name_status
+from ..operations.jobs.resolver import JobResolver
+from ..operations.jobs.status import key_of_row
+from ..records.info import JobInfo, JobState
+from ..serializer.index_keys import digest_in_scope, digests_in_any_scope, tag_key
+from .output import say, show_json_with, show_page
+from .target import CommandTarget
+
+
+def select_digests(target: CommandTarget, *, row: str | None, tag: str | None, scope: Sequence[str]) -> list[str]:
+    """Return the digests that the options select. Without `scope`, they cover all tenants."""
+    if (row is None) == (tag is None):
+        raise click.UsageError("Pass either --row or --tag.")
+    try:
+        key = key_of_row(target.state.records, row) if tag is None else tag_key(tag)
+    except InvalidArgument as error:
+        raise click.BadParameter(str(error), param_hint="--row") from None
+    names = target.state.registry.carried.names(scope=True)
+    if scope:
+        return [digest_in_scope(key, _parse_scope(scope, names))]
+    if names:
+        options = " ".join(f"--scope {name}=VALUE" for name in names)
+        say(f"Listing the jobs of all tenants. Select one with {options}.", err=True)
+    return digests_in_any_scope(key)
+
+
+def list_indexed(
+    target: CommandTarget,
+    digests: Sequence[str],
+    *,
+    queue: str | None,
+    state: str | None,
+    limit: int,
+    after: str | None,
+    as_json: bool,
+) -> None:
+    """Print the jobs under these digests, newest first."""
+    driver = target.require(Inspectable)
+    needs_ended = after is not None or state in (None, documents.FINISHED)  # the job `after` may have ended since
+    infos = JobResolver(target.state.records, driver).find_all(digests, ended=needs_ended)
+    if after is not None:
+        _skip_past(infos, after)
+    described = (_describe(driver, info) for info in infos if queue in (None, info.queue))
+    found = list(islice(((job, text) for job, text in described if state in (None, job["state"])), limit))
+    if as_json:
+        show_json_with({"connection": target.name}, "jobs", (job for job, _ in found))
+        return
+    rows = [(job["id"], job["name"], job["queue"], text) for job, text in found]
+    more = f"--after {rows[-1][0]}" if len(rows) == limit else ""
+    show_page(("ID", "Job", "Queue", "State"), rows, empty=f"No jobs. {describe_reach(driver)}", more=more)
+
+
+def _parse_scope(options: Sequence[str], names: Sequence[str]) -> dict[str, str]:
+    scope = {}
+    for option in options:
+        name, equals, value = option.partition("=")
+        if not equals or name not in names:
+            message = f"Write NAME=VALUE. The names that are carried with scope=True are: {', '.join(names) or 'none'}."
+            raise click.BadParameter(message, param_hint="--scope")
+        scope[name] = value
+    if missing := [name for name in names if name not in scope]:
+        say(f"Listing only the jobs that carry no {' or '.join(missing)}.", err=True)
+    return scope
+
+
+def _skip_past(infos: Iterator[JobInfo[Any]], job_id: str) -> None:
+    if not any(info.id == job_id for info in infos):
+        raise click.BadParameter(f"The job {job_id} is no longer in this list.", param_hint="--after")
+
+
+def _describe(driver: Inspectable, info: JobInfo[Any]) -> tuple[dict[str, Any], str]:
+    """Return the job's document, with the state that `--state` selects, and that state in words."""
+    document, now = documents.job_status(info), clock.now()
+    has_left = info.state in (JobState.DONE, JobState.ENDED)
+    if not has_left and (job := find_in_store(driver, info.id)) is not None:
+        stop = find_stop_request(driver, job)
+        document |= documents.failed_job(job) if isinstance(job, FailedJob) else documents.stored_job(job)
+        return document | documents.stopping(stop), documents.state_text(job, now, stop)
+    if info.outcome in ("succeeded", "skipped"):
+        document["state"] = documents.FINISHED
+    when = "" if info.ended_at is None else f" {relative(info.ended_at.timestamp(), now)}"
+    blocked = "" if info.blocked_by is None else f", blocked by {info.blocked_by}"
+    return document, f"{name_status(info)}{when}{blocked}"

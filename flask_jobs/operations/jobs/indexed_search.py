@@ -1,0 +1,61 @@
+"""Answers the search terms that name a row or tag from the index, for jobs of every state and tenant."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from functools import cached_property
+from typing import Any
+
+from ...app_state import BoundConnection
+from ...driver import Inspectable, KeepsHistory
+from ...driver.envelope import Envelope
+from ...records.info import JobInfo
+from ...serializer.index_keys import digests_in_any_scope, row_key, tag_key
+from .resolver import JobResolver
+from .search import QUALIFIERS, Search
+
+
+class SearchTerm:
+    """One term of a query. `digests` is empty unless it names a row or tag, and `search` evaluates it on a job."""
+
+    def __init__(self, bound: BoundConnection, text: str, search: Search) -> None:
+        self._bound = bound
+        self._search = search
+        rows = rows_named_by(text, bound.state.registry.model_names())
+        keys = [tag_key(text.removeprefix("tag:"))] if text.startswith("tag:") else map(row_key, rows)
+        self.names_row = bool(rows)
+        self.digests = [digest for key in keys for digest in digests_in_any_scope(key)]
+
+    def find_jobs(self) -> Iterator[JobInfo[Any]]:
+        """Return the indexed jobs, newest first. Raises `CapabilityMissing` or `SchemaMissing` without a history."""
+        return JobResolver(self._bound.state.records, self._bound.require(Inspectable)).find_all(self.digests)
+
+    def matches(self, envelope: Envelope, error: str, *, at: float) -> bool:
+        """Whether the term matches a job that another term has found."""
+        if self._search.queue is not None:
+            return self._search.queue == envelope.queue
+        read_fields = self._bound.state.serializer.open_fields
+        return self._search.matches(envelope, error, at=at, read_fields=read_fields) or envelope.id in self._ids
+
+    @cached_property
+    def _ids(self) -> set[str]:
+        driver = self._bound.require(KeepsHistory)
+        return {job_id for digest in self.digests for job_id, _ in driver.find_by_digest(digest)}
+
+
+def rows_named_by(term: str, models: Sequence[str]) -> list[str]:
+    """Return the rows that ``row:order:7``, ``order:7`` or ``order=7`` can mean, such as ``shop.order:7``."""
+    qualifier, colon, text = term.partition(":")
+    if not colon or qualifier not in QUALIFIERS:
+        text = term
+    elif qualifier != "row":
+        return []
+    elif any(text.startswith(f"{model}:") for model in models):
+        return [text]
+    rows = []
+    for model in models:
+        names = f"{re.escape(model)}|{re.escape(re.split('[.:/]', model)[-1])}"
+        if match := re.fullmatch(f"(?:{names})[:=](?:{re.escape(model)}#)?(.+)", text, re.IGNORECASE):
+            rows.append(f"{model}:{match[1]}")
+    return rows
