@@ -39,7 +39,7 @@ from flask_jobs.supervisor.leader import FindingWatch
 
 NOTES = [json.loads(line) for line in Path(__file__).with_name("notes.jsonl").read_text().splitlines()]
 NOW = 1_800_000_000
-RUNNING = "01a3185c-0000-7000-8000-000000000001"
+RUNNING, RETRY = (f"01a3185c-0000-7000-8000-00000000000{number}" for number in "13")
 
 
 def with_new_fields(kind: str, text: str) -> str:

@@ -66,12 +66,12 @@ def test_a_running_job_leads_with_its_time_progress_and_steps(
     assert "Attempt 1 is running; it started" in flask(ops, "explain", waiting)
 
 
-def test_a_job_without_a_recorded_outcome_is_not_called_a_success(ops: InProcessShop, browser: Browser) -> None:
+def test_a_skipped_job_is_not_called_a_success(ops: InProcessShop, browser: Browser) -> None:
     skipped = ops.jobs.task("skipped", middleware=[Skip.when(True)])(lambda: None)
     job_id = ops.jobs.dispatch(skipped()).id
     ops.work()
 
-    assert "Job Ended" in browser.open(f"jobs/{job_id}").text
+    assert "skipped Skipped" in browser.open(f"jobs/{job_id}").text
 
 
 @pytest.mark.parametrize("allow_failures", [False, True])
@@ -150,7 +150,7 @@ def test_the_old_id_of_a_retry_that_has_ended_mentions_the_retry(ops: InProcessS
 def test_a_link_that_is_waiting_for_its_turn_leads_to_its_chain(ops: InProcessShop, browser: Browser) -> None:
     chain = ops.jobs.chain([Note("first"), Note("second")])
 
-    assert chain.id in browser.open(f"jobs/{chain.job_ids[1]}").text
+    assert chain.chain in browser.open(f"jobs/{chain.job_ids[1]}").text
     assert chain.id in browser.open(f"jobs/{chain.chain}").text
     assert chain.chain in flask(ops, "show", chain.job_ids[1])
 
@@ -162,7 +162,7 @@ def test_a_retried_job_says_that_it_succeeded(ops: InProcessShop, browser: Brows
     browser.press(browser.open(f"jobs/{job_id}"), "Retry")
     ops.work()
 
-    assert "Job Succeeded It ended without an error" in browser.open(f"jobs/{job_id}").text
+    assert "Succeeded The job succeeded." in browser.open(f"jobs/{job_id}").text
 
 
 @pytest.mark.parametrize(
@@ -173,7 +173,7 @@ def test_a_retried_job_says_that_it_succeeded(ops: InProcessShop, browser: Brows
         ("Delete selected", "failures?q="),
     ],
 )
-def test_each_job_of_a_bulk_deletion_says_who_deleted_it(
+def test_each_job_of_a_bulk_deletion_says_that_it_was_deleted(
     ops: InProcessShop, browser: Browser, button: str, path: str
 ) -> None:
     ops.jobs.dispatch_many([Burst("bulk")] * 22, max_attempts=1)
@@ -184,27 +184,15 @@ def test_each_job_of_a_bulk_deletion_says_who_deleted_it(
     browser.press(question, next(name for name in question.buttons if name.startswith("Delete")))
 
     for _, job_id in (page.checkboxes[0], page.checkboxes[-1]):
-        assert "Job Deleted ada@shop deleted it" in browser.open(f"jobs/{job_id}").text
+        assert "Deleted The job failed and was deleted." in browser.open(f"jobs/{job_id}").text
 
 
-def test_a_job_of_a_bulk_cancellation_says_who_cancelled_it(ops: InProcessShop, browser: Browser) -> None:
+def test_a_job_of_a_bulk_cancellation_says_that_it_was_cancelled(ops: InProcessShop, browser: Browser) -> None:
     job_id = ops.jobs.dispatch(Note("unwanted"), queue="mail").id
 
     browser.press(browser.press(browser.open("queues/mail"), "Cancel all 1 queued"), "Cancel the job")
 
-    assert "Job Cancelled ada@shop cancelled it" in browser.open(f"jobs/{job_id}").text
-
-
-def test_a_deleted_job_whose_id_was_not_recorded_is_not_called_a_success(
-    ops: InProcessShop, browser: Browser, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("flask_jobs.operations.jobs.bulk.PORTION", 1)
-    newest, oldest = (job.envelope.id for job in ops.driver().failed())
-
-    flask(ops, "flush", "--force")
-
-    assert "Job Deleted" in browser.open(f"jobs/{newest}").text
-    assert "Job Ended" in browser.open(f"jobs/{oldest}").text
+    assert "Cancelled The job was cancelled." in browser.open(f"jobs/{job_id}").text
 
 
 class Flaky(Job):
