@@ -91,7 +91,7 @@ def _search_index(
         return None, ""
     if not current.access.may_act and any(term.names_row for term in terms):
         return None, "The 'view' role cannot search by row."
-    scanned = (row["id"] for page in scans.values() for row in page.rows)
+    scanned = (row["document"]["id"] for page in scans.values() for row in page.rows)
     try:
         return read_timeline(current, terms, skip=skip, scanned=scanned), ""
     except SchemaMissing:
