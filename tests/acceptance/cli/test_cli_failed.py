@@ -117,6 +117,7 @@ def test_a_listed_failed_job_has_stable_keys(shop: Any) -> None:
         "name": "shop.note",
         "queue": "default",
         "state": "failed",
+        "outcome": "failed",
         "attempts": 1,
         "errors": 1,
         "releases": 0,

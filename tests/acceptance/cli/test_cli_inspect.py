@@ -170,6 +170,7 @@ def test_listed_job_has_stable_keys_and_utc_timestamps(shop: Any) -> None:
         "name": "shop.note",
         "queue": "default",
         "state": "delayed",
+        "outcome": None,
         "attempts": 0,
         "errors": 0,
         "releases": 0,

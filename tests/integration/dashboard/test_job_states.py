@@ -258,7 +258,7 @@ def test_the_link_of_a_job_that_was_retried_with_changes_leads_to_its_success(
     flask(ops, "retry", job_id, "--field", "times=0")
     ops.work()
 
-    assert "Job Succeeded" in browser.open(f"jobs/{job_id}").text
+    assert "Succeeded The job succeeded." in browser.open(f"jobs/{job_id}").text
 
 
 def test_a_resumed_job_is_listed_with_its_total_run_time(ops: InProcessShop, browser: Browser) -> None:

@@ -160,7 +160,7 @@ def test_just_finished_job_is_not_reported_as_unknown(ops: InProcessShop, browse
     page = browser.open(f"jobs/{job_id}")
 
     assert page.status == 200
-    assert "It ended" in page.text
+    assert "The job succeeded." in page.text
     assert browser.open(f"jobs/{job_id}?json").html.startswith("{")
 
 
@@ -168,7 +168,7 @@ def test_job_cancelled_by_the_app_is_shown_as_cancelled(ops: InProcessShop, brow
     job_id = ops.jobs.dispatch(Note("unwanted")).id
     ops.jobs.cancel(job_id)
 
-    assert "It was cancelled" in browser.open(f"jobs/{job_id}").text
+    assert "The job was cancelled" in browser.open(f"jobs/{job_id}").text
 
 
 def test_overview_shows_findings_with_advice(
