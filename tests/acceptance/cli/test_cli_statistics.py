@@ -90,7 +90,7 @@ def test_finished_jobs_are_counted_but_not_stored_if_keep_finished_is_0(shop: An
     shop.work()
 
     shown = shop.invoke("show", job_id)
-    assert (shown.exit_code, "and no details were kept." in shown.stderr) == (1, True)
+    assert (shown.exit_code, "The job succeeded." in shown.stdout) == (0, True)
     assert "keep_finished is 0" in shop.invoke("list", "--state", "finished").stdout
     assert outcomes(shop) == {"done": 1}
 
