@@ -1,7 +1,7 @@
 """Measures dashboard latency with many jobs and a busy worker: `python -m benchmarks.dashboard`.
 
 For each page and store, the table shows the p95 server time, the number of statements or commands sent to the store,
-and the number of job bodies read.
+and the number of job bodies read. The last rows are lookups in a history of a million jobs.
 """
 
 from __future__ import annotations
@@ -14,7 +14,8 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from itertools import cycle
+from functools import partial
+from itertools import chain, cycle
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -26,7 +27,8 @@ from werkzeug.test import Client
 
 from flask_jobs import Access
 from flask_jobs._internal.ids import new_id
-from flask_jobs.driver.envelope import After, Envelope, ErrorRecord, Fail, Room
+from flask_jobs.driver.digests import REFS, digest_of
+from flask_jobs.driver.envelope import Ack, After, Envelope, ErrorRecord, Fail, Room
 from flask_jobs.driver.pushes import Push
 from flask_jobs.driver.stored import State
 from flask_jobs.drivers.database import DatabaseDriver, metadata
@@ -41,6 +43,8 @@ from .stores import STORES, Store
 A_MONTH = 30 * 86_400.0
 
 CHUNK_SIZE = 1_000
+
+ENDED_JOBS = 1_000_000
 
 ERRORS = [ErrorRecord(f"shop.Error{number}", f"no answer {number}", "line\n" * 100) for number in range(10)]
 
@@ -201,15 +205,41 @@ def measure(store: Store, amounts: Amounts, times: int, *, drains: bool) -> Iter
         pages = page_urls(driver, amounts.names[-1])
         with _worker(driver, amounts.names if drains else ["empty"]):
             for name, address in pages.items():
-                open_page(app, address)
-                seconds = []
-                for _ in range(times):
-                    began = time.perf_counter()
-                    open_page(app, address)
-                    seconds.append(time.perf_counter() - began)
-                with count_queries() as counts:
-                    open_page(app, address)
-                yield name, 1_000 * sorted(seconds)[int(0.95 * (times - 1))], counts
+                yield name, *_time(partial(open_page, app, address), times)
+
+
+def measure_history(store: Store, ended: int, times: int) -> Iterator[tuple[str, float, QueryCounts]]:
+    """Like `measure`, but for lookups among this many ended jobs, each with a row of its own."""
+    with _opened(store) as (_, driver, take_stock):
+        driver.max_history = ended
+        for start in range(0, ended, CHUNK_SIZE):
+            _store_ended(driver, range(start, min(start + CHUNK_SIZE, ended)))
+        take_stock()
+        (oldest,) = jobs.find_jobs("order:0")
+        yield "find_jobs(row)", *_time(lambda: list(jobs.find_jobs("order:0")), times)
+        yield "find_jobs(row), waiting", *_time(lambda: list(jobs.find_jobs("order:0", state="waiting")), times)
+        yield "find_job, oldest", *_time(lambda: jobs.find_job(oldest.id), times)
+        yield "find_job, unknown", *_time(lambda: jobs.find_job(new_id()), times)
+
+
+def _store_ended(driver: Any, rows: range) -> None:
+    digests = [digest_of(f"row:order:{row}") for row in rows]
+    driver.push([Push(Envelope(new_id(), "bench.nothing", "default", f'{REFS}{digest}"}}')) for digest in digests])
+    while popped := driver.pop(["default"], new_id(), Room(CHUNK_SIZE, 1e9, {"bench.nothing": 1e-6})).reservations:
+        driver.settle([Ack(each) for each in popped])
+
+
+def _time(call: Callable[[], object], times: int) -> tuple[float, QueryCounts]:
+    """Return the call's p95 latency in milliseconds, and its query counts."""
+    call()
+    seconds = []
+    for _ in range(times):
+        began = time.perf_counter()
+        call()
+        seconds.append(time.perf_counter() - began)
+    with count_queries() as counts:
+        call()
+    return 1_000 * sorted(seconds)[int(0.95 * (times - 1))], counts
 
 
 @contextmanager
@@ -255,7 +285,9 @@ def main() -> None:
     amounts = Amounts(*(count // options.part for count in (full.waiting, full.delayed, full.failed)))
     for store in STORES:
         if store.name != "RabbitMQ" and store.name in (options.store or [store.name]) and store.version():
-            for name, milliseconds, counts in measure(store, amounts, options.times, drains=not options.idle):
+            pages = measure(store, amounts, options.times, drains=not options.idle)
+            lookups = measure_history(store, ENDED_JOBS // options.part, options.times)
+            for name, milliseconds, counts in chain(pages, lookups):
                 print(
                     f"{store.name:12}{name:28}{milliseconds:8.0f} ms{counts.statements:6}{counts.bodies:8}", flush=True
                 )

@@ -10,6 +10,7 @@ from typing import Any
 
 from ... import clock
 from ..._internal.ids import new_id
+from ...driver.digests import REFS
 from ...driver.envelope import At, Envelope, instant
 from ...driver.pushes import Push
 from .transport import BrokerMessage
@@ -63,8 +64,9 @@ def unpack(message: BrokerMessage) -> tuple[Push, float]:
 
 
 def unreadable(message: BrokerMessage) -> Push:
-    """Wrap an unreadable message in a job that will fail. The text is JSON-encoded if a store might reject it."""
-    body = json.dumps(message.text) if _REJECTED_CHARACTERS.search(message.text) else message.text
+    """Wrap an unreadable message in a job that will fail. Text that a store might reject or index is JSON-encoded."""
+    must_encode = _REJECTED_CHARACTERS.search(message.text) or message.text.startswith(REFS)
+    body = json.dumps(message.text) if must_encode else message.text
     return Push(Envelope(id_of(message), UNREADABLE, message.queue, body))
 
 

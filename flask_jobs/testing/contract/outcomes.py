@@ -104,6 +104,19 @@ class HistoryContract(Contract):
         assert outcomes == ["forgotten", "forgotten", "cancelled", "cancelled", "discarded"]
         assert _found(with_history) == ids[::-1]
 
+    def test_jobs_that_may_pass_through_a_broker_are_indexed_once_stored(self, with_history: _FullHistory) -> None:
+        jobs = [replace(_job(), is_named=False) for _ in range(2)]
+        with_history.push(jobs[:1])
+        held = pop_one(with_history)
+        assert _found(with_history, ended=False) == [held.envelope.id]
+
+        with_history.settle([Ack(held)])
+        with_history.push(jobs[1:])
+        with_history.clear("default")
+
+        assert [_outcome(with_history, job.envelope.id) for job in jobs] == ["succeeded", "cancelled"]
+        assert _found(with_history) == [job.envelope.id for job in reversed(jobs)]
+
     def test_a_reused_id_has_its_latest_outcome_and_is_listed_once(
         self, with_history: _FullHistory, advance: Advance
     ) -> None:
