@@ -242,6 +242,10 @@ class KeepsHistory(Inspectable):
         """Record and index jobs that were never stored. Their ids stay free."""
 
     @abstractmethod
+    def forget_replaced(self, job: FailedJob, replacement: Envelope) -> bool:
+        """Like `forget`, but record that the job was retried as `replacement`, which is already stored."""
+
+    @abstractmethod
     def planned_callbacks(self, batch_id: str) -> list[Envelope]:
         """Return the callbacks that the batch has not queued. Those that can no longer run may be among them."""
 

@@ -36,7 +36,7 @@ class Command:
         app: str = "tests.chaos.app",
         release: Path | None = None,
     ) -> None:
-        inherited = {key: os.environ[key] for key in ("PATH", "HOME", "TMPDIR") if key in os.environ}
+        inherited = {key: os.environ[key] for key in ("PATH", "HOME", "TMPDIR", "PYTHONPATH") if key in os.environ}
         path = os.pathsep.join(str(entry) for entry in (release, ROOT) if entry is not None)
         variables = {"CHAOS_FOLDER": str(folder), "CHAOS_CONNECTION": json.dumps(connection), "PYTHONPATH": path}
         flask = [sys.executable, "-m", "flask", "--app", f"{app}:create_app"]

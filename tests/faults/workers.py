@@ -146,7 +146,7 @@ class Site:
         """Start `flask ...` as a subprocess."""
         _ = self.app  # creates the tables
         command = [sys.executable, "-m", "flask", "--app", f"{APP}:create_app", *arguments]
-        inherited = {key: os.environ[key] for key in ("PATH", "HOME", "TMPDIR") if key in os.environ}
+        inherited = {key: os.environ[key] for key in ("PATH", "HOME", "TMPDIR", "PYTHONPATH") if key in os.environ}
         ours = {"FAULTS_FOLDER": str(self.folder), "FAULTS_CONFIG": json.dumps(self._config)}
         worker = Worker(
             command,

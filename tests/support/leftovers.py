@@ -11,10 +11,10 @@ from flask_jobs.drivers.database import metadata, open_engine
 from tests.support.servers import keys_of
 
 # Data that may outlive all jobs: the schema version, used ids, limits, tallies, notes, the counters of failed and
-# partitioned jobs, and failure causes.
-_IGNORED_TABLES = ("_schema", "_ended", "_limits", "_slices", "_tallies", "_notes")
+# partitioned jobs, failure causes, and the history.
+_IGNORED_TABLES = ("_schema", "_ended", "_limits", "_slices", "_tallies", "_notes", "_outcomes", "_refs")
 _IGNORED_KEYS = (
-    *("ended:", "turns", "queues", "limit:", "slices:", "tally:", "notes"),
+    *("ended:", "turns", "queues", "limit:", "slices:", "tally:", "notes", "history:", "refs"),
     *("failed:last", "failed:causes", "failed:grouped", "partitions:last"),
 )
 

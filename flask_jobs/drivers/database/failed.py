@@ -164,16 +164,25 @@ class FailedJobs(Records, Diagnostics, GroupsFailedJobs, RetriesInPlace, Spreads
         """Delete the failed job. Return whether it existed."""
         return self._delete_failed(job_id, is_flushed=False)
 
+    def forget_replaced(self, job: FailedJob, replacement: Envelope) -> bool:
+        """Like `forget`, but record that the job was retried as `replacement`, which is already stored."""
+        return self._delete_failed(job.envelope.id, is_flushed=False, retry=(replacement, job.counters.attempts))
+
     def flush_job(self, job_id: str) -> bool:
         """Delete the failed job, and discard its batch's `then` callback. Return whether the job existed."""
         return self._delete_failed(job_id, is_flushed=True)
 
     @retry_on_conflict
-    def _delete_failed(self, job_id: str, *, is_flushed: bool) -> bool:
+    def _delete_failed(self, job_id: str, *, is_flushed: bool, retry: tuple[Envelope, int] | None = None) -> bool:
         with self.writing() as transaction:
             found = transaction.rows(self._failed_statements.forgettable, {"job_id": job_id})
-            self.history.record_removed(transaction, failed, [job_id] if found else [])
-            if not found or not transaction.run(self._failed_statements.forget, {"job_id": job_id}):
+            if not found:
+                return False
+            if retry is None:
+                self.history.record_removed(transaction, failed, [job_id])
+            else:
+                self.history.record_retries(transaction, [retry])
+            if not transaction.run(self._failed_statements.forget, {"job_id": job_id}):
                 return False
             self.workflows.handle_ends(transaction, ends_of_forgotten(found, is_flushed=is_flushed))
             return True

@@ -108,6 +108,13 @@ class FailedJobs(Records, GroupsFailedJobs, RetriesInPlace, SpreadsRetries, Find
         """Delete the failed job. Returns whether it existed."""
         return self._delete_failed(job_id, is_flushed=False)
 
+    def forget_replaced(self, job: FailedJob, replacement: Envelope) -> bool:
+        """Like `forget`, but record that the job was retried as `replacement`, which is already stored."""
+        with self.lock:
+            if existed := self.forget(job.envelope.id):
+                self.record_outcome(job.envelope, "retried", job.counters.attempts, retried_as=replacement.id)
+            return existed
+
     def flush_job(self, job_id: str) -> bool:
         """Delete the failed job and the `then` callback of its batch. Return whether the job existed."""
         return self._delete_failed(job_id, is_flushed=True)

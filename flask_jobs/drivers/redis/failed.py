@@ -8,7 +8,7 @@ from typing import Any
 
 from ...driver import PORTION
 from ...driver.causes import cause_of
-from ...driver.envelope import Hook
+from ...driver.envelope import Envelope, Hook
 from ...driver.operator_capabilities import GroupsFailedJobs, RetriesInPlace, SpreadsRetries
 from ...driver.stored import FailedJob, FailureCause
 from ...driver.validation import queue_name
@@ -108,11 +108,15 @@ class RedisFailedJobs(GroupsFailedJobs, RetriesInPlace, SpreadsRetries):
 
     def forget(self, job_id: str) -> bool:
         """Delete the failed job. Returns whether it existed."""
-        return bool(self._scripts.run("forget", "", 1, job_id))
+        return bool(self._scripts.run("forget", "", "", 1, job_id))
+
+    def forget_replaced(self, job: FailedJob, replacement: Envelope) -> bool:
+        """Like `forget`, but record that the job was retried as `replacement`, which is already stored."""
+        return bool(self._scripts.run("forget", "", replacement.id, 1, job.envelope.id))
 
     def flush_job(self, job_id: str) -> bool:
         """Delete the failed job and the `then` callback of its batch. Return whether the job existed."""
-        return bool(self._scripts.run("forget", "1", 1, job_id))
+        return bool(self._scripts.run("forget", "1", "", 1, job_id))
 
     def flush(
         self,
@@ -125,7 +129,7 @@ class RedisFailedJobs(GroupsFailedJobs, RetriesInPlace, SpreadsRetries):
         """Delete up to `limit` failed jobs. They are found via an index and deleted in one script."""
         until = None if older_than is None else self._scripts.now() - older_than
         for old in self._oldest(queue, None, cause, until=until, limit=limit):
-            forgotten = int(self._scripts.run("forget", "1", len(old), *old))
+            forgotten = int(self._scripts.run("forget", "1", "", len(old), *old))
             if forgotten:
                 return forgotten
         return 0

@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 
 from ...app_state import BoundConnection
 from ...dispatch.results import Options
-from ...driver import Driver, Inspectable, KeepsRecords, StoresFailedJobs
+from ...driver import Driver, Inspectable, KeepsHistory, KeepsRecords, StoresFailedJobs
 from ...driver.envelope import Envelope
 from ...driver.operator_capabilities import RetriesInPlace
 from ...driver.pushes import Push
@@ -53,7 +53,7 @@ def retry_edited(
     push = Context().run(_changed, bound, job, fields)
     if old.stops_partition and isinstance(driver, RetriesInPlace):
         _retry_in_place(driver, old, push.envelope)
-    elif not _push_and_forget(driver, old, push):
+    elif not _push_and_forget(driver, job, push):
         return push.envelope.id
     new_id = push.envelope.id
     bound.events.of_connection.retried(new_id, retried_from=old.id)
@@ -63,14 +63,15 @@ def retry_edited(
     return new_id
 
 
-def _push_and_forget(driver: StoresFailedJobs, old: Envelope, push: Push) -> bool:
+def _push_and_forget(driver: StoresFailedJobs, job: FailedJob, push: Push) -> bool:
     """Replace the failed job with a new job. Return False if an earlier call already stored the new job."""
+    old = job.envelope
     (pushed,) = driver.push([push])
     if pushed.holder not in (None, pushed.id):
         raise key_held(replace(push.envelope, id=old.id), pushed.holder)
     if isinstance(driver, KeepsRecords):
         driver.move_record(old.id, pushed.id)
-    is_first = driver.forget(old.id)
+    is_first = driver.forget_replaced(job, push.envelope) if isinstance(driver, KeepsHistory) else driver.forget(old.id)
     if not pushed.stored:
         return False
     if not is_first and isinstance(driver, Inspectable) and driver.cancel(pushed.id):

@@ -144,6 +144,15 @@ class HistoryContract(Contract):
         assert existing(with_history.find_outcome(second)).retried_as == third
         assert (third in _found(with_history), _found(with_history, _OTHER_ROW)) == (False, [third])
 
+    def test_a_replaced_job_leads_to_its_replacement(self, with_history: _FullHistory) -> None:
+        push_and_fail(with_history, job := _job())
+        failed = existing(with_history.find_failed(job.envelope.id))
+        replacement = replace(_job().envelope, retried_from=job.envelope.id)
+        with_history.push([Push(replacement, is_named=True)])
+
+        assert [with_history.forget_replaced(failed, replacement) for _ in range(2)] == [True, False]
+        assert existing(with_history.find_outcome(job.envelope.id)).retried_as == replacement.id
+
     def test_every_kind_of_push_is_indexed_unless_it_is_a_duplicate(self, with_history: _FullHistory) -> None:
         many = [digest_of(f"tag:{number}") for number in range(MAX_DIGESTS - 1)]
         jobs = [

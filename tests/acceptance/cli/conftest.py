@@ -64,7 +64,7 @@ class CliShop:
     @property
     def subprocess_env(self) -> dict[str, str]:
         """The environment for a subprocess. It inherits only the variables that it needs to start."""
-        inherited = {key: os.environ[key] for key in ("PATH", "HOME", "TMPDIR") if key in os.environ}
+        inherited = {key: os.environ[key] for key in ("PATH", "HOME", "TMPDIR", "PYTHONPATH") if key in os.environ}
         shop_variables = {"SHOP_INSTANCE": str(self.folder), "SHOP_CONFIG": json.dumps(self.config)}
         return {**inherited, **shop_variables, **self.environment}
 
