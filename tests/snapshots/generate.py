@@ -80,7 +80,7 @@ def _statements(part: Any, seen: set[int]) -> Iterator[tuple[str, str]]:
 def _values(value: Any) -> list[Any]:
     match value:
         case dict():
-            return list(value.values())
+            return [each for nested in value.values() for each in _values(nested)]
         case list():
             return value
         case _lru_cache_wrapper():

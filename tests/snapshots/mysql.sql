@@ -114,8 +114,8 @@ FOR UPDATE;
 
 -- push_within: finds jobs whose time with a unique key is over.
 -- [JobInserter._expired_keys]
---   :digest0  digest of the unique key
---   :digest1  digest of the unique key
+--   :digest0  digest of a unique key, row or tag
+--   :digest1  digest of a unique key, row or tag
 SELECT flask_jobs.id
 FROM flask_jobs
 WHERE flask_jobs.unique_key IN (:digest0, :digest1)
@@ -171,7 +171,7 @@ SELECT coalesce((
 
 -- holder: finds the job that holds a unique key.
 -- [UniqueKeys._holder]
---   :digest  digest of the unique key
+--   :digest  digest of a unique key, row or tag
 SELECT flask_jobs.id
 FROM flask_jobs
 WHERE flask_jobs.unique_key = :digest
@@ -180,7 +180,7 @@ WHERE flask_jobs.unique_key = :digest
 
 -- push, retry: finds the job that has a unique key, and whether it still holds the key.
 -- [UniqueKeys._find_row]
---   :digest  digest of the unique key
+--   :digest  digest of a unique key, row or tag
 SELECT flask_jobs.id,
     CASE WHEN (flask_jobs.key_until IS NULL OR flask_jobs.key_until > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01',
     UTC_TIMESTAMP(6)) / 1e6)) THEN 1 ELSE 0 END AS anon_1
@@ -194,6 +194,224 @@ UPDATE flask_jobs
 SET key_until=NULL, unique_key=NULL
 WHERE flask_jobs.id = :job_id
     AND flask_jobs.key_until <= (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6);
+
+-- push: indexes a job, unless its id is known.
+-- [MysqlJobInserter._index_if_unused]
+--   :id       id of the job
+--   :digest0  digest of a unique key, row or tag
+--   :digest1  digest of a unique key, row or tag
+INSERT IGNORE INTO flask_jobs_refs (digest, job_id, at)
+SELECT anon_1.digest, :id AS anon_2, (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
+FROM (
+    SELECT :digest0 AS digest
+    UNION ALL
+    SELECT :digest1 AS digest
+) AS anon_1
+WHERE NOT (EXISTS (
+    SELECT *
+    FROM flask_jobs_ended
+    WHERE flask_jobs_ended.id = :id
+        AND flask_jobs_ended.until > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
+))
+    AND NOT (EXISTS (
+        SELECT *
+        FROM flask_jobs_failed
+        WHERE flask_jobs_failed.id = :id
+    ));
+
+-- cancel, clear, forget, flush: stores the outcome of jobs that are being removed.
+-- [HistoryWriter._copy_by_id]
+--   :outcome  how the job ended
+--   :id0      id of the job
+--   :id1      id of the job
+INSERT INTO flask_jobs_outcomes (id, name, queue, attempts, outcome, at)
+SELECT flask_jobs.id, flask_jobs.name, flask_jobs.queue, flask_jobs.attempts, :outcome AS anon_1,
+    (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
+FROM flask_jobs
+WHERE flask_jobs.id IN (:id0, :id1);
+
+-- cancel, clear, forget, flush: stores the outcome of jobs that are being removed.
+-- [HistoryWriter._copy_by_id]
+--   :outcome  how the job ended
+--   :id0      id of the job
+--   :id1      id of the job
+INSERT INTO flask_jobs_outcomes (id, name, queue, attempts, outcome, at)
+SELECT flask_jobs_failed.id, flask_jobs_failed.name, flask_jobs_failed.queue, flask_jobs_failed.attempts,
+    :outcome AS anon_1, (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
+FROM flask_jobs_failed
+WHERE flask_jobs_failed.id IN (:id0, :id1);
+
+-- push, retry: indexes a job under one digest.
+-- [HistoryWriter.insert_entry]
+--   :digest  digest of a unique key, row or tag
+--   :job_id  id of the job
+INSERT IGNORE INTO flask_jobs_refs (digest, job_id, at)
+VALUES (:digest, :job_id, (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6));
+
+-- settle: stores the outcome of reserved jobs.
+-- [HistoryWriter._copy_live]
+--   :outcome  how the job ended
+--   :seq0     number of a row; as many as there are, the last one repeated up to a power of two
+--   :seq1     number of a row; as many as there are, the last one repeated up to a power of two
+--   :holder   token of the pop that reserved the job
+INSERT INTO flask_jobs_outcomes (id, name, queue, attempts, outcome, at)
+SELECT flask_jobs.id, flask_jobs.name, flask_jobs.queue, flask_jobs.attempts, :outcome AS anon_1,
+    (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
+FROM flask_jobs FORCE INDEX (PRIMARY)
+WHERE flask_jobs.seq IN (:seq0, :seq1)
+    AND flask_jobs.token = :holder
+    AND flask_jobs.state + 0 = 2;
+
+-- retry, record_discarded, cancel_planned: stores one outcome.
+-- [HistoryWriter._insert_outcome]
+--   :attempts    attempts so far
+--   :id          id of the job
+--   :outcome     how the job ended
+--   :name        name of the job
+--   :queue       name of the queue
+--   :retried_as  id of the job that retries this one
+INSERT INTO flask_jobs_outcomes (at, attempts, id, outcome, name, queue, retried_as)
+VALUES ((TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6), :attempts, :id, :outcome, :name, :queue,
+    :retried_as);
+
+-- find_outcome: reads the outcomes of a job, or of an earlier part of its workflow.
+-- [_HistoryStatements.nearest]
+--   :first_id  id of the job's workflow
+--   :job_id    id of the job
+--   :limit     how many rows at most
+SELECT flask_jobs_outcomes.seq, flask_jobs_outcomes.id, flask_jobs_outcomes.outcome, flask_jobs_outcomes.at,
+    flask_jobs_outcomes.name, flask_jobs_outcomes.queue, flask_jobs_outcomes.attempts, flask_jobs_outcomes.retried_as
+FROM flask_jobs_outcomes
+WHERE flask_jobs_outcomes.id = (
+    SELECT other.id
+    FROM flask_jobs_outcomes AS other
+    WHERE other.id BETWEEN :first_id
+        AND :job_id
+    ORDER BY other.id DESC
+    LIMIT 0, :limit
+);
+
+-- find_by_digest: reads the highest job ids under a digest.
+-- [_HistoryStatements.first_page]
+--   :digest  digest of a unique key, row or tag
+--   :limit   how many rows at most
+SELECT flask_jobs_refs.job_id
+FROM flask_jobs_refs
+WHERE flask_jobs_refs.digest = :digest
+ORDER BY flask_jobs_refs.job_id DESC
+LIMIT 0, :limit;
+
+-- find_by_digest: reads the highest job ids under a digest.
+-- [_HistoryStatements.first_page]
+--   :digest  digest of a unique key, row or tag
+--   :limit   how many rows at most
+SELECT flask_jobs_refs.job_id
+FROM flask_jobs_refs
+WHERE flask_jobs_refs.digest = :digest
+    AND ((
+        SELECT flask_jobs_outcomes.id
+        FROM flask_jobs_outcomes
+        WHERE flask_jobs_outcomes.id = flask_jobs_refs.job_id
+        LIMIT 0, 1
+    ) IS NULL OR (
+        SELECT flask_jobs.id
+        FROM flask_jobs
+        WHERE flask_jobs.id = flask_jobs_refs.job_id
+        LIMIT 0, 1
+    ) IS NOT NULL OR (
+        SELECT flask_jobs_failed.id
+        FROM flask_jobs_failed
+        WHERE flask_jobs_failed.id = flask_jobs_refs.job_id
+        LIMIT 0, 1
+    ) IS NOT NULL)
+ORDER BY flask_jobs_refs.job_id DESC
+LIMIT 0, :limit;
+
+-- find_by_digest: reads the job ids below the previous page.
+-- [_HistoryStatements.next_page]
+--   :digest  digest of a unique key, row or tag
+--   :job_id  id of the job
+--   :limit   how many rows at most
+SELECT flask_jobs_refs.job_id
+FROM flask_jobs_refs
+WHERE flask_jobs_refs.digest = :digest
+    AND flask_jobs_refs.job_id < :job_id
+ORDER BY flask_jobs_refs.job_id DESC
+LIMIT 0, :limit;
+
+-- find_by_digest: reads the job ids below the previous page.
+-- [_HistoryStatements.next_page]
+--   :digest  digest of a unique key, row or tag
+--   :job_id  id of the job
+--   :limit   how many rows at most
+SELECT flask_jobs_refs.job_id
+FROM flask_jobs_refs
+WHERE flask_jobs_refs.digest = :digest
+    AND ((
+        SELECT flask_jobs_outcomes.id
+        FROM flask_jobs_outcomes
+        WHERE flask_jobs_outcomes.id = flask_jobs_refs.job_id
+        LIMIT 0, 1
+    ) IS NULL OR (
+        SELECT flask_jobs.id
+        FROM flask_jobs
+        WHERE flask_jobs.id = flask_jobs_refs.job_id
+        LIMIT 0, 1
+    ) IS NOT NULL OR (
+        SELECT flask_jobs_failed.id
+        FROM flask_jobs_failed
+        WHERE flask_jobs_failed.id = flask_jobs_refs.job_id
+        LIMIT 0, 1
+    ) IS NOT NULL)
+    AND flask_jobs_refs.job_id < :job_id
+ORDER BY flask_jobs_refs.job_id DESC
+LIMIT 0, :limit;
+
+-- history_start: reads the time of the oldest outcome.
+-- [_HistoryStatements.start]
+SELECT (
+    SELECT flask_jobs_outcomes.at
+    FROM flask_jobs_outcomes
+    WHERE flask_jobs_outcomes.seq > 0
+    ORDER BY flask_jobs_outcomes.seq
+    LIMIT 0, 1
+) AS anon_1;
+
+-- cancel_planned: ends a chain before the cancelled link.
+-- [Chains._shorten]
+--   :total_now  members in all
+--   :chain      id of the chain
+UPDATE flask_jobs_chains
+SET total=:total_now
+WHERE flask_jobs_chains.id = :chain;
+
+-- cancel_planned: deletes a link and those after it.
+-- [PlannedJobs._drop_links]
+--   :owner  id of the job that has booked
+--   :role   link, or the kind of callback
+--   :place  number of the link, 0 for a callback
+DELETE FROM flask_jobs_planned
+WHERE flask_jobs_planned.owner = :owner
+    AND flask_jobs_planned.`role` = :role
+    AND flask_jobs_planned.place >= :place;
+
+-- planned_callbacks: reads the callbacks that a batch has not queued.
+-- [PlannedJobs._callbacks]
+--   :owner  id of the job that has booked
+--   :place  number of the link, 0 for a callback
+SELECT flask_jobs_planned.`role`, flask_jobs_planned.push
+FROM flask_jobs_planned
+WHERE flask_jobs_planned.owner = :owner
+    AND flask_jobs_planned.place = :place;
+
+-- settle, cancel, forget: reads the marks of a batch's dropped callbacks.
+-- [PlannedJobs._places]
+--   :owner  id of the job that has booked
+--   :role   link, or the kind of callback
+SELECT flask_jobs_planned.place
+FROM flask_jobs_planned
+WHERE flask_jobs_planned.owner = :owner
+    AND flask_jobs_planned.`role` = :role LOCK IN SHARE MODE;
 
 -- claim_record: creates an empty record unless the job has one.
 -- [_RecordStatements.insert]
@@ -1222,7 +1440,12 @@ WHERE true = 1;
 SELECT flask_jobs_batches.id, flask_jobs_batches.name, flask_jobs_batches.total, flask_jobs_batches.pending,
     flask_jobs_batches.done, flask_jobs_batches.failed, flask_jobs_batches.skipped,
     flask_jobs_batches.allow_failures, flask_jobs_batches.created_at, flask_jobs_batches.cancelled_at,
-    flask_jobs_batches.finished_at, flask_jobs_batches.callbacks
+    flask_jobs_batches.finished_at, flask_jobs_batches.callbacks, (
+    SELECT count(*) AS count_1
+    FROM flask_jobs_planned
+    WHERE flask_jobs_planned.owner = flask_jobs_batches.id
+        AND flask_jobs_planned.`role` = 'dropped'
+) AS anon_1
 FROM flask_jobs_batches
 WHERE flask_jobs_batches.id = :batch;
 
@@ -1232,7 +1455,12 @@ WHERE flask_jobs_batches.id = :batch;
 SELECT flask_jobs_batches.id, flask_jobs_batches.name, flask_jobs_batches.total, flask_jobs_batches.pending,
     flask_jobs_batches.done, flask_jobs_batches.failed, flask_jobs_batches.skipped,
     flask_jobs_batches.allow_failures, flask_jobs_batches.created_at, flask_jobs_batches.cancelled_at,
-    flask_jobs_batches.finished_at, flask_jobs_batches.callbacks
+    flask_jobs_batches.finished_at, flask_jobs_batches.callbacks, (
+    SELECT count(*) AS count_1
+    FROM flask_jobs_planned
+    WHERE flask_jobs_planned.owner = flask_jobs_batches.id
+        AND flask_jobs_planned.`role` = 'dropped'
+) AS anon_1
 FROM flask_jobs_batches
 ORDER BY flask_jobs_batches.id DESC
 LIMIT 0, :limit;
@@ -1244,7 +1472,12 @@ LIMIT 0, :limit;
 SELECT flask_jobs_batches.id, flask_jobs_batches.name, flask_jobs_batches.total, flask_jobs_batches.pending,
     flask_jobs_batches.done, flask_jobs_batches.failed, flask_jobs_batches.skipped,
     flask_jobs_batches.allow_failures, flask_jobs_batches.created_at, flask_jobs_batches.cancelled_at,
-    flask_jobs_batches.finished_at, flask_jobs_batches.callbacks
+    flask_jobs_batches.finished_at, flask_jobs_batches.callbacks, (
+    SELECT count(*) AS count_1
+    FROM flask_jobs_planned
+    WHERE flask_jobs_planned.owner = flask_jobs_batches.id
+        AND flask_jobs_planned.`role` = 'dropped'
+) AS anon_1
 FROM flask_jobs_batches
 WHERE flask_jobs_batches.id < :batch
 ORDER BY flask_jobs_batches.id DESC
@@ -1866,7 +2099,7 @@ FROM flask_jobs_failed;
 --   :job_id  id of the job
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.queue, flask_jobs_failed.attempts,
     flask_jobs_failed.pushed_at, flask_jobs_failed.retry_until, flask_jobs_failed.history, flask_jobs_failed.ties,
-    flask_jobs_failed.unique_key
+    flask_jobs_failed.unique_key, flask_jobs_failed.name, substr(flask_jobs_failed.body, 1, 2409) AS substr_1
 FROM flask_jobs_failed
 WHERE flask_jobs_failed.id = :job_id
 ORDER BY flask_jobs_failed.seq DESC
@@ -1878,7 +2111,7 @@ FOR UPDATE;
 --   :limit  how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.queue, flask_jobs_failed.attempts,
     flask_jobs_failed.pushed_at, flask_jobs_failed.retry_until, flask_jobs_failed.history, flask_jobs_failed.ties,
-    flask_jobs_failed.unique_key
+    flask_jobs_failed.unique_key, flask_jobs_failed.name, substr(flask_jobs_failed.body, 1, 2409) AS substr_1
 FROM flask_jobs_failed
 WHERE flask_jobs_failed.seq <= :upto
     AND (flask_jobs_failed.unique_key IS NULL OR NOT (EXISTS (
@@ -1900,7 +2133,7 @@ FOR UPDATE SKIP LOCKED;
 --   :limit  how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.queue, flask_jobs_failed.attempts,
     flask_jobs_failed.pushed_at, flask_jobs_failed.retry_until, flask_jobs_failed.history, flask_jobs_failed.ties,
-    flask_jobs_failed.unique_key
+    flask_jobs_failed.unique_key, flask_jobs_failed.name, substr(flask_jobs_failed.body, 1, 2409) AS substr_1
 FROM flask_jobs_failed
 WHERE flask_jobs_failed.seq <= :upto
     AND (flask_jobs_failed.unique_key IS NULL OR NOT (EXISTS (
@@ -1923,7 +2156,7 @@ FOR UPDATE SKIP LOCKED;
 --   :limit  how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.queue, flask_jobs_failed.attempts,
     flask_jobs_failed.pushed_at, flask_jobs_failed.retry_until, flask_jobs_failed.history, flask_jobs_failed.ties,
-    flask_jobs_failed.unique_key
+    flask_jobs_failed.unique_key, flask_jobs_failed.name, substr(flask_jobs_failed.body, 1, 2409) AS substr_1
 FROM flask_jobs_failed
 WHERE flask_jobs_failed.seq <= :upto
     AND (flask_jobs_failed.unique_key IS NULL OR NOT (EXISTS (
@@ -1946,7 +2179,7 @@ FOR UPDATE SKIP LOCKED;
 --   :limit  how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.queue, flask_jobs_failed.attempts,
     flask_jobs_failed.pushed_at, flask_jobs_failed.retry_until, flask_jobs_failed.history, flask_jobs_failed.ties,
-    flask_jobs_failed.unique_key
+    flask_jobs_failed.unique_key, flask_jobs_failed.name, substr(flask_jobs_failed.body, 1, 2409) AS substr_1
 FROM flask_jobs_failed
 WHERE flask_jobs_failed.seq <= :upto
     AND (flask_jobs_failed.unique_key IS NULL OR NOT (EXISTS (
@@ -1970,7 +2203,7 @@ FOR UPDATE SKIP LOCKED;
 --   :limit  how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.queue, flask_jobs_failed.attempts,
     flask_jobs_failed.pushed_at, flask_jobs_failed.retry_until, flask_jobs_failed.history, flask_jobs_failed.ties,
-    flask_jobs_failed.unique_key
+    flask_jobs_failed.unique_key, flask_jobs_failed.name, substr(flask_jobs_failed.body, 1, 2409) AS substr_1
 FROM flask_jobs_failed
 WHERE flask_jobs_failed.seq <= :upto
     AND (flask_jobs_failed.unique_key IS NULL OR NOT (EXISTS (
@@ -1995,7 +2228,7 @@ FOR UPDATE SKIP LOCKED;
 --   :limit  how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.queue, flask_jobs_failed.attempts,
     flask_jobs_failed.pushed_at, flask_jobs_failed.retry_until, flask_jobs_failed.history, flask_jobs_failed.ties,
-    flask_jobs_failed.unique_key
+    flask_jobs_failed.unique_key, flask_jobs_failed.name, substr(flask_jobs_failed.body, 1, 2409) AS substr_1
 FROM flask_jobs_failed
 WHERE flask_jobs_failed.seq <= :upto
     AND (flask_jobs_failed.unique_key IS NULL OR NOT (EXISTS (
@@ -2020,7 +2253,7 @@ FOR UPDATE SKIP LOCKED;
 --   :limit  how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.queue, flask_jobs_failed.attempts,
     flask_jobs_failed.pushed_at, flask_jobs_failed.retry_until, flask_jobs_failed.history, flask_jobs_failed.ties,
-    flask_jobs_failed.unique_key
+    flask_jobs_failed.unique_key, flask_jobs_failed.name, substr(flask_jobs_failed.body, 1, 2409) AS substr_1
 FROM flask_jobs_failed
 WHERE flask_jobs_failed.seq <= :upto
     AND (flask_jobs_failed.unique_key IS NULL OR NOT (EXISTS (
@@ -2046,7 +2279,7 @@ FOR UPDATE SKIP LOCKED;
 --   :limit  how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.queue, flask_jobs_failed.attempts,
     flask_jobs_failed.pushed_at, flask_jobs_failed.retry_until, flask_jobs_failed.history, flask_jobs_failed.ties,
-    flask_jobs_failed.unique_key
+    flask_jobs_failed.unique_key, flask_jobs_failed.name, substr(flask_jobs_failed.body, 1, 2409) AS substr_1
 FROM flask_jobs_failed
 WHERE flask_jobs_failed.seq <= :upto
     AND (flask_jobs_failed.unique_key IS NULL OR NOT (EXISTS (

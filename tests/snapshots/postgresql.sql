@@ -89,6 +89,53 @@ RETURNING j.id;
 --   :key_amount      when the unique key is free again: epoch seconds, or seconds from now; NULL if with the job
 --   :key_relative    1 if `key_amount` counts from now
 --   :id              id of the job
+--   :entries         digests and job ids to index
+WITH stored AS (
+    INSERT INTO flask_jobs AS j ( id, name, queue, state, at, token, pushed_at, retry_until, retried_from, body,
+        ties, unique_key, key_until )
+    SELECT g.id, :name::text, :queue::text, :state::smallint,
+        :due_amount::float8 + :due_relative::int * extract(epoch FROM statement_timestamp())::float8, '',
+        extract(epoch FROM statement_timestamp())::float8,
+        :retry_amount::float8 + :retry_relative::int * extract(epoch FROM statement_timestamp())::float8,
+        :retried_from::text, :body::text, :ties::text, :unique_key::text,
+        :key_amount::float8 + :key_relative::int * extract(epoch FROM statement_timestamp())::float8
+    FROM (SELECT :id::text AS id) AS g
+    WHERE NOT EXISTS (
+        SELECT FROM flask_jobs_ended e
+        WHERE e.id = g.id
+            AND e.until > extract(epoch FROM statement_timestamp())::float8
+        OFFSET 0
+    )
+        AND NOT EXISTS (SELECT FROM flask_jobs_failed f WHERE f.id = g.id OFFSET 0)
+        AND NOT EXISTS (SELECT FROM flask_jobs k WHERE k.id = g.id OFFSET 0)
+    ON CONFLICT (id) DO NOTHING
+    RETURNING j.id
+), indexed AS (
+    INSERT INTO flask_jobs_refs (digest, job_id, at)
+    SELECT unnest(string_to_array((SELECT :entries::jsonb) ->> id::text, ',')), id,
+        (SELECT extract(epoch FROM statement_timestamp())::float8)
+    FROM stored
+    ON CONFLICT DO NOTHING
+)
+SELECT id
+FROM stored;
+
+-- push: stores one job unless its id is stored, has failed or is remembered.
+-- [PostgresqlJobInserter._store_one]
+--   :name            name of the job
+--   :queue           name of the queue
+--   :state           0 ready, 1 delayed, 3 waiting for its partition
+--   :due_amount      when the job is due: epoch seconds, or seconds from now; or its position, or partition
+--   :due_relative    1 if `due_amount` counts from now
+--   :retry_amount    until when the job is retried: epoch seconds, or seconds from now; NULL without a limit
+--   :retry_relative  1 if `retry_amount` counts from now
+--   :retried_from    id of the failed job in whose place the job was pushed, or NULL
+--   :body            the signed body
+--   :ties            JSON: unique key, chain and batch of the job
+--   :unique_key      digest of the unique key, or NULL
+--   :key_amount      when the unique key is free again: epoch seconds, or seconds from now; NULL if with the job
+--   :key_relative    1 if `key_amount` counts from now
+--   :id              id of the job
 INSERT INTO flask_jobs AS j ( id, name, queue, state, at, token, pushed_at, retry_until, retried_from, body, ties,
     unique_key, key_until )
 SELECT g.id, :name::text, :queue::text, :state::smallint,
@@ -108,6 +155,53 @@ WHERE NOT EXISTS (
     AND NOT EXISTS (SELECT FROM flask_jobs k WHERE k.id = g.id OFFSET 0)
 ON CONFLICT DO NOTHING
 RETURNING j.id;
+
+-- push: stores one job unless its id is stored, has failed or is remembered.
+-- [PostgresqlJobInserter._store_one]
+--   :name            name of the job
+--   :queue           name of the queue
+--   :state           0 ready, 1 delayed, 3 waiting for its partition
+--   :due_amount      when the job is due: epoch seconds, or seconds from now; or its position, or partition
+--   :due_relative    1 if `due_amount` counts from now
+--   :retry_amount    until when the job is retried: epoch seconds, or seconds from now; NULL without a limit
+--   :retry_relative  1 if `retry_amount` counts from now
+--   :retried_from    id of the failed job in whose place the job was pushed, or NULL
+--   :body            the signed body
+--   :ties            JSON: unique key, chain and batch of the job
+--   :unique_key      digest of the unique key, or NULL
+--   :key_amount      when the unique key is free again: epoch seconds, or seconds from now; NULL if with the job
+--   :key_relative    1 if `key_amount` counts from now
+--   :id              id of the job
+--   :entries         digests and job ids to index
+WITH stored AS (
+    INSERT INTO flask_jobs AS j ( id, name, queue, state, at, token, pushed_at, retry_until, retried_from, body,
+        ties, unique_key, key_until )
+    SELECT g.id, :name::text, :queue::text, :state::smallint,
+        :due_amount::float8 + :due_relative::int * extract(epoch FROM statement_timestamp())::float8, '',
+        extract(epoch FROM statement_timestamp())::float8,
+        :retry_amount::float8 + :retry_relative::int * extract(epoch FROM statement_timestamp())::float8,
+        :retried_from::text, :body::text, :ties::text, :unique_key::text,
+        :key_amount::float8 + :key_relative::int * extract(epoch FROM statement_timestamp())::float8
+    FROM (SELECT :id::text AS id) AS g
+    WHERE NOT EXISTS (
+        SELECT FROM flask_jobs_ended e
+        WHERE e.id = g.id
+            AND e.until > extract(epoch FROM statement_timestamp())::float8
+        OFFSET 0
+    )
+        AND NOT EXISTS (SELECT FROM flask_jobs_failed f WHERE f.id = g.id OFFSET 0)
+        AND NOT EXISTS (SELECT FROM flask_jobs k WHERE k.id = g.id OFFSET 0)
+    ON CONFLICT DO NOTHING
+    RETURNING j.id
+), indexed AS (
+    INSERT INTO flask_jobs_refs (digest, job_id, at)
+    SELECT unnest(string_to_array((SELECT :entries::jsonb) ->> id::text, ',')), id,
+        (SELECT extract(epoch FROM statement_timestamp())::float8)
+    FROM stored
+    ON CONFLICT DO NOTHING
+)
+SELECT id
+FROM stored;
 
 -- push_within: stores one job with a newly generated id.
 -- [PostgresqlJobInserter._store_new]
@@ -151,6 +245,44 @@ ON CONFLICT (id) DO NOTHING;
 --   :unique_key      digest of the unique key, or NULL
 --   :key_amount      when the unique key is free again: epoch seconds, or seconds from now; NULL if with the job
 --   :key_relative    1 if `key_amount` counts from now
+--   :entries         digests and job ids to index
+WITH stored AS (
+    INSERT INTO flask_jobs ( id, name, queue, state, at, token, pushed_at, retry_until, retried_from, body, ties,
+        unique_key, key_until )
+    VALUES ( :id::text, :name::text, :queue::text, :state::smallint,
+        :due_amount::float8 + :due_relative::int * extract(epoch FROM statement_timestamp())::float8, '',
+        extract(epoch FROM statement_timestamp())::float8,
+        :retry_amount::float8 + :retry_relative::int * extract(epoch FROM statement_timestamp())::float8,
+        :retried_from::text, :body::text, :ties::text, :unique_key::text,
+        :key_amount::float8 + :key_relative::int * extract(epoch FROM statement_timestamp())::float8 )
+    ON CONFLICT (id) DO NOTHING
+    RETURNING id
+), indexed AS (
+    INSERT INTO flask_jobs_refs (digest, job_id, at)
+    SELECT unnest(string_to_array((SELECT :entries::jsonb) ->> id::text, ',')), id,
+        (SELECT extract(epoch FROM statement_timestamp())::float8)
+    FROM stored
+    ON CONFLICT DO NOTHING
+)
+SELECT id
+FROM stored;
+
+-- push_within: stores one job with a newly generated id.
+-- [PostgresqlJobInserter._store_new]
+--   :id              id of the job
+--   :name            name of the job
+--   :queue           name of the queue
+--   :state           0 ready, 1 delayed, 3 waiting for its partition
+--   :due_amount      when the job is due: epoch seconds, or seconds from now; or its position, or partition
+--   :due_relative    1 if `due_amount` counts from now
+--   :retry_amount    until when the job is retried: epoch seconds, or seconds from now; NULL without a limit
+--   :retry_relative  1 if `retry_amount` counts from now
+--   :retried_from    id of the failed job in whose place the job was pushed, or NULL
+--   :body            the signed body
+--   :ties            JSON: unique key, chain and batch of the job
+--   :unique_key      digest of the unique key, or NULL
+--   :key_amount      when the unique key is free again: epoch seconds, or seconds from now; NULL if with the job
+--   :key_relative    1 if `key_amount` counts from now
 INSERT INTO flask_jobs ( id, name, queue, state, at, token, pushed_at, retry_until, retried_from, body, ties,
     unique_key, key_until )
 VALUES ( :id::text, :name::text, :queue::text, :state::smallint,
@@ -161,6 +293,44 @@ VALUES ( :id::text, :name::text, :queue::text, :state::smallint,
     :key_amount::float8 + :key_relative::int * extract(epoch FROM statement_timestamp())::float8 )
 ON CONFLICT DO NOTHING;
 
+-- push_within: stores one job with a newly generated id.
+-- [PostgresqlJobInserter._store_new]
+--   :id              id of the job
+--   :name            name of the job
+--   :queue           name of the queue
+--   :state           0 ready, 1 delayed, 3 waiting for its partition
+--   :due_amount      when the job is due: epoch seconds, or seconds from now; or its position, or partition
+--   :due_relative    1 if `due_amount` counts from now
+--   :retry_amount    until when the job is retried: epoch seconds, or seconds from now; NULL without a limit
+--   :retry_relative  1 if `retry_amount` counts from now
+--   :retried_from    id of the failed job in whose place the job was pushed, or NULL
+--   :body            the signed body
+--   :ties            JSON: unique key, chain and batch of the job
+--   :unique_key      digest of the unique key, or NULL
+--   :key_amount      when the unique key is free again: epoch seconds, or seconds from now; NULL if with the job
+--   :key_relative    1 if `key_amount` counts from now
+--   :entries         digests and job ids to index
+WITH stored AS (
+    INSERT INTO flask_jobs ( id, name, queue, state, at, token, pushed_at, retry_until, retried_from, body, ties,
+        unique_key, key_until )
+    VALUES ( :id::text, :name::text, :queue::text, :state::smallint,
+        :due_amount::float8 + :due_relative::int * extract(epoch FROM statement_timestamp())::float8, '',
+        extract(epoch FROM statement_timestamp())::float8,
+        :retry_amount::float8 + :retry_relative::int * extract(epoch FROM statement_timestamp())::float8,
+        :retried_from::text, :body::text, :ties::text, :unique_key::text,
+        :key_amount::float8 + :key_relative::int * extract(epoch FROM statement_timestamp())::float8 )
+    ON CONFLICT DO NOTHING
+    RETURNING id
+), indexed AS (
+    INSERT INTO flask_jobs_refs (digest, job_id, at)
+    SELECT unnest(string_to_array((SELECT :entries::jsonb) ->> id::text, ',')), id,
+        (SELECT extract(epoch FROM statement_timestamp())::float8)
+    FROM stored
+    ON CONFLICT DO NOTHING
+)
+SELECT id
+FROM stored;
+
 -- push_within: stores up to 1,000 jobs with newly generated ids.
 -- [PostgresqlJobInserter._store_all_new]
 --   :rows  JSON: the jobs, each with the arguments that are not 0, '' or NULL
@@ -192,6 +362,42 @@ WHERE NOT EXISTS (SELECT FROM stored s WHERE s.id = g.id);
 
 -- push_within: stores up to 1,000 jobs with newly generated ids.
 -- [PostgresqlJobInserter._store_all_new]
+--   :rows     JSON: the jobs, each with the arguments that are not 0, '' or NULL
+--   :entries  digests and job ids to index
+WITH given AS MATERIALIZED (
+    SELECT *
+    FROM ROWS FROM (json_to_recordset(:rows::json) AS ( id text, name text, queue text, retried_from text, body text,
+        state int, due_amount float8, due_relative int, retry_amount float8, retry_relative int, ties text,
+        unique_key text, key_amount float8, key_relative int )) WITH ORDINALITY AS g( id, name, queue, retried_from,
+        body, state, due_amount, due_relative, retry_amount, retry_relative, ties, unique_key, key_amount,
+        key_relative, place )
+), stored AS (
+    INSERT INTO flask_jobs ( id, name, queue, state, at, token, pushed_at, retry_until, retried_from, body, ties,
+        unique_key, key_until )
+    SELECT g.id, g.name, g.queue, coalesce(g.state, 0),
+        coalesce(g.due_amount, 0) + coalesce(g.due_relative,
+        0) * (SELECT extract(epoch FROM statement_timestamp())::float8), '',
+        (SELECT extract(epoch FROM statement_timestamp())::float8),
+        g.retry_amount + coalesce(g.retry_relative, 0) * (SELECT extract(epoch FROM statement_timestamp())::float8),
+        g.retried_from, g.body, g.ties, g.unique_key,
+        g.key_amount + coalesce(g.key_relative, 0) * (SELECT extract(epoch FROM statement_timestamp())::float8)
+    FROM given g
+    ORDER BY g.place
+    ON CONFLICT (id) DO NOTHING
+    RETURNING id
+), indexed AS (
+    INSERT INTO flask_jobs_refs (digest, job_id, at)
+    SELECT unnest(string_to_array((SELECT :entries::jsonb) ->> id::text, ',')), id,
+        (SELECT extract(epoch FROM statement_timestamp())::float8)
+    FROM stored
+    ON CONFLICT DO NOTHING
+)
+SELECT g.id
+FROM given g
+WHERE NOT EXISTS (SELECT FROM stored s WHERE s.id = g.id);
+
+-- push_within: stores up to 1,000 jobs with newly generated ids.
+-- [PostgresqlJobInserter._store_all_new]
 --   :rows  JSON: the jobs, each with the arguments that are not 0, '' or NULL
 WITH given AS MATERIALIZED (
     SELECT *
@@ -214,6 +420,42 @@ WITH given AS MATERIALIZED (
     ORDER BY g.place
     ON CONFLICT DO NOTHING
     RETURNING id
+)
+SELECT g.id
+FROM given g
+WHERE NOT EXISTS (SELECT FROM stored s WHERE s.id = g.id);
+
+-- push_within: stores up to 1,000 jobs with newly generated ids.
+-- [PostgresqlJobInserter._store_all_new]
+--   :rows     JSON: the jobs, each with the arguments that are not 0, '' or NULL
+--   :entries  digests and job ids to index
+WITH given AS MATERIALIZED (
+    SELECT *
+    FROM ROWS FROM (json_to_recordset(:rows::json) AS ( id text, name text, queue text, retried_from text, body text,
+        state int, due_amount float8, due_relative int, retry_amount float8, retry_relative int, ties text,
+        unique_key text, key_amount float8, key_relative int )) WITH ORDINALITY AS g( id, name, queue, retried_from,
+        body, state, due_amount, due_relative, retry_amount, retry_relative, ties, unique_key, key_amount,
+        key_relative, place )
+), stored AS (
+    INSERT INTO flask_jobs ( id, name, queue, state, at, token, pushed_at, retry_until, retried_from, body, ties,
+        unique_key, key_until )
+    SELECT g.id, g.name, g.queue, coalesce(g.state, 0),
+        coalesce(g.due_amount, 0) + coalesce(g.due_relative,
+        0) * (SELECT extract(epoch FROM statement_timestamp())::float8), '',
+        (SELECT extract(epoch FROM statement_timestamp())::float8),
+        g.retry_amount + coalesce(g.retry_relative, 0) * (SELECT extract(epoch FROM statement_timestamp())::float8),
+        g.retried_from, g.body, g.ties, g.unique_key,
+        g.key_amount + coalesce(g.key_relative, 0) * (SELECT extract(epoch FROM statement_timestamp())::float8)
+    FROM given g
+    ORDER BY g.place
+    ON CONFLICT DO NOTHING
+    RETURNING id
+), indexed AS (
+    INSERT INTO flask_jobs_refs (digest, job_id, at)
+    SELECT unnest(string_to_array((SELECT :entries::jsonb) ->> id::text, ',')), id,
+        (SELECT extract(epoch FROM statement_timestamp())::float8)
+    FROM stored
+    ON CONFLICT DO NOTHING
 )
 SELECT g.id
 FROM given g
@@ -259,6 +501,51 @@ WHERE NOT EXISTS (SELECT FROM stored s WHERE s.id = g.id);
 
 -- push, push_within: stores up to 1,000 jobs, and gives the ids of the other jobs.
 -- [PostgresqlJobInserter._store]
+--   :rows     JSON: the jobs, each with the arguments that are not 0, '' or NULL
+--   :within   whether this happens in a transaction of the app
+--   :entries  digests and job ids to index
+WITH given AS MATERIALIZED (
+    SELECT *
+    FROM ROWS FROM (json_to_recordset(:rows::json) AS ( id text, name text, queue text, retried_from text, body text,
+        state int, due_amount float8, due_relative int, retry_amount float8, retry_relative int, ties text,
+        unique_key text, key_amount float8, key_relative int )) WITH ORDINALITY AS g( id, name, queue, retried_from,
+        body, state, due_amount, due_relative, retry_amount, retry_relative, ties, unique_key, key_amount,
+        key_relative, place )
+), stored AS (
+    INSERT INTO flask_jobs ( id, name, queue, state, at, token, pushed_at, retry_until, retried_from, body, ties,
+        unique_key, key_until )
+    SELECT g.id, g.name, g.queue, coalesce(g.state, 0),
+        coalesce(g.due_amount, 0) + coalesce(g.due_relative,
+        0) * (SELECT extract(epoch FROM statement_timestamp())::float8), '',
+        (SELECT extract(epoch FROM statement_timestamp())::float8),
+        g.retry_amount + coalesce(g.retry_relative, 0) * (SELECT extract(epoch FROM statement_timestamp())::float8),
+        g.retried_from, g.body, g.ties, g.unique_key,
+        g.key_amount + coalesce(g.key_relative, 0) * (SELECT extract(epoch FROM statement_timestamp())::float8)
+    FROM given g
+    WHERE NOT EXISTS (
+        SELECT FROM flask_jobs_ended e
+        WHERE e.id = g.id
+            AND e.until > extract(epoch FROM statement_timestamp())::float8
+        OFFSET 0
+    )
+        AND NOT EXISTS (SELECT FROM flask_jobs_failed f WHERE f.id = g.id OFFSET 0)
+        AND (:within::bool OR NOT EXISTS (SELECT FROM flask_jobs k WHERE k.id = g.id OFFSET 0))
+    ORDER BY g.place
+    ON CONFLICT (id) DO NOTHING
+    RETURNING id
+), indexed AS (
+    INSERT INTO flask_jobs_refs (digest, job_id, at)
+    SELECT unnest(string_to_array((SELECT :entries::jsonb) ->> id::text, ',')), id,
+        (SELECT extract(epoch FROM statement_timestamp())::float8)
+    FROM stored
+    ON CONFLICT DO NOTHING
+)
+SELECT g.id
+FROM given g
+WHERE NOT EXISTS (SELECT FROM stored s WHERE s.id = g.id);
+
+-- push, push_within: stores up to 1,000 jobs, and gives the ids of the other jobs.
+-- [PostgresqlJobInserter._store]
 --   :rows    JSON: the jobs, each with the arguments that are not 0, '' or NULL
 --   :within  whether this happens in a transaction of the app
 WITH given AS MATERIALIZED (
@@ -290,6 +577,51 @@ WITH given AS MATERIALIZED (
     ORDER BY g.place
     ON CONFLICT DO NOTHING
     RETURNING id
+)
+SELECT g.id
+FROM given g
+WHERE NOT EXISTS (SELECT FROM stored s WHERE s.id = g.id);
+
+-- push, push_within: stores up to 1,000 jobs, and gives the ids of the other jobs.
+-- [PostgresqlJobInserter._store]
+--   :rows     JSON: the jobs, each with the arguments that are not 0, '' or NULL
+--   :within   whether this happens in a transaction of the app
+--   :entries  digests and job ids to index
+WITH given AS MATERIALIZED (
+    SELECT *
+    FROM ROWS FROM (json_to_recordset(:rows::json) AS ( id text, name text, queue text, retried_from text, body text,
+        state int, due_amount float8, due_relative int, retry_amount float8, retry_relative int, ties text,
+        unique_key text, key_amount float8, key_relative int )) WITH ORDINALITY AS g( id, name, queue, retried_from,
+        body, state, due_amount, due_relative, retry_amount, retry_relative, ties, unique_key, key_amount,
+        key_relative, place )
+), stored AS (
+    INSERT INTO flask_jobs ( id, name, queue, state, at, token, pushed_at, retry_until, retried_from, body, ties,
+        unique_key, key_until )
+    SELECT g.id, g.name, g.queue, coalesce(g.state, 0),
+        coalesce(g.due_amount, 0) + coalesce(g.due_relative,
+        0) * (SELECT extract(epoch FROM statement_timestamp())::float8), '',
+        (SELECT extract(epoch FROM statement_timestamp())::float8),
+        g.retry_amount + coalesce(g.retry_relative, 0) * (SELECT extract(epoch FROM statement_timestamp())::float8),
+        g.retried_from, g.body, g.ties, g.unique_key,
+        g.key_amount + coalesce(g.key_relative, 0) * (SELECT extract(epoch FROM statement_timestamp())::float8)
+    FROM given g
+    WHERE NOT EXISTS (
+        SELECT FROM flask_jobs_ended e
+        WHERE e.id = g.id
+            AND e.until > extract(epoch FROM statement_timestamp())::float8
+        OFFSET 0
+    )
+        AND NOT EXISTS (SELECT FROM flask_jobs_failed f WHERE f.id = g.id OFFSET 0)
+        AND (:within::bool OR NOT EXISTS (SELECT FROM flask_jobs k WHERE k.id = g.id OFFSET 0))
+    ORDER BY g.place
+    ON CONFLICT DO NOTHING
+    RETURNING id
+), indexed AS (
+    INSERT INTO flask_jobs_refs (digest, job_id, at)
+    SELECT unnest(string_to_array((SELECT :entries::jsonb) ->> id::text, ',')), id,
+        (SELECT extract(epoch FROM statement_timestamp())::float8)
+    FROM stored
+    ON CONFLICT DO NOTHING
 )
 SELECT g.id
 FROM given g
@@ -316,8 +648,8 @@ WHERE unique_key = ANY (ARRAY (SELECT json_array_elements_text(:keys::json)))
 
 -- push_within: finds jobs whose time with a unique key is over.
 -- [JobInserter._expired_keys]
---   :digest0  digest of the unique key
---   :digest1  digest of the unique key
+--   :digest0  digest of a unique key, row or tag
+--   :digest1  digest of a unique key, row or tag
 SELECT flask_jobs.id
 FROM flask_jobs
 WHERE flask_jobs.unique_key IN (:digest0::VARCHAR, :digest1::VARCHAR)
@@ -374,7 +706,7 @@ SELECT coalesce((
 
 -- holder: finds the job that holds a unique key.
 -- [UniqueKeys._holder]
---   :digest  digest of the unique key
+--   :digest  digest of a unique key, row or tag
 SELECT flask_jobs.id
 FROM flask_jobs
 WHERE flask_jobs.unique_key = :digest::VARCHAR
@@ -383,7 +715,7 @@ WHERE flask_jobs.unique_key = :digest::VARCHAR
 
 -- push, retry: finds the job that has a unique key, and whether it still holds the key.
 -- [UniqueKeys._find_row]
---   :digest  digest of the unique key
+--   :digest  digest of a unique key, row or tag
 SELECT flask_jobs.id,
     CASE WHEN (flask_jobs.key_until IS NULL
     OR flask_jobs.key_until > CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION)) THEN 1
@@ -409,6 +741,213 @@ WHERE NOT EXISTS (
     WHERE p.queue = q.queue
         AND (p.until IS NULL OR p.until > extract(epoch FROM statement_timestamp())::float8)
 );
+
+-- cancel, clear, forget, flush: stores the outcome of jobs that are being removed.
+-- [HistoryWriter._copy_by_id]
+--   :outcome  how the job ended
+--   :id0      id of the job
+--   :id1      id of the job
+INSERT INTO flask_jobs_outcomes (id, name, queue, attempts, outcome, at)
+SELECT flask_jobs.id, flask_jobs.name, flask_jobs.queue, flask_jobs.attempts, :outcome::VARCHAR AS anon_1,
+    CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION) AS anon_2
+FROM flask_jobs
+WHERE flask_jobs.id IN (:id0::VARCHAR, :id1::VARCHAR);
+
+-- cancel, clear, forget, flush: stores the outcome of jobs that are being removed.
+-- [HistoryWriter._copy_by_id]
+--   :outcome  how the job ended
+--   :id0      id of the job
+--   :id1      id of the job
+INSERT INTO flask_jobs_outcomes (id, name, queue, attempts, outcome, at)
+SELECT flask_jobs_failed.id, flask_jobs_failed.name, flask_jobs_failed.queue, flask_jobs_failed.attempts,
+    :outcome::VARCHAR AS anon_1, CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION) AS anon_2
+FROM flask_jobs_failed
+WHERE flask_jobs_failed.id IN (:id0::VARCHAR, :id1::VARCHAR);
+
+-- push, retry: indexes a job under one digest.
+-- [HistoryWriter.insert_entry]
+--   :digest  digest of a unique key, row or tag
+--   :job_id  id of the job
+INSERT INTO flask_jobs_refs (digest, job_id, at)
+VALUES (:digest::VARCHAR, :job_id::VARCHAR, CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION))
+ON CONFLICT DO NOTHING;
+
+-- settle: stores the outcome of reserved jobs.
+-- [HistoryWriter._copy_live]
+--   :outcome  how the job ended
+--   :seq0     number of a row; as many as there are, the last one repeated up to a power of two
+--   :seq1     number of a row; as many as there are, the last one repeated up to a power of two
+--   :holder   token of the pop that reserved the job
+INSERT INTO flask_jobs_outcomes (id, name, queue, attempts, outcome, at)
+SELECT flask_jobs.id, flask_jobs.name, flask_jobs.queue, flask_jobs.attempts, :outcome::VARCHAR AS anon_1,
+    CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION) AS anon_2
+FROM flask_jobs
+WHERE flask_jobs.seq IN (:seq0::BIGINT, :seq1::BIGINT)
+    AND flask_jobs.token = :holder::VARCHAR
+    AND flask_jobs.state + 0 = 2;
+
+-- retry, record_discarded, cancel_planned: stores one outcome.
+-- [HistoryWriter._insert_outcome]
+--   :attempts    attempts so far
+--   :id          id of the job
+--   :outcome     how the job ended
+--   :name        name of the job
+--   :queue       name of the queue
+--   :retried_as  id of the job that retries this one
+INSERT INTO flask_jobs_outcomes (at, attempts, id, outcome, name, queue, retried_as)
+VALUES (CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION), :attempts::INTEGER, :id::VARCHAR,
+    :outcome::VARCHAR, :name::VARCHAR, :queue::VARCHAR, :retried_as::VARCHAR);
+
+-- find_outcome: reads the outcomes of a job, or of an earlier part of its workflow.
+-- [_HistoryStatements.nearest]
+--   :first_id  id of the job's workflow
+--   :job_id    id of the job
+--   :limit     how many rows at most
+SELECT flask_jobs_outcomes.seq, flask_jobs_outcomes.id, flask_jobs_outcomes.outcome, flask_jobs_outcomes.at,
+    flask_jobs_outcomes.name, flask_jobs_outcomes.queue, flask_jobs_outcomes.attempts, flask_jobs_outcomes.retried_as
+FROM flask_jobs_outcomes
+WHERE flask_jobs_outcomes.id = (
+    SELECT other.id
+    FROM flask_jobs_outcomes AS other
+    WHERE other.id BETWEEN :first_id::VARCHAR
+        AND :job_id::VARCHAR
+    ORDER BY other.id DESC
+    LIMIT :limit::INTEGER
+    OFFSET 0
+);
+
+-- find_by_digest: reads the highest job ids under a digest.
+-- [_HistoryStatements.first_page]
+--   :digest  digest of a unique key, row or tag
+--   :limit   how many rows at most
+SELECT flask_jobs_refs.job_id
+FROM flask_jobs_refs
+WHERE flask_jobs_refs.digest = :digest::VARCHAR
+ORDER BY flask_jobs_refs.job_id DESC
+LIMIT :limit::INTEGER
+OFFSET 0;
+
+-- find_by_digest: reads the highest job ids under a digest.
+-- [_HistoryStatements.first_page]
+--   :digest  digest of a unique key, row or tag
+--   :limit   how many rows at most
+SELECT flask_jobs_refs.job_id
+FROM flask_jobs_refs
+WHERE flask_jobs_refs.digest = :digest::VARCHAR
+    AND ((
+        SELECT flask_jobs_outcomes.id
+        FROM flask_jobs_outcomes
+        WHERE flask_jobs_outcomes.id = flask_jobs_refs.job_id
+        LIMIT 1
+        OFFSET 0
+    ) IS NULL OR (
+        SELECT flask_jobs.id
+        FROM flask_jobs
+        WHERE flask_jobs.id = flask_jobs_refs.job_id
+        LIMIT 1
+        OFFSET 0
+    ) IS NOT NULL OR (
+        SELECT flask_jobs_failed.id
+        FROM flask_jobs_failed
+        WHERE flask_jobs_failed.id = flask_jobs_refs.job_id
+        LIMIT 1
+        OFFSET 0
+    ) IS NOT NULL)
+ORDER BY flask_jobs_refs.job_id DESC
+LIMIT :limit::INTEGER
+OFFSET 0;
+
+-- find_by_digest: reads the job ids below the previous page.
+-- [_HistoryStatements.next_page]
+--   :digest  digest of a unique key, row or tag
+--   :job_id  id of the job
+--   :limit   how many rows at most
+SELECT flask_jobs_refs.job_id
+FROM flask_jobs_refs
+WHERE flask_jobs_refs.digest = :digest::VARCHAR
+    AND flask_jobs_refs.job_id < :job_id::VARCHAR
+ORDER BY flask_jobs_refs.job_id DESC
+LIMIT :limit::INTEGER
+OFFSET 0;
+
+-- find_by_digest: reads the job ids below the previous page.
+-- [_HistoryStatements.next_page]
+--   :digest  digest of a unique key, row or tag
+--   :job_id  id of the job
+--   :limit   how many rows at most
+SELECT flask_jobs_refs.job_id
+FROM flask_jobs_refs
+WHERE flask_jobs_refs.digest = :digest::VARCHAR
+    AND ((
+        SELECT flask_jobs_outcomes.id
+        FROM flask_jobs_outcomes
+        WHERE flask_jobs_outcomes.id = flask_jobs_refs.job_id
+        LIMIT 1
+        OFFSET 0
+    ) IS NULL OR (
+        SELECT flask_jobs.id
+        FROM flask_jobs
+        WHERE flask_jobs.id = flask_jobs_refs.job_id
+        LIMIT 1
+        OFFSET 0
+    ) IS NOT NULL OR (
+        SELECT flask_jobs_failed.id
+        FROM flask_jobs_failed
+        WHERE flask_jobs_failed.id = flask_jobs_refs.job_id
+        LIMIT 1
+        OFFSET 0
+    ) IS NOT NULL)
+    AND flask_jobs_refs.job_id < :job_id::VARCHAR
+ORDER BY flask_jobs_refs.job_id DESC
+LIMIT :limit::INTEGER
+OFFSET 0;
+
+-- history_start: reads the time of the oldest outcome.
+-- [_HistoryStatements.start]
+SELECT (
+    SELECT flask_jobs_outcomes.at
+    FROM flask_jobs_outcomes
+    WHERE flask_jobs_outcomes.seq > 0
+    ORDER BY flask_jobs_outcomes.seq
+    LIMIT 1
+    OFFSET 0
+) AS anon_1;
+
+-- cancel_planned: ends a chain before the cancelled link.
+-- [Chains._shorten]
+--   :total_now  members in all
+--   :chain      id of the chain
+UPDATE flask_jobs_chains
+SET total=:total_now::INTEGER
+WHERE flask_jobs_chains.id = :chain::VARCHAR;
+
+-- cancel_planned: deletes a link and those after it.
+-- [PlannedJobs._drop_links]
+--   :owner  id of the job that has booked
+--   :role   link, or the kind of callback
+--   :place  number of the link, 0 for a callback
+DELETE FROM flask_jobs_planned
+WHERE flask_jobs_planned.owner = :owner::VARCHAR
+    AND flask_jobs_planned.role = :role::VARCHAR
+    AND flask_jobs_planned.place >= :place::INTEGER;
+
+-- planned_callbacks: reads the callbacks that a batch has not queued.
+-- [PlannedJobs._callbacks]
+--   :owner  id of the job that has booked
+--   :place  number of the link, 0 for a callback
+SELECT flask_jobs_planned.role, flask_jobs_planned.push
+FROM flask_jobs_planned
+WHERE flask_jobs_planned.owner = :owner::VARCHAR
+    AND flask_jobs_planned.place = :place::INTEGER;
+
+-- settle, cancel, forget: reads the marks of a batch's dropped callbacks.
+-- [PlannedJobs._places]
+--   :owner  id of the job that has booked
+--   :role   link, or the kind of callback
+SELECT flask_jobs_planned.place
+FROM flask_jobs_planned
+WHERE flask_jobs_planned.owner = :owner::VARCHAR
+    AND flask_jobs_planned.role = :role::VARCHAR;
 
 -- claim_record: creates an empty record unless the job has one.
 -- [_RecordStatements.insert]
@@ -801,12 +1340,158 @@ WITH held AS MATERIALIZED (
 ), gone AS (
     DELETE FROM flask_jobs j
     WHERE j.id = ANY (ARRAY (SELECT id FROM live))
-    RETURNING j.id, j.pushed_at, 'ack ' || j.seq || ':' || j.token AS settlement
+    RETURNING j.id, j.name, j.queue, j.attempts, j.pushed_at, 'ack ' || j.seq || ':' || j.token AS settlement
 ), noted AS (
     INSERT INTO flask_jobs_ended (id, settlement, at, until)
     SELECT id, settlement, extract(epoch FROM statement_timestamp())::float8, pushed_at + :remember_ids
     FROM gone
     RETURNING seq
+), asked AS MATERIALIZED (
+    SELECT a.queue, a.due_first, a.place, coalesce(a.ready_seq, 0) AS ready_seq, coalesce(a.due_seq, 0) AS due_seq,
+        coalesce(a.due_at, '-infinity') AS due_at, coalesce(a.lease_at, '-infinity') AS lease_at
+    FROM ROWS FROM (json_to_recordset(:queues::json) AS ( queue text, due_first boolean, ready_seq bigint,
+        due_seq bigint, due_at float8, lease_at float8 )) WITH ORDINALITY AS a(queue, due_first, ready_seq, due_seq,
+        due_at, lease_at, place)
+    WHERE NOT EXISTS (
+        SELECT FROM flask_jobs_paused p
+        WHERE p.queue = a.queue
+            AND (p.until IS NULL OR p.until > extract(epoch FROM statement_timestamp())::float8)
+    )
+), expired AS MATERIALIZED (
+    SELECT EXISTS (
+        SELECT FROM asked a
+        CROSS JOIN LATERAL (
+            SELECT 1
+            FROM flask_jobs j
+            WHERE j.state = 2
+                AND j.queue = a.queue
+                AND j.at >= a.lease_at
+                AND j.at <= extract(epoch FROM statement_timestamp())::float8
+            ORDER BY j.at
+            LIMIT 1
+        ) AS x
+    ) AS is_so
+), ranges AS MATERIALIZED (
+    SELECT a.*, r.*
+    FROM asked a
+    CROSS JOIN LATERAL (
+        VALUES ('head', 0, '-infinity'::float8, 0, -0.5::float8),
+            ('due', 1, a.due_at, a.due_seq,
+            CASE WHEN a.due_first THEN extract(epoch FROM statement_timestamp())::float8 END),
+            ('ready', 0, 0, a.ready_seq, 'infinity'),
+            ('due', 1, a.due_at, a.due_seq,
+            CASE WHEN NOT a.due_first THEN extract(epoch FROM statement_timestamp())::float8 END)
+    ) AS r(kind, state, earliest, lowest, latest)
+), next AS MATERIALIZED (
+    SELECT j.*
+    FROM ranges r
+    CROSS JOIN LATERAL (
+        SELECT j.name, j.attempts + j.interruptions = 0 AS is_first_attempt
+        FROM flask_jobs j
+        WHERE j.state = r.state
+            AND j.queue = r.queue
+            AND (j.at, j.seq) >= (r.earliest, r.lowest)
+            AND j.at <= r.latest
+        ORDER BY j.at, j.seq
+        LIMIT 1
+    ) AS j
+    LIMIT 1
+), found AS MATERIALIZED (
+    SELECT r.place, r.due_first, r.kind, j.*
+    FROM ranges r
+    CROSS JOIN LATERAL (
+        SELECT j.ctid AS spot, j.seq, j.at, j.name, j.attempts, j.interruptions
+        FROM flask_jobs j
+        WHERE j.state = r.state
+            AND j.queue = r.queue
+            AND (j.at, j.seq) >= (r.earliest, r.lowest)
+            AND j.at <= r.latest
+        ORDER BY j.at, j.seq
+        LIMIT :limit
+        FOR UPDATE SKIP LOCKED
+    ) AS j
+    WHERE NOT (SELECT e.is_so FROM expired e)
+    LIMIT CASE WHEN :limit > 1
+        AND (
+            SELECT n.is_first_attempt
+                AND :means::json -> n.name IS NOT NULL
+            FROM next n
+        ) THEN 2 * :limit ELSE 1 END
+), placed AS (
+    SELECT f.*, row_number() OVER (PARTITION BY f.place, f.kind ORDER BY f.at, f.seq) AS turn,
+        coalesce(m.mean, 'Infinity') AS seconds
+    FROM found f
+    LEFT JOIN (
+        SELECT key, value::float8 AS mean
+        FROM json_each_text(:means::json)
+    ) AS m ON m.key = f.name
+        AND f.attempts = 0
+        AND f.interruptions = 0
+), filling AS (
+    SELECT p.spot, p.kind, p.at, p.seconds, row_number() OVER w AS nth, sum(p.seconds) OVER w AS used
+    FROM placed p
+    WINDOW w AS ( ORDER BY p.place, p.kind <> 'head', p.turn,
+        (p.kind = 'due') <> p.due_first ROWS UNBOUNDED PRECEDING )
+), chosen AS (
+    SELECT spot, kind, at, nth, count(*) OVER () AS together
+    FROM filling
+    WHERE nth = 1
+        OR (nth <= :limit AND seconds <= :box AND used - seconds < :box)
+), taken AS (
+    UPDATE flask_jobs j
+    SET state = 2, at = extract(epoch FROM statement_timestamp())::float8 + :retry_after + (c.nth - 1) * 1e-6,
+        token = :token, alone = c.together = 1, attempts = j.attempts + 1
+    FROM chosen c
+    WHERE j.ctid = c.spot
+    RETURNING c.nth, j.seq, (c.kind = 'due')::int AS state, c.at, false AS alone, NULL AS progress, j.id, j.name,
+        j.queue, j.attempts - 1 AS attempts, j.errors, j.releases, j.interruptions, j.pushed_at, j.retry_until,
+        j.retried_from, j.history, j.ties, j.body
+)
+SELECT extract(epoch FROM statement_timestamp())::float8, (SELECT is_so FROM expired), (SELECT count(*) FROM noted),
+    (SELECT set_config('synchronous_commit', 'off', true)) AS unflushed, t.*
+FROM (VALUES (1)) AS one(line)
+LEFT JOIN taken t ON true
+ORDER BY t.nth;
+
+-- exchange: acknowledges jobs, or counts those with ties, then pops.
+-- [SingleRoundTrip._exchange]
+--   :receipts      JSON: the job id of each reservation, by its receipt
+--   :remember_ids  seconds for which an id is remembered from its push
+--   :outcomes      outcomes other than a plain success
+--   :queues        JSON: each queue's name and cursor, and whether its due jobs come first
+--   :limit         how many rows at most
+--   :means         JSON: expected seconds for each name of a job
+--   :box           seconds of work that the pop may take
+--   :retry_after   seconds of a lease
+--   :token         token of this pop
+WITH held AS MATERIALIZED (
+    SELECT job_id, split_part(receipt, ':', 1)::bigint AS row_seq, receipt
+    FROM json_each_text(:receipts::json) AS a(receipt, job_id)
+    ORDER BY row_seq
+), live AS MATERIALIZED (
+    SELECT j.id
+    FROM held h
+    CROSS JOIN LATERAL (
+        SELECT j.id
+        FROM flask_jobs j
+        WHERE j.id = h.job_id
+            AND (j.seq || ':' || j.token = h.receipt AND j.state = 2) IS TRUE
+        FOR UPDATE
+    ) AS j
+), gone AS (
+    DELETE FROM flask_jobs j
+    WHERE j.id = ANY (ARRAY (SELECT id FROM live))
+    RETURNING j.id, j.name, j.queue, j.attempts, j.pushed_at, 'ack ' || j.seq || ':' || j.token AS settlement
+), noted AS (
+    INSERT INTO flask_jobs_ended (id, settlement, at, until)
+    SELECT id, settlement, extract(epoch FROM statement_timestamp())::float8, pushed_at + :remember_ids
+    FROM gone
+    RETURNING seq
+), recorded AS (
+    INSERT INTO flask_jobs_outcomes (id, name, queue, attempts, at, outcome)
+    SELECT id, name, queue, attempts, (SELECT extract(epoch FROM statement_timestamp())::float8),
+        coalesce(:outcomes::jsonb ->> substr(settlement, 5), 'succeeded')
+    FROM gone
 ), asked AS MATERIALIZED (
     SELECT a.queue, a.due_first, a.place, coalesce(a.ready_seq, 0) AS ready_seq, coalesce(a.due_seq, 0) AS due_seq,
         coalesce(a.due_at, '-infinity') AS due_at, coalesce(a.lease_at, '-infinity') AS lease_at
@@ -942,12 +1627,183 @@ WITH held AS MATERIALIZED (
 ), gone AS (
     DELETE FROM flask_jobs j
     WHERE j.id = ANY (ARRAY (SELECT id FROM live))
-    RETURNING j.id, j.pushed_at, 'ack ' || j.seq || ':' || j.token AS settlement
+    RETURNING j.id, j.name, j.queue, j.attempts, j.pushed_at, 'ack ' || j.seq || ':' || j.token AS settlement
 ), noted AS (
     INSERT INTO flask_jobs_ended (id, settlement, at, until)
     SELECT id, settlement, extract(epoch FROM statement_timestamp())::float8, pushed_at + :remember_ids
     FROM gone
     RETURNING seq
+), named AS (
+    SELECT *
+    FROM unnest(string_to_array(:queue_names::text, ',')) WITH ORDINALITY AS a(queue, place)
+), occupied AS MATERIALIZED (
+    WITH RECURSIVE walk(state, queue, at, step) AS (
+        SELECT state, ''::text, NULL::float8, 0
+        FROM (VALUES (0), (1), (2)) AS s(state)
+        UNION ALL
+        SELECT w.state, n.queue::text, n.at, w.step + 1
+        FROM walk w
+        CROSS JOIN LATERAL (
+            SELECT j.queue, j.at
+            FROM flask_jobs j
+            WHERE j.state = w.state
+                AND j.queue > w.queue
+            ORDER BY j.queue, j.at
+            LIMIT 1
+        ) AS n
+        WHERE w.step < 32
+            OR w.state = 2
+    )
+    SELECT state, queue, at, step = 32
+        AND state < 2 AS gave_up
+    FROM walk
+), asked AS MATERIALIZED (
+    SELECT a.queue, strpos(:due_first::text, ',' || a.queue || ',') > 0 AS due_first, a.place,
+        0::bigint AS ready_seq, 0::bigint AS due_seq, '-infinity'::float8 AS due_at
+    FROM (
+        SELECT *
+        FROM named a
+        WHERE ( a.queue IN (SELECT queue FROM occupied) OR (SELECT bool_or(gave_up) FROM occupied) AND EXISTS (
+            SELECT FROM flask_jobs j
+            WHERE j.state = ANY (ARRAY (SELECT state FROM occupied WHERE gave_up))
+                AND j.queue = a.queue
+            OFFSET 0
+        ) )
+        OFFSET 0
+    ) AS a
+    WHERE NOT EXISTS (
+        SELECT FROM flask_jobs_paused p
+        WHERE p.queue = a.queue
+            AND (p.until IS NULL OR p.until > extract(epoch FROM statement_timestamp())::float8)
+        OFFSET 0
+    )
+), expired AS MATERIALIZED (
+    SELECT coalesce(bool_or(queue IN (SELECT queue FROM asked)), false) AS is_so
+    FROM occupied
+    WHERE state = 2
+        AND at <= extract(epoch FROM statement_timestamp())::float8
+), ranges AS MATERIALIZED (
+    SELECT a.*, r.*
+    FROM asked a
+    CROSS JOIN LATERAL (
+        VALUES ('head', 0, '-infinity'::float8, 0, -0.5::float8),
+            ('due', 1, a.due_at, a.due_seq,
+            CASE WHEN a.due_first THEN extract(epoch FROM statement_timestamp())::float8 END),
+            ('ready', 0, 0, a.ready_seq, 'infinity'),
+            ('due', 1, a.due_at, a.due_seq,
+            CASE WHEN NOT a.due_first THEN extract(epoch FROM statement_timestamp())::float8 END)
+    ) AS r(kind, state, earliest, lowest, latest)
+), next AS MATERIALIZED (
+    SELECT j.*
+    FROM ranges r
+    CROSS JOIN LATERAL (
+        SELECT j.name, j.attempts + j.interruptions = 0 AS is_first_attempt
+        FROM flask_jobs j
+        WHERE j.state = r.state
+            AND j.queue = r.queue
+            AND (j.at, j.seq) >= (r.earliest, r.lowest)
+            AND j.at <= r.latest
+        ORDER BY j.at, j.seq
+        LIMIT 1
+    ) AS j
+    LIMIT 1
+), found AS MATERIALIZED (
+    SELECT r.place, r.due_first, r.kind, j.*
+    FROM ranges r
+    CROSS JOIN LATERAL (
+        SELECT j.ctid AS spot, j.seq, j.at, j.name, j.attempts, j.interruptions
+        FROM flask_jobs j
+        WHERE j.state = r.state
+            AND j.queue = r.queue
+            AND (j.at, j.seq) >= (r.earliest, r.lowest)
+            AND j.at <= r.latest
+        ORDER BY j.at, j.seq
+        LIMIT :limit
+        FOR UPDATE SKIP LOCKED
+    ) AS j
+    WHERE NOT (SELECT e.is_so FROM expired e)
+    LIMIT CASE WHEN :limit > 1
+        AND (
+            SELECT n.is_first_attempt
+                AND :means::json -> n.name IS NOT NULL
+            FROM next n
+        ) THEN 2 * :limit ELSE 1 END
+), placed AS (
+    SELECT f.*, row_number() OVER (PARTITION BY f.place, f.kind ORDER BY f.at, f.seq) AS turn,
+        coalesce(m.mean, 'Infinity') AS seconds
+    FROM found f
+    LEFT JOIN (
+        SELECT key, value::float8 AS mean
+        FROM json_each_text(:means::json)
+    ) AS m ON m.key = f.name
+        AND f.attempts = 0
+        AND f.interruptions = 0
+), filling AS (
+    SELECT p.spot, p.kind, p.at, p.seconds, row_number() OVER w AS nth, sum(p.seconds) OVER w AS used
+    FROM placed p
+    WINDOW w AS ( ORDER BY p.place, p.kind <> 'head', p.turn,
+        (p.kind = 'due') <> p.due_first ROWS UNBOUNDED PRECEDING )
+), chosen AS (
+    SELECT spot, kind, at, nth, count(*) OVER () AS together
+    FROM filling
+    WHERE nth = 1
+        OR (nth <= :limit AND seconds <= :box AND used - seconds < :box)
+), taken AS (
+    UPDATE flask_jobs j
+    SET state = 2, at = extract(epoch FROM statement_timestamp())::float8 + :retry_after + (c.nth - 1) * 1e-6,
+        token = :token, alone = c.together = 1, attempts = j.attempts + 1
+    FROM chosen c
+    WHERE j.ctid = c.spot
+    RETURNING c.nth, j.seq, (c.kind = 'due')::int AS state, c.at, false AS alone, NULL AS progress, j.id, j.name,
+        j.queue, j.attempts - 1 AS attempts, j.errors, j.releases, j.interruptions, j.pushed_at, j.retry_until,
+        j.retried_from, j.history, j.ties, j.body
+)
+SELECT extract(epoch FROM statement_timestamp())::float8, (SELECT is_so FROM expired), (SELECT count(*) FROM noted),
+    (SELECT set_config('synchronous_commit', 'off', true)) AS unflushed, t.*
+FROM (VALUES (1)) AS one(line)
+LEFT JOIN taken t ON true
+ORDER BY t.nth;
+
+-- exchange: acknowledges jobs, or counts those with ties, then pops.
+-- [SingleRoundTrip._exchange]
+--   :receipts      JSON: the job id of each reservation, by its receipt
+--   :remember_ids  seconds for which an id is remembered from its push
+--   :outcomes      outcomes other than a plain success
+--   :queue_names   the queues in order of priority, separated by commas
+--   :due_first     the queues in which a due job goes before a ready one, between commas
+--   :limit         how many rows at most
+--   :means         JSON: expected seconds for each name of a job
+--   :box           seconds of work that the pop may take
+--   :retry_after   seconds of a lease
+--   :token         token of this pop
+WITH held AS MATERIALIZED (
+    SELECT job_id, split_part(receipt, ':', 1)::bigint AS row_seq, receipt
+    FROM json_each_text(:receipts::json) AS a(receipt, job_id)
+    ORDER BY row_seq
+), live AS MATERIALIZED (
+    SELECT j.id
+    FROM held h
+    CROSS JOIN LATERAL (
+        SELECT j.id
+        FROM flask_jobs j
+        WHERE j.id = h.job_id
+            AND (j.seq || ':' || j.token = h.receipt AND j.state = 2) IS TRUE
+        FOR UPDATE
+    ) AS j
+), gone AS (
+    DELETE FROM flask_jobs j
+    WHERE j.id = ANY (ARRAY (SELECT id FROM live))
+    RETURNING j.id, j.name, j.queue, j.attempts, j.pushed_at, 'ack ' || j.seq || ':' || j.token AS settlement
+), noted AS (
+    INSERT INTO flask_jobs_ended (id, settlement, at, until)
+    SELECT id, settlement, extract(epoch FROM statement_timestamp())::float8, pushed_at + :remember_ids
+    FROM gone
+    RETURNING seq
+), recorded AS (
+    INSERT INTO flask_jobs_outcomes (id, name, queue, attempts, at, outcome)
+    SELECT id, name, queue, attempts, (SELECT extract(epoch FROM statement_timestamp())::float8),
+        coalesce(:outcomes::jsonb ->> substr(settlement, 5), 'succeeded')
+    FROM gone
 ), named AS (
     SELECT *
     FROM unnest(string_to_array(:queue_names::text, ',')) WITH ORDINALITY AS a(queue, place)
@@ -1378,12 +2234,137 @@ WITH held AS MATERIALIZED (
 ), gone AS (
     DELETE FROM flask_jobs j
     WHERE j.id = ANY (ARRAY (SELECT id FROM live))
-    RETURNING j.id, j.pushed_at, 'ack ' || j.seq || ':' || j.token AS settlement
+    RETURNING j.id, j.name, j.queue, j.attempts, j.pushed_at, 'ack ' || j.seq || ':' || j.token AS settlement
 ), noted AS (
     INSERT INTO flask_jobs_ended (id, settlement, at, until)
     SELECT id, settlement, extract(epoch FROM statement_timestamp())::float8, pushed_at + :remember_ids
     FROM gone
     RETURNING seq
+), asked AS MATERIALIZED (
+    SELECT a.queue, a.due_first, a.place, coalesce(a.ready_seq, 0) AS ready_seq, coalesce(a.due_seq, 0) AS due_seq,
+        coalesce(a.due_at, '-infinity') AS due_at, coalesce(a.lease_at, '-infinity') AS lease_at
+    FROM ROWS FROM (json_to_recordset(:queues::json) AS ( queue text, due_first boolean, ready_seq bigint,
+        due_seq bigint, due_at float8, lease_at float8 )) WITH ORDINALITY AS a(queue, due_first, ready_seq, due_seq,
+        due_at, lease_at, place)
+    WHERE NOT EXISTS (
+        SELECT FROM flask_jobs_paused p
+        WHERE p.queue = a.queue
+            AND (p.until IS NULL OR p.until > extract(epoch FROM statement_timestamp())::float8)
+    )
+), expired AS MATERIALIZED (
+    SELECT EXISTS (
+        SELECT FROM asked a
+        CROSS JOIN LATERAL (
+            SELECT 1
+            FROM flask_jobs j
+            WHERE j.state = 2
+                AND j.queue = a.queue
+                AND j.at >= a.lease_at
+                AND j.at <= extract(epoch FROM statement_timestamp())::float8
+            ORDER BY j.at
+            LIMIT 1
+        ) AS x
+    ) AS is_so
+), ranges AS MATERIALIZED (
+    SELECT a.*, r.*
+    FROM asked a
+    CROSS JOIN LATERAL (
+        VALUES ('head', 0, '-infinity'::float8, 0, -0.5::float8),
+            ('due', 1, a.due_at, a.due_seq,
+            CASE WHEN a.due_first THEN extract(epoch FROM statement_timestamp())::float8 END),
+            ('ready', 0, 0, a.ready_seq, 'infinity'),
+            ('due', 1, a.due_at, a.due_seq,
+            CASE WHEN NOT a.due_first THEN extract(epoch FROM statement_timestamp())::float8 END)
+    ) AS r(kind, state, earliest, lowest, latest)
+), next AS MATERIALIZED (
+    SELECT j.*
+    FROM ranges r
+    CROSS JOIN LATERAL (
+        SELECT j.name, j.attempts + j.interruptions = 0 AS is_first_attempt
+        FROM flask_jobs j
+        WHERE j.state = r.state
+            AND j.queue = r.queue
+            AND (j.at, j.seq) >= (r.earliest, r.lowest)
+            AND j.at <= r.latest
+        ORDER BY j.at, j.seq
+        LIMIT 1
+    ) AS j
+    LIMIT 1
+), found AS MATERIALIZED (
+    SELECT r.place, r.due_first, r.kind, j.*
+    FROM ranges r
+    CROSS JOIN LATERAL (
+        SELECT j.ctid AS spot, j.seq, j.at, j.name, j.attempts, j.interruptions
+        FROM flask_jobs j
+        WHERE j.state = r.state
+            AND j.queue = r.queue
+            AND (j.at, j.seq) >= (r.earliest, r.lowest)
+            AND j.at <= r.latest
+        ORDER BY j.at, j.seq
+        LIMIT :limit
+        FOR UPDATE SKIP LOCKED
+    ) AS j
+    WHERE NOT (SELECT e.is_so FROM expired e)
+    LIMIT CASE WHEN :limit > 1
+        AND (
+            SELECT n.is_first_attempt
+                AND :means::json -> n.name IS NOT NULL
+            FROM next n
+        ) THEN 2 * :limit ELSE 1 END
+), chosen AS (SELECT spot, kind, at, 1 AS nth, 1 AS together FROM found), taken AS (
+    UPDATE flask_jobs j
+    SET state = 2, at = extract(epoch FROM statement_timestamp())::float8 + :retry_after + (c.nth - 1) * 1e-6,
+        token = :token, alone = c.together = 1, attempts = j.attempts + 1
+    FROM chosen c
+    WHERE j.ctid = c.spot
+    RETURNING c.nth, j.seq, (c.kind = 'due')::int AS state, c.at, false AS alone, NULL AS progress, j.id, j.name,
+        j.queue, j.attempts - 1 AS attempts, j.errors, j.releases, j.interruptions, j.pushed_at, j.retry_until,
+        j.retried_from, j.history, j.ties, j.body
+)
+SELECT extract(epoch FROM statement_timestamp())::float8, (SELECT is_so FROM expired), (SELECT count(*) FROM noted),
+    (SELECT set_config('synchronous_commit', 'off', true)) AS unflushed, t.*
+FROM (VALUES (1)) AS one(line)
+LEFT JOIN taken t ON true
+ORDER BY t.nth;
+
+-- exchange: acknowledges jobs without ties, then pops one job.
+-- [SingleRoundTrip._exchange_one]
+--   :receipts      JSON: the job id of each reservation, by its receipt
+--   :remember_ids  seconds for which an id is remembered from its push
+--   :outcomes      outcomes other than a plain success
+--   :queues        JSON: names of the queues
+--   :limit         how many rows at most
+--   :means         JSON: expected seconds for each name of a job
+--   :retry_after   seconds of a lease
+--   :token         token of this pop
+WITH held AS MATERIALIZED (
+    SELECT job_id, split_part(receipt, ':', 1)::bigint AS row_seq, receipt
+    FROM json_each_text(:receipts::json) AS a(receipt, job_id)
+    ORDER BY row_seq
+), live AS MATERIALIZED (
+    SELECT j.id
+    FROM held h
+    CROSS JOIN LATERAL (
+        SELECT j.id
+        FROM flask_jobs j
+        WHERE j.id = h.job_id
+            AND (j.seq || ':' || j.token = h.receipt AND j.state = 2) IS TRUE
+        FOR UPDATE
+    ) AS j
+), gone AS (
+    DELETE FROM flask_jobs j
+    WHERE j.id = ANY (ARRAY (SELECT id FROM live))
+    RETURNING j.id, j.name, j.queue, j.attempts, j.pushed_at, 'ack ' || j.seq || ':' || j.token AS settlement
+), noted AS (
+    INSERT INTO flask_jobs_ended (id, settlement, at, until)
+    SELECT id, settlement, extract(epoch FROM statement_timestamp())::float8, pushed_at + :remember_ids
+    FROM gone
+    RETURNING seq
+), recorded AS (
+    INSERT INTO flask_jobs_outcomes (id, name, queue, attempts, at, outcome)
+    SELECT id, name, queue, attempts, (SELECT extract(epoch FROM statement_timestamp())::float8),
+        coalesce(:outcomes::jsonb ->> substr(settlement, 5), 'succeeded')
+    FROM gone
 ), asked AS MATERIALIZED (
     SELECT a.queue, a.due_first, a.place, coalesce(a.ready_seq, 0) AS ready_seq, coalesce(a.due_seq, 0) AS due_seq,
         coalesce(a.due_at, '-infinity') AS due_at, coalesce(a.lease_at, '-infinity') AS lease_at
@@ -1492,12 +2473,49 @@ WITH held AS MATERIALIZED (
 ), gone AS (
     DELETE FROM flask_jobs j
     WHERE j.id = ANY (ARRAY (SELECT id FROM live))
-    RETURNING j.id, j.pushed_at, 'ack ' || j.seq || ':' || j.token AS settlement
+    RETURNING j.id, j.name, j.queue, j.attempts, j.pushed_at, 'ack ' || j.seq || ':' || j.token AS settlement
 ), noted AS (
     INSERT INTO flask_jobs_ended (id, settlement, at, until)
     SELECT id, settlement, extract(epoch FROM statement_timestamp())::float8, pushed_at + :remember_ids
     FROM gone
     RETURNING seq
+)
+SELECT settlement
+FROM gone;
+
+-- exchange, settle: acknowledges jobs with ties, and returns the live ones.
+-- [SingleRoundTrip._end_each]
+--   :receipts      JSON: the job id of each reservation, by its receipt
+--   :remember_ids  seconds for which an id is remembered from its push
+--   :outcomes      outcomes other than a plain success
+WITH held AS MATERIALIZED (
+    SELECT job_id, split_part(receipt, ':', 1)::bigint AS row_seq, receipt
+    FROM json_each_text(:receipts::json) AS a(receipt, job_id)
+    ORDER BY row_seq
+), live AS MATERIALIZED (
+    SELECT j.id
+    FROM held h
+    CROSS JOIN LATERAL (
+        SELECT j.id
+        FROM flask_jobs j
+        WHERE j.id = h.job_id
+            AND (j.seq || ':' || j.token = h.receipt AND j.state = 2) IS TRUE
+        FOR UPDATE
+    ) AS j
+), gone AS (
+    DELETE FROM flask_jobs j
+    WHERE j.id = ANY (ARRAY (SELECT id FROM live))
+    RETURNING j.id, j.name, j.queue, j.attempts, j.pushed_at, 'ack ' || j.seq || ':' || j.token AS settlement
+), noted AS (
+    INSERT INTO flask_jobs_ended (id, settlement, at, until)
+    SELECT id, settlement, extract(epoch FROM statement_timestamp())::float8, pushed_at + :remember_ids
+    FROM gone
+    RETURNING seq
+), recorded AS (
+    INSERT INTO flask_jobs_outcomes (id, name, queue, attempts, at, outcome)
+    SELECT id, name, queue, attempts, (SELECT extract(epoch FROM statement_timestamp())::float8),
+        coalesce(:outcomes::jsonb ->> substr(settlement, 5), 'succeeded')
+    FROM gone
 )
 SELECT settlement
 FROM gone;
@@ -1600,12 +2618,49 @@ WITH held AS MATERIALIZED (
 ), gone AS (
     DELETE FROM flask_jobs j
     WHERE j.id = ANY (ARRAY (SELECT id FROM live))
-    RETURNING j.id, j.pushed_at, 'ack ' || j.seq || ':' || j.token AS settlement
+    RETURNING j.id, j.name, j.queue, j.attempts, j.pushed_at, 'ack ' || j.seq || ':' || j.token AS settlement
 ), noted AS (
     INSERT INTO flask_jobs_ended (id, settlement, at, until)
     SELECT id, settlement, extract(epoch FROM statement_timestamp())::float8, pushed_at + :remember_ids
     FROM gone
     RETURNING seq
+)
+SELECT count(*), (SELECT set_config('synchronous_commit', 'off', true))
+FROM noted;
+
+-- settle: acknowledges jobs without ties, and says how many of them were reserved.
+-- [SingleRoundTrip._ack]
+--   :receipts      JSON: the job id of each reservation, by its receipt
+--   :remember_ids  seconds for which an id is remembered from its push
+--   :outcomes      outcomes other than a plain success
+WITH held AS MATERIALIZED (
+    SELECT job_id, split_part(receipt, ':', 1)::bigint AS row_seq, receipt
+    FROM json_each_text(:receipts::json) AS a(receipt, job_id)
+    ORDER BY row_seq
+), live AS MATERIALIZED (
+    SELECT j.id
+    FROM held h
+    CROSS JOIN LATERAL (
+        SELECT j.id
+        FROM flask_jobs j
+        WHERE j.id = h.job_id
+            AND (j.seq || ':' || j.token = h.receipt AND j.state = 2) IS TRUE
+        FOR UPDATE
+    ) AS j
+), gone AS (
+    DELETE FROM flask_jobs j
+    WHERE j.id = ANY (ARRAY (SELECT id FROM live))
+    RETURNING j.id, j.name, j.queue, j.attempts, j.pushed_at, 'ack ' || j.seq || ':' || j.token AS settlement
+), noted AS (
+    INSERT INTO flask_jobs_ended (id, settlement, at, until)
+    SELECT id, settlement, extract(epoch FROM statement_timestamp())::float8, pushed_at + :remember_ids
+    FROM gone
+    RETURNING seq
+), recorded AS (
+    INSERT INTO flask_jobs_outcomes (id, name, queue, attempts, at, outcome)
+    SELECT id, name, queue, attempts, (SELECT extract(epoch FROM statement_timestamp())::float8),
+        coalesce(:outcomes::jsonb ->> substr(settlement, 5), 'succeeded')
+    FROM gone
 )
 SELECT count(*), (SELECT set_config('synchronous_commit', 'off', true))
 FROM noted;
@@ -2394,7 +3449,12 @@ ON CONFLICT DO NOTHING;
 SELECT flask_jobs_batches.id, flask_jobs_batches.name, flask_jobs_batches.total, flask_jobs_batches.pending,
     flask_jobs_batches.done, flask_jobs_batches.failed, flask_jobs_batches.skipped,
     flask_jobs_batches.allow_failures, flask_jobs_batches.created_at, flask_jobs_batches.cancelled_at,
-    flask_jobs_batches.finished_at, flask_jobs_batches.callbacks
+    flask_jobs_batches.finished_at, flask_jobs_batches.callbacks, (
+    SELECT count(*) AS count_1
+    FROM flask_jobs_planned
+    WHERE flask_jobs_planned.owner = flask_jobs_batches.id
+        AND flask_jobs_planned.role = 'dropped'
+) AS anon_1
 FROM flask_jobs_batches
 WHERE flask_jobs_batches.id = :batch::VARCHAR;
 
@@ -2404,7 +3464,12 @@ WHERE flask_jobs_batches.id = :batch::VARCHAR;
 SELECT flask_jobs_batches.id, flask_jobs_batches.name, flask_jobs_batches.total, flask_jobs_batches.pending,
     flask_jobs_batches.done, flask_jobs_batches.failed, flask_jobs_batches.skipped,
     flask_jobs_batches.allow_failures, flask_jobs_batches.created_at, flask_jobs_batches.cancelled_at,
-    flask_jobs_batches.finished_at, flask_jobs_batches.callbacks
+    flask_jobs_batches.finished_at, flask_jobs_batches.callbacks, (
+    SELECT count(*) AS count_1
+    FROM flask_jobs_planned
+    WHERE flask_jobs_planned.owner = flask_jobs_batches.id
+        AND flask_jobs_planned.role = 'dropped'
+) AS anon_1
 FROM flask_jobs_batches
 ORDER BY flask_jobs_batches.id DESC
 LIMIT :limit::INTEGER
@@ -2417,7 +3482,12 @@ OFFSET 0;
 SELECT flask_jobs_batches.id, flask_jobs_batches.name, flask_jobs_batches.total, flask_jobs_batches.pending,
     flask_jobs_batches.done, flask_jobs_batches.failed, flask_jobs_batches.skipped,
     flask_jobs_batches.allow_failures, flask_jobs_batches.created_at, flask_jobs_batches.cancelled_at,
-    flask_jobs_batches.finished_at, flask_jobs_batches.callbacks
+    flask_jobs_batches.finished_at, flask_jobs_batches.callbacks, (
+    SELECT count(*) AS count_1
+    FROM flask_jobs_planned
+    WHERE flask_jobs_planned.owner = flask_jobs_batches.id
+        AND flask_jobs_planned.role = 'dropped'
+) AS anon_1
 FROM flask_jobs_batches
 WHERE flask_jobs_batches.id < :batch::VARCHAR
 ORDER BY flask_jobs_batches.id DESC
@@ -2990,7 +4060,7 @@ FROM flask_jobs_failed;
 --   :job_id  id of the job
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.queue, flask_jobs_failed.attempts,
     flask_jobs_failed.pushed_at, flask_jobs_failed.retry_until, flask_jobs_failed.history, flask_jobs_failed.ties,
-    flask_jobs_failed.unique_key
+    flask_jobs_failed.unique_key, flask_jobs_failed.name, substr(flask_jobs_failed.body, 1, 2409) AS substr_1
 FROM flask_jobs_failed
 WHERE flask_jobs_failed.id = :job_id::VARCHAR
 ORDER BY flask_jobs_failed.seq DESC
@@ -3002,7 +4072,7 @@ FOR UPDATE;
 --   :limit  how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.queue, flask_jobs_failed.attempts,
     flask_jobs_failed.pushed_at, flask_jobs_failed.retry_until, flask_jobs_failed.history, flask_jobs_failed.ties,
-    flask_jobs_failed.unique_key
+    flask_jobs_failed.unique_key, flask_jobs_failed.name, substr(flask_jobs_failed.body, 1, 2409) AS substr_1
 FROM flask_jobs_failed
 WHERE flask_jobs_failed.seq <= :upto::BIGINT
     AND (flask_jobs_failed.unique_key IS NULL OR NOT (EXISTS (
@@ -3026,7 +4096,7 @@ FOR UPDATE SKIP LOCKED;
 --   :limit  how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.queue, flask_jobs_failed.attempts,
     flask_jobs_failed.pushed_at, flask_jobs_failed.retry_until, flask_jobs_failed.history, flask_jobs_failed.ties,
-    flask_jobs_failed.unique_key
+    flask_jobs_failed.unique_key, flask_jobs_failed.name, substr(flask_jobs_failed.body, 1, 2409) AS substr_1
 FROM flask_jobs_failed
 WHERE flask_jobs_failed.seq <= :upto::BIGINT
     AND (flask_jobs_failed.unique_key IS NULL OR NOT (EXISTS (
@@ -3051,7 +4121,7 @@ FOR UPDATE SKIP LOCKED;
 --   :limit  how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.queue, flask_jobs_failed.attempts,
     flask_jobs_failed.pushed_at, flask_jobs_failed.retry_until, flask_jobs_failed.history, flask_jobs_failed.ties,
-    flask_jobs_failed.unique_key
+    flask_jobs_failed.unique_key, flask_jobs_failed.name, substr(flask_jobs_failed.body, 1, 2409) AS substr_1
 FROM flask_jobs_failed
 WHERE flask_jobs_failed.seq <= :upto::BIGINT
     AND (flask_jobs_failed.unique_key IS NULL OR NOT (EXISTS (
@@ -3076,7 +4146,7 @@ FOR UPDATE SKIP LOCKED;
 --   :limit  how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.queue, flask_jobs_failed.attempts,
     flask_jobs_failed.pushed_at, flask_jobs_failed.retry_until, flask_jobs_failed.history, flask_jobs_failed.ties,
-    flask_jobs_failed.unique_key
+    flask_jobs_failed.unique_key, flask_jobs_failed.name, substr(flask_jobs_failed.body, 1, 2409) AS substr_1
 FROM flask_jobs_failed
 WHERE flask_jobs_failed.seq <= :upto::BIGINT
     AND (flask_jobs_failed.unique_key IS NULL OR NOT (EXISTS (
@@ -3102,7 +4172,7 @@ FOR UPDATE SKIP LOCKED;
 --   :limit  how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.queue, flask_jobs_failed.attempts,
     flask_jobs_failed.pushed_at, flask_jobs_failed.retry_until, flask_jobs_failed.history, flask_jobs_failed.ties,
-    flask_jobs_failed.unique_key
+    flask_jobs_failed.unique_key, flask_jobs_failed.name, substr(flask_jobs_failed.body, 1, 2409) AS substr_1
 FROM flask_jobs_failed
 WHERE flask_jobs_failed.seq <= :upto::BIGINT
     AND (flask_jobs_failed.unique_key IS NULL OR NOT (EXISTS (
@@ -3129,7 +4199,7 @@ FOR UPDATE SKIP LOCKED;
 --   :limit  how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.queue, flask_jobs_failed.attempts,
     flask_jobs_failed.pushed_at, flask_jobs_failed.retry_until, flask_jobs_failed.history, flask_jobs_failed.ties,
-    flask_jobs_failed.unique_key
+    flask_jobs_failed.unique_key, flask_jobs_failed.name, substr(flask_jobs_failed.body, 1, 2409) AS substr_1
 FROM flask_jobs_failed
 WHERE flask_jobs_failed.seq <= :upto::BIGINT
     AND (flask_jobs_failed.unique_key IS NULL OR NOT (EXISTS (
@@ -3156,7 +4226,7 @@ FOR UPDATE SKIP LOCKED;
 --   :limit  how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.queue, flask_jobs_failed.attempts,
     flask_jobs_failed.pushed_at, flask_jobs_failed.retry_until, flask_jobs_failed.history, flask_jobs_failed.ties,
-    flask_jobs_failed.unique_key
+    flask_jobs_failed.unique_key, flask_jobs_failed.name, substr(flask_jobs_failed.body, 1, 2409) AS substr_1
 FROM flask_jobs_failed
 WHERE flask_jobs_failed.seq <= :upto::BIGINT
     AND (flask_jobs_failed.unique_key IS NULL OR NOT (EXISTS (
@@ -3184,7 +4254,7 @@ FOR UPDATE SKIP LOCKED;
 --   :limit  how many rows at most
 SELECT flask_jobs_failed.seq, flask_jobs_failed.id, flask_jobs_failed.queue, flask_jobs_failed.attempts,
     flask_jobs_failed.pushed_at, flask_jobs_failed.retry_until, flask_jobs_failed.history, flask_jobs_failed.ties,
-    flask_jobs_failed.unique_key
+    flask_jobs_failed.unique_key, flask_jobs_failed.name, substr(flask_jobs_failed.body, 1, 2409) AS substr_1
 FROM flask_jobs_failed
 WHERE flask_jobs_failed.seq <= :upto::BIGINT
     AND (flask_jobs_failed.unique_key IS NULL OR NOT (EXISTS (

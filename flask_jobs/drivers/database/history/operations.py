@@ -18,10 +18,10 @@ from ....driver.stored import StoredOutcome
 from ....errors import SchemaMissing, StoreRefused
 from ..base import DatabaseBase
 from ..compiler import Compiler, limited, parameter
-from ..schema import outcomes, refs
+from ..schema import failed, jobs, outcomes, refs
 from ..servers.errors import retry_on_conflict
 from ..workflows import Workflows
-from .pruning import HistoryPruner, select_start
+from .pruning import HistoryPruner, select_first, select_start
 from .writer import HistoryWriter
 
 # The history is pruned after this many jobs or seconds, whichever comes first.
@@ -59,7 +59,7 @@ class HistoryOperations(DatabaseBase):
                 f"Finding jobs by row or tag requires the tables {outcomes.name} and {refs.name} in "
                 f"{mask_password(self.engine.url)}. Run `flask jobs init-db`, and grant the user access to them."
             )
-        return self._read_entries(digest) if self.keep_history else iter(())
+        return self._read_entries(digest, ended=ended) if self.keep_history else iter(())
 
     def history_start(self) -> float | None:
         """Return when the oldest outcome was stored, or None if there is none."""
@@ -120,14 +120,14 @@ class HistoryOperations(DatabaseBase):
         self.check_history()
         return self.own_access.can_read
 
-    def _read_entries(self, digest: str) -> Iterator[tuple[str, None]]:
+    def _read_entries(self, digest: str, *, ended: bool) -> Iterator[tuple[str, None]]:
         page = {"digest": digest, "limit": PORTION}
-        rows = self.read_autocommit(self._history_statements.first_page, page)
+        rows = self.read_autocommit(self._history_statements.first_page[ended], page)
         while True:
             yield from ((job_id, None) for (job_id,) in rows)
             if len(rows) < PORTION:
                 return
-            rows = self.read_autocommit(self._history_statements.next_page, {**page, "job_id": rows[-1][0]})
+            rows = self.read_autocommit(self._history_statements.next_page[ended], {**page, "job_id": rows[-1][0]})
 
     @cached_property
     def _history_pruner(self) -> HistoryPruner:
@@ -148,5 +148,13 @@ class _HistoryStatements:
         self.start = compile_(sa.select(select_start()))
         entries = sa.select(refs.c.job_id).where(refs.c.digest == parameter("digest", sa.String))
         page = limited(entries.order_by(refs.c.job_id.desc()))
-        self.first_page = compile_(page)
-        self.next_page = compile_(page.where(refs.c.job_id < job_id))
+        # A job with an outcome is live if its id was reused.
+        is_live = sa.or_(~_has_job(outcomes), _has_job(jobs), _has_job(failed))
+        pages = {True: page, False: page.where(is_live)}
+        self.first_page = {ended: compile_(each) for ended, each in pages.items()}
+        self.next_page = {ended: compile_(each.where(refs.c.job_id < job_id)) for ended, each in pages.items()}
+
+
+def _has_job(table: sa.Table) -> sa.ColumnElement[bool]:
+    # PostgreSQL could turn EXISTS into a hash of the whole table.
+    return select_first(sa.select(table.c.id).where(table.c.id == refs.c.job_id)).is_not(None)

@@ -68,7 +68,7 @@ class HistoryPruner:
 
 def select_start() -> sa.ScalarSelect[Any]:
     """Select the time of the oldest outcome, or NULL."""
-    return _first(sa.select(outcomes.c.at).where(outcomes.c.seq > constant(0)).order_by(outcomes.c.seq))
+    return select_first(sa.select(outcomes.c.at).where(outcomes.c.seq > constant(0)).order_by(outcomes.c.seq))
 
 
 def select_old_entries(compile_: Compiler, *columns: sa.ColumnElement[Any]) -> Select:
@@ -77,10 +77,10 @@ def select_old_entries(compile_: Compiler, *columns: sa.ColumnElement[Any]) -> S
     workflow_id = compile_.dialect.concat(stem, sa.literal_column("'0000'", sa.String))
 
     def now_if(condition: Condition) -> sa.ScalarSelect[Any]:
-        return _first(sa.select(compile_.now).where(condition))
+        return select_first(sa.select(compile_.now).where(condition))
 
     def ended_at(job_id: sa.ColumnElement[str]) -> sa.ScalarSelect[Any]:
-        return _first(sa.select(outcomes.c.at).where(outcomes.c.id == job_id))
+        return select_first(sa.select(outcomes.c.at).where(outcomes.c.id == job_id))
 
     known_at = sa.func.coalesce(
         ended_at(refs.c.job_id),
@@ -91,7 +91,7 @@ def select_old_entries(compile_: Compiler, *columns: sa.ColumnElement[Any]) -> S
         # A link that never ran has no outcome, and stays as long as the first link of its chain.
         ended_at(compile_.dialect.concat(stem, sa.literal_column("'0001'", sa.String))),
     )
-    old = sa.select(*columns, known_at.label("known_at")).select_from(refs).where(refs.c.at < _HORIZON)
+    old: Select = sa.select(*columns, known_at.label("known_at")).select_from(refs).where(refs.c.at < _HORIZON)
     old = compile_.dialect.by_index(old.order_by(refs.c.at), refs, "ix_flask_jobs_refs_at")
     return compile_.dialect.skip_locked(limited(old))
 
@@ -102,13 +102,14 @@ def _is_callback() -> Condition:
     return number.in_([sa.literal_column(f"'{part:04x}'") for part in BATCH_PARTS.values()])
 
 
-def _first(found: Select) -> sa.ScalarSelect[Any]:
+def select_first(found: Select) -> sa.ScalarSelect[Any]:
+    """Select the first value, or NULL. The query may refer to the index entry of an outer query."""
     return found.limit(constant(1)).offset(constant(0)).correlate(refs).scalar_subquery()
 
 
 def _select_extent(compile_: Compiler) -> Select:
     is_any = outcomes.c.seq > constant(0)
-    last = _first(sa.select(outcomes.c.seq).where(is_any).order_by(outcomes.c.seq.desc()))
+    last = select_first(sa.select(outcomes.c.seq).where(is_any).order_by(outcomes.c.seq.desc()))
     oldest_entry = lowest(refs.c.at, refs.c.at > constant(0))
     return sa.select(compile_.now, select_start(), lowest(outcomes.c.seq, is_any), last, oldest_entry)
 
