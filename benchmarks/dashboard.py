@@ -209,21 +209,21 @@ def measure(store: Store, amounts: Amounts, times: int, *, drains: bool) -> Iter
 
 
 def measure_history(store: Store, ended: int, times: int) -> Iterator[tuple[str, float, QueryCounts]]:
-    """Like `measure`, but for lookups among this many ended jobs, each with a row of its own."""
+    """Like `measure`, but for lookups among this many ended jobs, each with a tag, which is indexed like a row."""
     with _opened(store) as (_, driver, take_stock):
         driver.max_history = ended
         for start in range(0, ended, CHUNK_SIZE):
             _store_ended(driver, range(start, min(start + CHUNK_SIZE, ended)))
         take_stock()
-        (oldest,) = jobs.find_jobs("order:0")
-        yield "find_jobs(row)", *_time(lambda: list(jobs.find_jobs("order:0")), times)
-        yield "find_jobs(row), waiting", *_time(lambda: list(jobs.find_jobs("order:0", state="waiting")), times)
+        (oldest,) = jobs.find_jobs(tag="order:0")
+        yield "find_jobs", *_time(lambda: list(jobs.find_jobs(tag="order:0")), times)
+        yield "find_jobs, waiting", *_time(lambda: list(jobs.find_jobs(tag="order:0", state="waiting")), times)
         yield "find_job, oldest", *_time(lambda: jobs.find_job(oldest.id), times)
         yield "find_job, unknown", *_time(lambda: jobs.find_job(new_id()), times)
 
 
 def _store_ended(driver: Any, rows: range) -> None:
-    digests = [digest_of(f"row:order:{row}") for row in rows]
+    digests = [digest_of(f"tag:order:{row}") for row in rows]
     driver.push([Push(Envelope(new_id(), "bench.nothing", "default", f'{REFS}{digest}"}}')) for digest in digests])
     while popped := driver.pop(["default"], new_id(), Room(CHUNK_SIZE, 1e9, {"bench.nothing": 1e-6})).reservations:
         driver.settle([Ack(each) for each in popped])

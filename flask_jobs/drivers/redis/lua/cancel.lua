@@ -68,6 +68,7 @@ local function cancel(id)
     return 0
   end
   call('HDEL', JOBS, id)
+  history().record_job(id, 'cancelled', value)
   give_back(id)
   remember_ended({id}, mark_of('cancel', ''))
   workflows().job_removed(id, queue, value)

@@ -49,6 +49,10 @@ end
 
 local function remove_jobs(ids)
   local values = call('HMGET', JOBS, unpack(ids))
+  -- Record the jobs first, or the trimming would take their index entries for ones that were left behind.
+  for i, id in ipairs(ids) do
+    history().record_job(id, 'cancelled', values[i])
+  end
   call('HDEL', JOBS, unpack(ids))
   if call('EXISTS', BOOKINGS) == 1 then
     for _, id in ipairs(ids) do

@@ -253,7 +253,6 @@ end
 
 -- Reports that a waiting job was deleted.
 function workflows.job_removed(id, queue, value)
-  history().record_job(id, 'cancelled', value)
   report_end(id, queue, value, 'removed')
 end
 
