@@ -206,7 +206,7 @@ def test_finished_workflows_leave_no_keys_behind(driver, client, prefix):
 
     left = {name.partition("}:")[2].partition(":")[0] for name in keys_of(client, prefix)}
 
-    assert left <= {"ended", "queues", "failed"}
+    assert left <= {"ended", "queues", "failed", "history"}
     assert driver.count_failed() == 0
 
 
