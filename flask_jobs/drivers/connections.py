@@ -117,7 +117,9 @@ class Connections:
             if key not in self._drivers:
                 driver = self._create_driver(settings, answer_within)
                 if isinstance(driver, KeepsHistory):
-                    driver.keep_history, driver.max_history = settings.keep_history, settings.max_history
+                    # A broker's connection shares the history of its store.
+                    store = self.config.connections.get(str(settings.options.get("store")), settings)
+                    driver.keep_history, driver.max_history = store.keep_history, store.max_history
                 self._drivers[key] = driver
                 # A finalizer keeps its driver alive. Third-party drivers get none, because they may refer to the app.
                 if self._supports_timeout(settings):
