@@ -15,9 +15,9 @@ from ..driver.operator_capabilities import ListsAllJobs
 from ..driver.validation import split_short_id
 from ..errors import CapabilityMissing, SchemaMissing
 from ..operations.jobs.browsing import Page, first_matches
-from ..operations.jobs.indexed_search import SearchTerm, rows_named_by
+from ..operations.jobs.indexed_search import SearchTerm
 from ..operations.jobs.outcomes import describe_reach, look_up_job
-from ..operations.jobs.search import Search, split_terms
+from ..operations.jobs.search import Search, rows_named_by, split_terms
 from .failure_views import failed_rows
 from .job_views import finished_rows, queued_rows, url_for_id
 from .responses import DashboardRequest
@@ -56,7 +56,7 @@ def search(current: DashboardRequest) -> Response:
     timeline, notice = _search_index(current, text, found, skip=skip)
     pages = found if timeline is None else {**found, "timeline": timeline}
     query = query if any(page.rows for page in pages.values()) else _with_hint(current, query)
-    # Only indexed jobs can match "row:", so the scans have missed nothing.
+    # "row:" asks the index. The scans only add jobs from before it existed.
     needed = {"timeline": timeline} if timeline is not None and query.rows else pages
     document: dict[str, Any] = {
         **{state: [row["document"] for row in page.rows] for state, page in pages.items()},

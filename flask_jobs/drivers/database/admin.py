@@ -133,8 +133,16 @@ class AdminQueries(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promota
         with self.writing() as transaction:
             return self.remove_waiting(transaction, [job_id])[0]
 
-    def remove_waiting(self, transaction: Transaction, job_ids: Sequence[str]) -> list[bool]:
-        """Delete waiting jobs within a transaction, and return whether each job existed."""
+    @retry_on_conflict
+    def cancel_planned(self, job_id: str) -> bool:
+        """Cancel a link or callback that is not queued yet, and return whether there was one."""
+        if not self.has_tables():
+            return False
+        with self.writing() as transaction:
+            return self._remove_planned(transaction, job_id)
+
+    def remove_waiting(self, transaction: Transaction, job_ids: Sequence[str], *, planned: bool = False) -> list[bool]:
+        """Delete waiting jobs within a transaction, optionally `planned` ones too. Return whether each job existed."""
         deleted: dict[str, Sequence[Any]] = {}
         # Sorted, because two transactions that remove the same jobs in different orders would deadlock.
         for job_id in sorted(set(job_ids)):
@@ -145,8 +153,18 @@ class AdminQueries(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promota
                 self.bookings.release(transaction, job_id)
                 transaction.run(self._queue_statements.cancel, row)
                 deleted[job_id] = found[0]
+        # Remove planned jobs before their workflows advance, and later links before they go with an earlier one.
+        others = sorted(set(job_ids) - deleted.keys(), reverse=True) if planned else []
+        removed = {*deleted, *(job_id for job_id in others if self._remove_planned(transaction, job_id))}
         self.workflows.handle_ends(transaction, ends_of_removed([tuple(row) for row in deleted.values()]))
-        return [job_id in deleted for job_id in job_ids]
+        return [job_id in removed for job_id in job_ids]
+
+    def _remove_planned(self, transaction: Transaction, job_id: str) -> bool:
+        chains, batches = self.workflows.chains, self.workflows.batches
+        job = chains.remove_planned(transaction, job_id) or batches.remove_planned(transaction, job_id)
+        if job is not None:
+            self.history.record_unqueued(transaction, [job], "cancelled")
+        return job is not None
 
     @retry_on_conflict
     def promote(self, job_id: str) -> bool:

@@ -112,8 +112,7 @@ class Batches:
         if self._lock(transaction, batch_id) is None:
             return None
         for role, job in self._planned.callbacks(transaction, batch_id).items():
-            if job.id == job_id:
-                self._planned.discard(transaction, batch_id, role)
+            if job.id == job_id and self._planned.discard(transaction, batch_id, role):
                 if role is not Role.CATCH:
                     self._planned.count_dropped(transaction, batch_id)
                 return job

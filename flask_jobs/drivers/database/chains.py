@@ -87,12 +87,12 @@ class Chains:
         if not transaction.rows(self._lock, {"chain": chain_id}) or (chain := self.find(transaction, chain_id)) is None:
             return None
         if chain.catch is not None and chain.catch.id == job_id:
-            self._planned.discard(transaction, chain_id, Role.CATCH)
-            return chain.catch
+            return chain.catch if self._planned.discard(transaction, chain_id, Role.CATCH) else None
         job = next((job for job in chain.waiting if job.id == job_id), None)
-        if job is not None:
-            self._planned.drop_links(transaction, chain_id, link)
-            transaction.run(self._shorten, {"chain": chain_id, "total_now": link - 1})
+        if job is None or not self._planned.discard(transaction, chain_id, Role.LINK, link):
+            return None
+        self._planned.drop_links(transaction, chain_id, link)
+        transaction.run(self._shorten, {"chain": chain_id, "total_now": link - 1})
         return job
 
     def replace_failed_link(self, transaction: Transaction, ties: Ties, new_id: str) -> None:
@@ -191,9 +191,9 @@ class PlannedJobs:
             self._inserter.history.record_unqueued(transaction, [push.envelope], "skipped")
         return Followed(push.envelope, result.holder)
 
-    def discard(self, transaction: Transaction, owner: str, role: Role) -> None:
-        """Delete a stored callback, so that it never runs."""
-        transaction.run(self._take, {"owner": owner, "role": role.value, "place": 0})
+    def discard(self, transaction: Transaction, owner: str, role: Role, place: int = 0) -> bool:
+        """Delete a planned job, so that it never runs. Return False if it is gone, which a snapshot may not show."""
+        return bool(transaction.run(self._take, {"owner": owner, "role": role.value, "place": place}))
 
     def drop(self, transaction: Transaction, owners: Sequence[str]) -> None:
         """Delete all later links and callbacks stored for these chains or batches."""

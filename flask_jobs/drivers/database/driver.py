@@ -345,7 +345,7 @@ class DatabaseDriver(TableDriver, CancelsWithin):
         A job is skipped if the transaction cannot see it.
         """
         with self.within(connection) as transaction, without_snapshot_isolation(connection):
-            deleted = dict(zip(job_ids, self.remove_waiting(transaction, job_ids), strict=True))
+            deleted = dict(zip(job_ids, self.remove_waiting(transaction, job_ids, planned=True), strict=True))
             # If an id is repeated, only its first occurrence counts as deleted.
             return [deleted.pop(job_id, False) for job_id in job_ids]
 

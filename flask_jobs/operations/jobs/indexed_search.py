@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from functools import cached_property
 from typing import Any
 
@@ -13,7 +12,7 @@ from ...driver.envelope import Envelope
 from ...records.info import JobInfo
 from ...serializer.index_keys import digests_in_any_scope, row_key, tag_key
 from .resolver import JobResolver
-from .search import QUALIFIERS, Search
+from .search import Search, rows_named_by
 
 
 class SearchTerm:
@@ -42,20 +41,3 @@ class SearchTerm:
     def _ids(self) -> set[str]:
         driver = self._bound.require(KeepsHistory)
         return {job_id for digest in self.digests for job_id, _ in driver.find_by_digest(digest)}
-
-
-def rows_named_by(term: str, models: Sequence[str]) -> list[str]:
-    """Return the rows that ``row:order:7``, ``order:7`` or ``order=7`` can mean, such as ``shop.order:7``."""
-    qualifier, colon, text = term.partition(":")
-    if not colon or qualifier not in QUALIFIERS:
-        text = term
-    elif qualifier != "row":
-        return []
-    elif any(text.startswith(f"{model}:") for model in models):
-        return [text]
-    rows = []
-    for model in models:
-        names = f"{re.escape(model)}|{re.escape(re.split('[.:/]', model)[-1])}"
-        if match := re.fullmatch(f"(?:{names})[:=](?:{re.escape(model)}#)?(.+)", text, re.IGNORECASE):
-            rows.append(f"{model}:{match[1]}")
-    return rows

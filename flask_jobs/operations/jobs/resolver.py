@@ -71,9 +71,22 @@ class JobResolver:
         self, entries: Iterator[tuple[str, StoredOutcome | None]], digests: set[str], *, ended: bool
     ) -> Iterator[JobInfo[Any]]:
         while window := dict(islice(entries, _SORTED_AT_ONCE)):
-            found = (self._describe_entry(*entry, digests=digests, ended=ended) for entry in window.items())
-            infos = filter(None, found)
+            infos = self._describe_window(dict(window), digests, ended=ended)
             yield from infos if all(map(created_at, window)) else sorted(infos, key=_dispatch_time, reverse=True)
+
+    def _describe_window(
+        self, entries: dict[str, StoredOutcome | None], digests: set[str], *, ended: bool
+    ) -> Iterator[JobInfo[Any]]:
+        def take(job_id: str) -> JobInfo[Any] | None:
+            if job_id not in entries:
+                return None
+            return self._describe_entry(job_id, entries.pop(job_id), digests=digests, ended=ended)
+
+        for info in filter(None, map(take, list(entries))):
+            # A caller that cancelled the members of a batch first would start its callbacks.
+            if info.batch is not None and not info.has_ended:
+                yield from filter(None, (take(part_id(info.batch, number)) for number in BATCH_PARTS.values()))
+            yield info
 
     def _describe_entry(
         self, job_id: str, stored: StoredOutcome | None, *, digests: set[str], ended: bool
@@ -169,4 +182,4 @@ def _as_member(job: FailedJob) -> tuple[str | None, str]:
 
 def _dispatch_time(info: JobInfo[Any]) -> float:
     known = info.dispatched_at or info.ended_at
-    return created_at(info.id) or (0.0 if known is None else known.timestamp())
+    return created_at(info.batch or info.id) or (0.0 if known is None else known.timestamp())

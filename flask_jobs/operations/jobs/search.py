@@ -4,19 +4,20 @@ from __future__ import annotations
 
 import datetime as dt
 import re
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from difflib import get_close_matches
 
 from ...app_state import BoundConnection
 from ...driver import Inspectable, StoresFailedJobs, validation
-from ...driver.digests import digests_in
 from ...driver.envelope import Envelope
 from ...driver.validation import parse_duration
 from ...registry.options import read_or_default
-from ...serializer.codec import JSON
+from ...serializer.codec import JSON, InvalidValue
+from ...serializer.decoding import references_in
 from ...serializer.describing import has_value
-from ...serializer.index_keys import digests_in_any_scope, row_key
+from ...serializer.index_keys import row_key
 from ...serializer.metadata import display_name, read_metadata
 from ..notes.heartbeats import read_heartbeats
 from ..queues import served_queues, similar_queue
@@ -61,7 +62,7 @@ class Search:
     ``partition:account:7``, ``queue:mail`` and ``tag:customer:7`` match exactly. ``name:invoice`` searches only names,
     and ``error:timeout`` only errors. ``order=4711`` matches a field's value, and ``address.city=Rome`` a nested value.
     ``since:2h`` and ``until:14:30`` filter by when a job was dispatched, failed or finished. ``row:order:7`` matches
-    the jobs that are indexed under that row.
+    the jobs that were given that row.
 
     `problem` explains any part that was invalid and ignored. `shown` is the query without the queue and the field
     values, for users who may not see those.
@@ -75,6 +76,7 @@ class Search:
     until: float | None = None
     shown: str = ""
     covers_partitions: bool = True
+    covers_rows: bool = True
     rows: tuple[str, ...] = ()
 
     @classmethod
@@ -103,7 +105,12 @@ class Search:
         """Remove any field and row filters and stop matching partition keys. `problem` is the reason to report."""
         is_affected = self.fields or self.rows or any(word.startswith("partition:") for word in self.words)
         return replace(
-            self, fields=(), rows=(), covers_partitions=False, problem=problem if is_affected else self.problem
+            self,
+            fields=(),
+            rows=(),
+            covers_partitions=False,
+            covers_rows=False,
+            problem=problem if is_affected else self.problem,
         )
 
     def matches(self, envelope: Envelope, error: str = "", *, at: float, read_fields: ReadFields) -> bool:
@@ -111,9 +118,11 @@ class Search:
         if (self.since is not None and at < self.since) or (self.until is not None and at > self.until):
             return False
         partition = envelope.partition.said.lower() if envelope.partition and self.covers_partitions else ""
-        if not all(_is_in(word, envelope, error=error.lower(), partition=partition) for word in self.words):
-            return False
-        if not all(_has_row(envelope, row) for row in self.rows):
+        for word in self.words:
+            is_text = _is_in(word, envelope, error=error.lower(), partition=partition)
+            if not is_text and not (self.covers_rows and _names_row_of(word, envelope, read_fields)):
+                return False
+        if not all(_names_row_of(f"row:{row}", envelope, read_fields) for row in self.rows):
             return False
         if not self.fields:
             return True
@@ -151,8 +160,32 @@ def split_terms(text: str) -> list[str]:
     return [term for term in terms if term]
 
 
-def _has_row(envelope: Envelope, row: str) -> bool:
-    return not set(digests_in(envelope.body)).isdisjoint(digests_in_any_scope(row_key(row)))
+def rows_named_by(term: str, models: Sequence[str]) -> list[str]:
+    """Return the rows that ``row:order:7``, ``order:7`` or ``order=7`` can mean, such as ``shop.order:7``."""
+    qualifier, colon, text = term.partition(":")
+    if not colon or qualifier not in QUALIFIERS:
+        text = term
+    elif qualifier != "row":
+        return []
+    elif any(text.startswith(f"{model}:") for model in models):
+        return [text]
+    rows = []
+    for model in models:
+        names = f"{re.escape(model)}|{re.escape(re.split('[.:/]', model)[-1])}"
+        if match := re.fullmatch(f"(?:{names})[:=](?:{re.escape(model)}#)?(.+)", text, re.IGNORECASE):
+            rows.append(f"{model}:{match[1]}")
+    return rows
+
+
+def _names_row_of(term: str, envelope: Envelope, read_fields: ReadFields) -> bool:
+    """Whether the term names one of the job's rows. This also finds jobs that are not indexed."""
+    if ":" not in term or '"$model"' not in envelope.body:
+        return False
+    with suppress(InvalidValue):
+        for row in references_in(dict(read_fields(envelope))):
+            if row_key(row) in map(row_key, rows_named_by(term, [row.model])):
+                return True
+    return False
 
 
 def _is_in(word: str, envelope: Envelope, *, error: str, partition: str) -> bool:

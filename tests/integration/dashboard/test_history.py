@@ -170,6 +170,7 @@ def test_without_a_history_the_search_scans_and_outcomes_are_unknown(site: Site,
 
     assert "keep_history is 0" in page.text
     assert ids[0] in page.html
+    assert all(ids[0] in site.browser.open(f"search?q={term}").html for term in ("order:1234", "row:order:1234"))
     assert "outcome is unknown" in site.invoke("explain", ids[2]).output
     assert "Job Unknown" in site.browser.open(f"jobs/{ids[2]}").text
 

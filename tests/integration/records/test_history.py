@@ -6,7 +6,7 @@ import pytest
 from flask import g
 
 from flask_jobs import CapabilityMissing, CheckpointError, InvalidArgument, Job, current_job
-from tests.integration.records.conftest import DAY, EVERYWHERE, QUEUED, add, drain, on, warnings_in
+from tests.integration.records.conftest import DAY, EVERYWHERE, QUEUED, SQL, add, drain, on, warnings_in
 from tests.support.apps import Note, Ship, noted
 
 pytestmark = pytest.mark.usefixtures("travel")
@@ -118,6 +118,7 @@ def test_cancelling_from_the_list_leaves_no_waiting_job(shop, jobs, order, defer
     if deferred == "dispatch":
         order.state = "paid"
     jobs.dispatch(Ship(order), delay=DAY)
+    jobs.chain([Ship(order), Ship(order)])
     jobs.chain([Note("link"), Ship(order), Note("after"), Ship(order)], catch=Ship(order))
     jobs.batch([Note("member"), Ship(order)], then=Ship(order), finally_=Note("finally"))
     if deferred == "cancellation":
@@ -126,10 +127,17 @@ def test_cancelling_from_the_list_leaves_no_waiting_job(shop, jobs, order, defer
     cancellations = [jobs.cancel(job.id) for job in jobs.find_jobs(order, state="waiting")]
     shop.session.commit()
 
-    assert [each.status.value for each in cancellations] == ["cancelled"] * 6
+    assert [each.status.value for each in cancellations] == ["cancelled"] * 8
     assert list(jobs.find_jobs(order, state="waiting")) == []
     drain(jobs)
     assert sorted(noted(shop.app)) == ["finally", "link", "member"]
+
+
+@on("fake")
+def test_callbacks_are_listed_before_the_members_that_would_start_them(jobs, order):
+    batch = jobs.batch([Ship(order)], then=Ship(order))
+
+    assert ids(jobs.find_jobs(order, state="waiting")) == [batch.callback_ids["then"], *batch.job_ids]
 
 
 @on(*QUEUED)
@@ -171,11 +179,15 @@ def test_only_a_missing_commit_reads_as_discarded(shop, jobs, order):
 
 
 @on(*QUEUED)
-def test_a_job_whose_result_has_expired_is_listed_but_has_no_status(jobs, order, travel):
+def test_a_job_whose_result_has_expired_is_listed_but_has_no_status(store, jobs, order, travel):
     sent = jobs.dispatch(Ship(order), keep_result=60)
     drain(jobs)
     travel(DAY)
     jobs.driver().delete_old_records()
+    if store in SQL:  # a new driver prunes the remembered ids
+        jobs.close()
+        jobs.dispatch(Note("later"))
+        drain(jobs)
 
     assert jobs.find_job(sent) is None
     assert [job.outcome for job in jobs.find_jobs(order)] == ["succeeded"]

@@ -30,7 +30,7 @@ _PRUNE_INTERVAL = 60.0
 
 
 class HistoryOperations(DatabaseBase):
-    """Reads and prunes the history, and cancels planned jobs."""
+    """Reads and prunes the history."""
 
     history: HistoryWriter
     pruner_class: type[HistoryPruner]
@@ -83,18 +83,6 @@ class HistoryOperations(DatabaseBase):
             return []
         with self.reading() as transaction:
             return list(self.workflows.planned.callbacks(transaction, batch_id).values())
-
-    @retry_on_conflict
-    def cancel_planned(self, job_id: str) -> bool:
-        """Cancel a link or callback that is not queued yet, and return whether there was one."""
-        if not self.has_tables():
-            return False
-        chains, batches = self.workflows.chains, self.workflows.batches
-        with self.writing() as transaction:
-            job = chains.remove_planned(transaction, job_id) or batches.remove_planned(transaction, job_id)
-            if job is not None:
-                self.history.record_unqueued(transaction, [job], "cancelled")
-            return job is not None
 
     def prune_history(self, ending: int) -> None:
         """Prune the history if that is due, with an effort in proportion to the number of jobs that are ending."""
