@@ -245,7 +245,7 @@ ON CONFLICT (id) DO NOTHING;
 --   :unique_key      digest of the unique key, or NULL
 --   :key_amount      when the unique key is free again: epoch seconds, or seconds from now; NULL if with the job
 --   :key_relative    1 if `key_amount` counts from now
---   :entries         digests and job ids to index
+--   :digests         digests to index, separated by commas
 WITH stored AS (
     INSERT INTO flask_jobs ( id, name, queue, state, at, token, pushed_at, retry_until, retried_from, body, ties,
         unique_key, key_until )
@@ -257,15 +257,13 @@ WITH stored AS (
         :key_amount::float8 + :key_relative::int * extract(epoch FROM statement_timestamp())::float8 )
     ON CONFLICT (id) DO NOTHING
     RETURNING id
-), indexed AS (
-    INSERT INTO flask_jobs_refs (digest, job_id, at)
-    SELECT unnest(string_to_array((SELECT :entries::jsonb) ->> id::text, ',')), id,
-        (SELECT extract(epoch FROM statement_timestamp())::float8)
-    FROM stored
-    ON CONFLICT DO NOTHING
 )
-SELECT id
-FROM stored;
+INSERT INTO flask_jobs_refs (digest, job_id, at)
+SELECT DISTINCT unnest(string_to_array(:digests::text, ',')), id,
+    (SELECT extract(epoch FROM statement_timestamp())::float8)
+FROM stored
+ON CONFLICT (digest, job_id) DO UPDATE
+SET at = excluded.at;
 
 -- push_within: stores one job with a newly generated id.
 -- [PostgresqlJobInserter._store_new]
@@ -309,7 +307,7 @@ ON CONFLICT DO NOTHING;
 --   :unique_key      digest of the unique key, or NULL
 --   :key_amount      when the unique key is free again: epoch seconds, or seconds from now; NULL if with the job
 --   :key_relative    1 if `key_amount` counts from now
---   :entries         digests and job ids to index
+--   :digests         digests to index, separated by commas
 WITH stored AS (
     INSERT INTO flask_jobs ( id, name, queue, state, at, token, pushed_at, retry_until, retried_from, body, ties,
         unique_key, key_until )
@@ -321,15 +319,13 @@ WITH stored AS (
         :key_amount::float8 + :key_relative::int * extract(epoch FROM statement_timestamp())::float8 )
     ON CONFLICT DO NOTHING
     RETURNING id
-), indexed AS (
-    INSERT INTO flask_jobs_refs (digest, job_id, at)
-    SELECT unnest(string_to_array((SELECT :entries::jsonb) ->> id::text, ',')), id,
-        (SELECT extract(epoch FROM statement_timestamp())::float8)
-    FROM stored
-    ON CONFLICT DO NOTHING
 )
-SELECT id
-FROM stored;
+INSERT INTO flask_jobs_refs (digest, job_id, at)
+SELECT DISTINCT unnest(string_to_array(:digests::text, ',')), id,
+    (SELECT extract(epoch FROM statement_timestamp())::float8)
+FROM stored
+ON CONFLICT (digest, job_id) DO UPDATE
+SET at = excluded.at;
 
 -- push_within: stores up to 1,000 jobs with newly generated ids.
 -- [PostgresqlJobInserter._store_all_new]

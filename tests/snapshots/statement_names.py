@@ -281,6 +281,7 @@ ARGUMENTS: Mapping[str, str] = {
     "after": "the last id or name of the page before, '' for the first page",
     "retried_as": "id of the job that retries this one",
     "first_id": "id of the job's workflow",
+    "digests": "digests to index, separated by commas",
     "entries": "digests and job ids to index",
     "outcome": "how the job ended",
     "outcomes": "outcomes other than a plain success",

@@ -75,9 +75,10 @@ class PostgresqlJobInserter(JobInserter):
             else:
                 transaction.run(self._free_keys, keys)
         if is_new:
-            entries = self._entries(transaction, rows)
-            store = self._store_new[bool(keys), bool(entries)]
-            results = [Pushed(pushes[0].envelope.id, transaction.run(store, rows[0] | entries) > 0)]
+            job = pushes[0].envelope
+            digests = ",".join(digests_in(job.body)) if self.history.is_enabled(transaction) else ""
+            store = self._store_new[bool(keys), bool(digests)]
+            results = [Pushed(job.id, transaction.run(store, {**rows[0], "digests": digests}) > 0)]
         else:
             results = results_of(pushes, self._insert_returning_skipped(transaction, rows, are_new=are_new))
         self._database.notifier.wake_after_commit(transaction, {push.envelope.queue for push in pushes})
