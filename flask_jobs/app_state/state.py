@@ -34,7 +34,7 @@ from ..errors import ConfigurationError, InvalidArgument
 from ..events import JobEvents
 from ..execution.executor import AttemptScope, Executor, JobLoader
 from ..execution.inline import run_inline
-from ..execution.runtime import AppRuntime
+from ..execution.pipeline import AppRuntime
 from ..execution.timeouts import SignalTimer
 from ..job import Job, Middleware
 from ..middleware.rate_limited import RateLimited

@@ -35,8 +35,8 @@ from . import policy, sentry
 from .coroutines import await_result
 from .hook_context import HookContext
 from .outcome import Interrupted, NewerThanWorker, Outcome, Raised, Skipped, UnknownJobName, Unretryable
-from .pipeline import GRACE, JobRun
-from .runtime import AppRuntime, AttemptRecord, Timer, WorkerRuntime
+from .pipeline import GRACE, AppRuntime, JobRun
+from .runtime import AttemptRecord, Timer, WorkerRuntime
 from .skipping import missing_row_reason
 
 logger = logging.getLogger(__name__)

@@ -11,8 +11,7 @@ from ..driver import Driver
 from ..driver.envelope import Reservation
 from ..errors import NoCurrentJob
 from ..job import Duration
-from .pipeline import scheduled_time
-from .runtime import AppRuntime
+from .pipeline import AppRuntime, scheduled_time
 
 if TYPE_CHECKING:
     from ..dispatch.results import Batch

@@ -9,11 +9,11 @@ import logging
 import math
 import random
 import time
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextvars import Context, copy_context
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import lru_cache, partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from .. import clock
 from .._internal import log
@@ -25,24 +25,25 @@ from ..control import (
     JobInterrupted,
     JobStopped,
     JobTimeout,
+    MiddlewareServices,
     Only,
     PauseKind,
     ReleaseJob,
 )
-from ..driver import HoldsKeys, RunsLines
-from ..driver.envelope import Event, Progress, Reservation
+from ..driver import Driver, HoldsKeys, RunsLines
+from ..driver.envelope import Envelope, Event, Progress, Reservation
 from ..driver.locks import Store
 from ..driver.operator_capabilities import Promotable
 from ..errors import ConfigurationError, MissingCommit, ModelNotFound
 from ..events import log_fields
 from ..job import Job, Middleware, TaskJob, advice_on_missing_field, body_of
-from ..registry.options import JobOptions
+from ..registry.options import JobOptions, RecordOptions
 from ..serializer.metadata import tick_of
 from . import policy
 from .coroutines import await_result, close_coroutine
 from .outcome import Done, Interrupted, Outcome, Raised, Released, Skipped, TimedOut, Unretryable
-from .runtime import AppRuntime, AttemptRecord, WorkerRuntime
-from .skipping import SkipRules, missing_row_reason
+from .runtime import AttemptRecord, WorkerRuntime
+from .skipping import Resumer, SkipRules, missing_row_reason
 
 if TYPE_CHECKING:
     from ..dispatch.results import Batch
@@ -60,6 +61,27 @@ _STOPPING_SHARE, _STOPPING_SECONDS = 0.1, 5.0
 
 # The number of heads for a line whose jobs no longer need its lock, because a deploy has removed or changed the lock.
 _UNLOCKED_LINE_LIMIT = 100
+
+
+@dataclass(frozen=True, slots=True, eq=False, repr=False)
+class AppRuntime:
+    """The resources that the app provides to each attempt.
+
+    `middleware` wraps every job, and gets its limiters and stores from `services`. `record_options` looks up
+    `keep_result` and `atomic` for a job, and `new_checkpoints` opens the record of an attempt. `remember_skip` stores
+    why a job was skipped. `read_stored_meta` returns the metadata of a job whose attempt has ended.
+    """
+
+    middleware: Sequence[Middleware]
+    services: MiddlewareServices
+    find_batch: Callable[[str | None], Batch | None]
+    reload_rows: Callable[[Envelope], None]
+    track_writes: Callable[[], WriteTracker | None]
+    record_options: Callable[[Envelope], RecordOptions | None]
+    new_checkpoints: Callable[[JobRun], AttemptRecord]
+    resumption: Resumer
+    remember_skip: Callable[[JobRun, Skipped], None]
+    read_stored_meta: Callable[[Driver, Reservation], Mapping[str, Any]]
 
 
 class JobRun:

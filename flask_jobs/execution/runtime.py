@@ -1,24 +1,16 @@
-"""What the worker and the app provide to an attempt."""
+"""What the worker and the job's record provide to an attempt."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Protocol
 
-from ..control import MiddlewareServices, Steps
+from ..control import Steps
 from ..driver import Driver
-from ..driver.envelope import Envelope, Reservation
-from ..job import Middleware
-from ..registry.options import RecordOptions, WorkerDefaults
+from ..registry.options import WorkerDefaults
 from ..scoreboard.writer import NullWriter
-from .outcome import Outcome, Skipped
-from .skipping import Resumer
-
-if TYPE_CHECKING:
-    from ..dispatch.results import Batch
-    from ..sessions.write_tracker import WriteTracker
-    from .pipeline import JobRun
+from .outcome import Outcome
 
 
 class Timer(Protocol):
@@ -73,24 +65,3 @@ class WorkerRuntime:
     is_stopping: Callable[[], bool]
     scoreboard: NullWriter
     can_retry: bool = True
-
-
-@dataclass(frozen=True, slots=True, eq=False, repr=False)
-class AppRuntime:
-    """The resources that the app provides to each attempt.
-
-    `middleware` wraps every job, and gets its limiters and stores from `services`. `record_options` looks up
-    `keep_result` and `atomic` for a job, and `new_checkpoints` opens the record of an attempt. `remember_skip` stores
-    why a job was skipped. `read_stored_meta` returns the metadata of a job whose attempt has ended.
-    """
-
-    middleware: Sequence[Middleware]
-    services: MiddlewareServices
-    find_batch: Callable[[str | None], Batch | None]
-    reload_rows: Callable[[Envelope], None]
-    track_writes: Callable[[], WriteTracker | None]
-    record_options: Callable[[Envelope], RecordOptions | None]
-    new_checkpoints: Callable[[JobRun], AttemptRecord]
-    resumption: Resumer
-    remember_skip: Callable[[JobRun, Skipped], None]
-    read_stored_meta: Callable[[Driver, Reservation], Mapping[str, Any]]

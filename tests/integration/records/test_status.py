@@ -110,7 +110,7 @@ def test_a_cancelled_or_expired_job_says_so(shop, jobs, double, travel, store, m
     ]
     assert all(info.ended_at for info in infos)
     if store != "fake":
-        assert "was cancelled" in command(shop, "explain", cancelled.id, exit_code=0 if meta else 1)
+        assert "was cancelled" in command(shop, "explain", cancelled.id)
         assert "expired before it started" in command(shop, "explain", expired.id)
         assert json.loads(command(shop, "explain", expired.id, "--json"))["reason"] == "expired"
 

@@ -12,7 +12,8 @@ from flask_jobs.drivers.memory.driver import MemoryDriver
 from flask_jobs.errors import ConfigurationError, UnknownJob
 from flask_jobs.events import JobEvents
 from flask_jobs.execution.executor import Attempt, AttemptScope, Executor, JobLoader
-from flask_jobs.execution.runtime import AppRuntime, WorkerRuntime, never, untimed
+from flask_jobs.execution.pipeline import AppRuntime
+from flask_jobs.execution.runtime import WorkerRuntime, never, untimed
 from flask_jobs.job import Job
 from flask_jobs.registry.options import WorkerDefaults
 from flask_jobs.scoreboard.writer import NullWriter
