@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import datetime as dt
 import json
 import logging
 from collections.abc import Mapping, Sequence
+from decimal import Decimal
 from functools import cache
 
 from .._internal import log
@@ -21,9 +23,19 @@ def row_key(row: Reference | str) -> str:
     if isinstance(row, str):
         return f"row:{row}"
     if len(row.identity) == 1:
-        return f"row:{row.model}:{row.identity[0]}"
-    parts = (str(part).replace("\\", "\\\\").replace(",", "\\,") for part in row.identity)
+        return f"row:{row.model}:{_as_text(row.identity[0])}"
+    parts = (_as_text(part).replace("\\", "\\\\").replace(",", "\\,") for part in row.identity)
     return f"row:{row.model}:{','.join(parts)}"
+
+
+def _as_text(part: object) -> str:
+    """Format part of a primary key. The database may return it with another scale or time zone than it was given."""
+    if isinstance(part, Decimal | float):
+        text = f"{Decimal(str(part)):f}"
+        return text.rstrip("0").removesuffix(".") if "." in text else text
+    if isinstance(part, dt.datetime) and part.utcoffset() is not None:
+        return str(part.astimezone(dt.UTC))
+    return str(part)
 
 
 def tag_key(tag: str) -> str:

@@ -1,13 +1,16 @@
 """Every job that ends has a stored outcome, and jobs are found by their rows and tags."""
 
 import uuid
+from datetime import datetime
+from decimal import Decimal
 
 import pytest
 from flask import g
+from sqlalchemy.orm import make_transient_to_detached
 
 from flask_jobs import CapabilityMissing, CheckpointError, InvalidArgument, Job, current_job
 from tests.integration.records.conftest import DAY, EVERYWHERE, QUEUED, SQL, add, drain, on, warnings_in
-from tests.support.apps import Note, Ship, noted
+from tests.support.apps import Note, Order, Ship, noted
 
 pytestmark = pytest.mark.usefixtures("travel")
 
@@ -261,3 +264,21 @@ def test_a_broker_keeps_the_history_as_long_as_its_store(open_store):
     shop = open_store(JOBS_CONNECTIONS={"database": {"keep_history": 30 * DAY}, "broker": broker})
 
     assert shop.jobs.driver("broker").keep_history == 30 * DAY
+
+
+@on("fake")
+@pytest.mark.parametrize(
+    "keys",
+    [
+        (Decimal("2.5"), Decimal("2.50")),
+        (20, Decimal("20.00")),
+        (datetime.fromisoformat("2030-01-01T12:00+02:00"), datetime.fromisoformat("2030-01-01T10:00Z")),
+    ],
+)
+def test_a_row_is_found_by_any_form_of_its_key(jobs, keys):
+    given, loaded = rows = [Order(id=key) for key in keys]
+    for row in rows:
+        make_transient_to_detached(row)
+    sent = jobs.dispatch(Ship(given))
+
+    assert ids(jobs.find_jobs(loaded)) == [sent.id]
