@@ -397,7 +397,12 @@ class AppState:
         with self.set_session_aside():
             executor, events = self.inline_executor(connection), self.events(connection)
             return run_inline(
-                reservation, driver=driver, executor=executor, events=events, fallback_timer=self._no_timer
+                reservation,
+                driver=driver,
+                executor=executor,
+                events=events,
+                fallback_timer=self._no_timer,
+                defaults=self.config.connection(connection).job_defaults,
             )
 
 

@@ -19,7 +19,7 @@ from . import output, parameters
 from .group import jobs_cli
 from .output import exit_with, json_option, say, show_json, show_lines
 from .parameters import is_given
-from .pools import find_unserved_queues, plan_pools, read_pools
+from .pools import connection_defaults, find_unserved_queues, plan_pools, read_pool_variables, read_pools
 from .target import CommandTarget, connection_option
 from .work import work
 
@@ -49,7 +49,8 @@ def check(
     except JobsError as error:  # invalid names or settings prevent the app from loading
         findings = [Finding("settings", str(error))]
     else:
-        findings = check_app(state, connections, timeout=timeout, with_stores=not no_store)
+        given_timeout = timeout if is_given("timeout") else None
+        findings = check_app(state, connections, timeout=given_timeout, with_stores=not no_store)
         if is_given("timeout"):
             findings += check_grace(timeout, grace)
         warnings += collect_warnings(state, grace=grace if connections and not is_given("grace") else None)
@@ -79,7 +80,7 @@ def _check_pools(connection: str | None, *, grace: float) -> Iterator[Finding]:
         target, own = CommandTarget.of(name), [pool for pool in pools if pool["connection"] == name]
         if target.driver.runs_inline or target.settings.driver == "fake":
             continue
-        plan_pools(target, defaults, own)
+        plan_pools(target, defaults | connection_defaults(name) | read_pool_variables(work), own)
         yield from check_pool_grace({pool["name"]: pool.get("timeout") for pool in own}, grace)
         yield from find_unserved_queues(target, own)
 

@@ -5,20 +5,22 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
-from dataclasses import replace
+from contextlib import contextmanager, suppress
+from dataclasses import asdict, replace
 from datetime import timedelta
 from typing import Any
 
 import click
+from click.core import ParameterSource
 
 from ..app_state import current_state
+from ..config.job_defaults import POOL_KEYS, find_owners
 from ..config.normalize import POOL_OPTIONS
 from ..driver import KeepsNotes, Renewable
 from ..driver.validation import did_you_mean
 from ..errors import ConfigurationError, InvalidArgument
 from ..operations.findings import Finding
-from ..registry.options import WorkerDefaults
+from ..registry.options import WorkerDefaults, read_or_default
 from ..worker.settings import PoolRules, WorkerSettings, WorkSettings, check_timeouts, job_timeouts, safety_margin
 from .parameters import is_given
 from .target import CommandTarget
@@ -89,12 +91,44 @@ def _as_configuration_error(where: str) -> Iterator[None]:
         raise ConfigurationError(f"{where}: {error}") from None
 
 
+def read_pool_variables(work: click.Command) -> dict[str, Any]:
+    """Return the defaults for pools that `work` would read from this environment."""
+    context = click.Context(work, parent=click.get_current_context().parent, info_name=work.name)
+    parameters = {parameter.name: parameter for parameter in work.params}
+    values = {}
+    for option in _KEYS.values():
+        if (text := parameters[option].resolve_envvar_value(context)) is not None:
+            with _as_configuration_error(f"{context.auto_envvar_prefix}_{option.upper()}"):
+                values[option] = parameters[option].type.convert(text, None, None)
+    return values
+
+
+def connection_defaults(connection: str | None) -> dict[str, Any]:
+    """Return the job defaults that a connection sets, as options of `work`."""
+    config = current_state().config
+    if (settings := config.connections.get(connection or config.default)) is None:
+        return {}  # `CommandTarget` reports the unknown name
+    return {POOL_KEYS[name]: value for name, value in asdict(settings.job_defaults).items() if value is not None}
+
+
+def apply_connection_defaults(options: Options, pools: Sequence[Options]) -> dict[str, Any]:
+    """Return the options of `work`, with the connection's job defaults for those that the user has not set."""
+    defaults = connection_defaults((pools[0] if pools else options)["connection"])
+    return {**options, **{option: value for option, value in defaults.items() if not is_given(option)}}
+
+
+def _is_on_command_line(option: str) -> bool:
+    return click.get_current_context().get_parameter_source(option) is ParameterSource.COMMANDLINE
+
+
 def select_pools(work: click.Command, options: Options) -> list[Options]:
     """Return the pools that `--pool` names, or else all pools of the connection. `--queue` selects none."""
     names = dict.fromkeys(options["pools"])
     if options["queues"] is not None:
         if names:
             raise click.UsageError("Pass either --pool or --queue.")
+        with suppress(ConfigurationError):  # an invalid pool must not stop a worker that uses none
+            _warn_of_ignored_options(read_pools(work), options)
         return []
     pools = read_pools(work)
     for name in names:
@@ -111,23 +145,49 @@ def select_pools(work: click.Command, options: Options) -> list[Options]:
     return [pools[name] for name in names or pools if pools[name]["connection"] == connection]
 
 
-def find_unserved_queues(target: CommandTarget, pools: Sequence[Options]) -> Iterator[Finding]:
-    """Yield a warning for each of the connection's queues that a job uses and none of these pools serves."""
-    from ..operations.health.metrics import expected_series  # deferred, so that worker processes start faster
+def _warn_of_ignored_options(pools: Mapping[str, Options], options: Options) -> None:
+    """Warn if a worker with `--queue` gives jobs other defaults than their pool does, unless its flags ask for that."""
+    connection = options["connection"] or current_state().config.default
+    queues = {name: pool["queues"] for name, pool in pools.items() if pool["connection"] == connection}
+    owners = {name for queue in options["queues"] for name in (queues if queue == "*" else find_owners(queue, queues))}
+    used = apply_connection_defaults(options, [])
+    for name in sorted(owners):
+        differing = [key for key in POOL_KEYS.values() if pools[name].get(key, used[key]) != used[key]]
+        if ignored := [key for key in differing if not _is_on_command_line(key)]:
+            flags = " ".join(f"--{key} {_as_text(pools[name][key])}" for key in ignored)
+            click.echo(
+                f"Warning: With --queue, this worker ignores these settings of JOBS_POOLS[{name!r}]: "
+                f"{', '.join(ignored)}. Use --pool {name} instead, or pass {flags}.",
+                err=True,
+            )
 
-    for queue, job in dict(expected_series(target)).items():
-        if not any(queue in pool["queues"] for pool in pools):
-            problem = f"The job {job} uses queue {queue}, which no pool of connection {target.name} serves."
-            yield Finding("queue", problem, "Add the queue to a pool in JOBS_POOLS.", job, target.name)
+
+def find_unserved_queues(target: CommandTarget, pools: Sequence[Options]) -> Iterator[Finding]:
+    """Yield warnings that list the connection's jobs whose queue none of these pools serves, scheduled jobs first."""
+    registry, queues = target.state.registry, {pool["name"]: pool["queues"] for pool in pools}
+    scheduled = {schedule.kind for schedule in registry.schedules.by_name.values()}
+    unserved: dict[tuple[str, str], list[str]] = {}
+    # Other jobs may get a queue at dispatch, so their warnings can be false alarms.
+    for name, cls in sorted(registry.jobs().items(), key=lambda job: job[1] not in scheduled):
+        connection = read_or_default(cls, "connection") or target.state.config.default
+        queue = read_or_default(cls, "queue") or target.settings.queue
+        if connection == target.name and not find_owners(queue, queues):
+            unserved.setdefault(("scheduled job" if cls in scheduled else "job", queue), []).append(name)
+    for (noun, queue), (first, *others) in unserved.items():
+        problem = f"The {noun} {first} uses queue {queue}, which no pool of connection {target.name} serves."
+        if others:
+            problem += f" Other {noun}s on this queue: {', '.join(others)}."
+        yield Finding("queue", problem, "Add the queue to a pool in JOBS_POOLS.", first, target.name)
 
 
 def merge_pools(pools: Sequence[Options], *, is_supervised: bool) -> Options:
     """Return the options of a command that runs these pools: all their queues, and their longest timeout."""
-    given = [f"--{key.replace('_', '-')}" for key, option in _KEYS.items() if key != "connection" and is_given(option)]
+    keys = [key for key, option in _KEYS.items() if key != "connection" and _is_on_command_line(option)]
+    given = [f"--{key.replace('_', '-')}" for key in keys]
     if given and is_supervised:
         raise click.UsageError(f"Set {', '.join(given)} for each pool in JOBS_POOLS, or pass --queue to ignore pools.")
-    timeout = click.get_current_context().params["timeout"]
-    timeouts = [timeout] if is_given("timeout") else [pool.get("timeout", timeout) for pool in pools]
+    timeout = apply_connection_defaults(click.get_current_context().params, pools)["timeout"]
+    timeouts = [timeout] if _is_on_command_line("timeout") else [pool.get("timeout", timeout) for pool in pools]
     queues = {queue: 0 for pool in pools for queue in pool["queues"]}
     return {"connection": pools[0]["connection"], "queues": queues, "timeout": max(timeouts) if all(timeouts) else 0}
 
@@ -142,8 +202,9 @@ def plan_pools(target: CommandTarget, options: Options, pools: Sequence[Options]
     planned: list[Options] = []
     for pool in pools:
         with _as_configuration_error(f"JOBS_POOLS[{pool['name']!r}]"):
-            build_settings(target, {**options, **pool})
-            planned += _expand({**options, **pool})
+            merged = _with_defaults(pool, options)
+            build_settings(target, merged)
+            planned += _expand(merged)
     planned = planned or _expand({**options, "queues": options["queues"] or {target.settings.queue: 0}})
     # Workers divide their container's memory by the process count of the whole command.
     processes = {"processes": [sum(pool["processes"][1] for pool in planned)] * 2, **_FIXED_SIZE}
@@ -156,6 +217,16 @@ def plan_pools(target: CommandTarget, options: Options, pools: Sequence[Options]
         replace(build_settings(target, pool), worker_options=json.dumps(own))
         for pool, own in zip(planned, sent, strict=True)
     ]
+
+
+def _with_defaults(pool: Options, defaults: Options) -> Options:
+    """Return the pool with the defaults filled in, except for autoscaling defaults that conflict with its settings."""
+    minimum, maximum = pool.get("processes", defaults["processes"])
+    if minimum == maximum:
+        return {**defaults, **_FIXED_SIZE, **pool}
+    if "clear_in" in pool or "jobs_each" in pool:
+        return {**defaults, "clear_in": None, "jobs_each": None, **pool}
+    return {**defaults, **pool}
 
 
 def _expand(pool: Options) -> list[Options]:

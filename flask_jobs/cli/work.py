@@ -35,7 +35,15 @@ from . import parameters
 from .group import defer_to_app_command, jobs_cli
 from .log_output import json_events, log_to_stderr, thread_named
 from .output import exit_with, say
-from .pools import Options, build_settings, find_unserved_queues, merge_pools, plan_pools, select_pools
+from .pools import (
+    Options,
+    apply_connection_defaults,
+    build_settings,
+    find_unserved_queues,
+    merge_pools,
+    plan_pools,
+    select_pools,
+)
 from .streams import resilient_streams
 from .target import CommandTarget, connection_option
 
@@ -227,7 +235,8 @@ def work(**options: Any) -> None:
     signal interrupts them immediately. An interrupted job returns to its queue without using an attempt. SIGUSR2 pauses
     the workers, SIGCONT resumes them.
 
-    --tries, --timeout and --backoff are defaults for jobs that do not set their own.
+    --tries, --timeout and --backoff are defaults for jobs that do not set their own. They override the
+    connection's max_attempts, timeout and backoff.
 
     Exit codes: 0 after a stop, a limit or an empty queue; 1 after an error, or if a job was interrupted; 2 if the
     command line is invalid; 3 if the store was unavailable for longer than --give-up-after.
@@ -241,6 +250,7 @@ def work(**options: Any) -> None:
     reject_green_threads()
     # A worker gets its pool from the supervisor, because JOBS_POOLS may have been edited since the command started.
     pools = select_pools(work, options) if handle is None else []
+    options = apply_connection_defaults(options, pools)
     pool_defaults = dict(options)
     options |= merge_pools(pools, is_supervised=command is not None) if pools else _sent_options(handle)
     target = CommandTarget.of(options["connection"])

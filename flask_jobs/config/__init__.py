@@ -7,6 +7,7 @@ import inspect
 from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from difflib import SequenceMatcher
+from functools import partial
 from typing import Any, Literal
 from urllib.parse import urlsplit
 
@@ -15,7 +16,8 @@ from .._internal.introspection import signature_of
 from ..driver.validation import count, did_you_mean, queue_name, seconds
 from ..errors import ConfigurationError, InvalidArgument
 from ..job import Middleware, checked_middleware, find_async_middleware
-from .normalize import COMMON_OPTIONS, SETTINGS, DriverKeys, normalize
+from .job_defaults import JobDefaults, apply_pool, read_job_option
+from .normalize import COMMON_OPTIONS, SETTINGS, DriverKeys, available_job_options, normalize
 from .urls import masked_repr, resolve_relative_sqlite
 
 Clock = Literal["store", "local"]
@@ -32,9 +34,11 @@ _GUESSES = {
     "BROKER BROKER_URL AMQP_URL RABBITMQ_URL": "Add the URL to JOBS_CONNECTIONS, and select it with JOBS_DEFAULT.",
     "BACKEND DRIVER CONNECTION": "Select a connection with JOBS_DEFAULT.",
     "EAGER ALWAYS_EAGER TASK_ALWAYS_EAGER SYNC": "Set JOBS_DEFAULT = 'sync'.",
-    "TIMEOUT TIME_LIMIT JOB_TIMEOUT": "Use the job option timeout, or `flask jobs work --timeout`.",
-    "MAX_RETRIES RETRIES MAX_ATTEMPTS TRIES": "Use the job option max_attempts, or `flask jobs work --tries`.",
-    "BACKOFF RETRY_BACKOFF RETRY_DELAY": "Use the job option backoff, or `flask jobs work --backoff`.",
+    "TIMEOUT TIME_LIMIT JOB_TIMEOUT": "Use the job or connection option timeout, or `flask jobs work --timeout`.",
+    "MAX_RETRIES RETRIES MAX_ATTEMPTS TRIES": (
+        "Use the job or connection option max_attempts, or `flask jobs work --tries`."
+    ),
+    "BACKOFF RETRY_BACKOFF RETRY_DELAY": "Use the job or connection option backoff, or `flask jobs work --backoff`.",
     "RESULT_BACKEND RESULT_TTL RESULT_EXPIRES KEEP_RESULT": "Use the job option keep_result.",
     "CONCURRENCY WORKERS PROCESSES THREADS": "Use `flask jobs work --processes` or `--threads`.",
     "POOL": "Set JOBS_POOLS, or use `flask jobs work --pool`.",
@@ -77,6 +81,7 @@ class ConnectionSettings:
     - `keep_fields`: whether to also keep the fields of finished jobs.
     - `clock`: whether to use the store's or the local clock. Defaults to the store's, unless the app is TESTING.
     - `push_failed`: whether to raise or only log when jobs cannot be stored after a commit.
+    - `job_defaults`: the `max_attempts`, `timeout` and `backoff` of jobs that set none.
     - `options`: the driver's own settings.
     """
 
@@ -97,6 +102,7 @@ class ConnectionSettings:
     prefetch_rows: bool | None = None
     keep_history: float = 604_800.0
     max_history: int = 100_000
+    job_defaults: JobDefaults = field(default_factory=JobDefaults)
 
 
 def _never() -> bool:
@@ -121,7 +127,7 @@ class Config:
     - `trace`: whether an attempt's trace is linked to the dispatch's trace, or part of it; None disables tracing.
     - `trace_url`: the URL of a trace, with ``{trace}`` in place of its id.
     - `on_missing_commit`: what happens to deferred jobs if their session is closed without a commit or rollback.
-    - `pools`: `JOBS_POOLS`, unvalidated. Only `work` and `check` parse it, so a bad edit breaks no running worker.
+    - `pools`: `JOBS_POOLS`, unvalidated. Only `work` and `check` reject it, so a bad edit breaks no running worker.
     - `guessed`: a warning for each key that looks like a setting but is not one.
     """
 
@@ -147,6 +153,16 @@ class Config:
     def queue_is_late_after(self, queue: str) -> float:
         """Return the latency, in seconds, above which this queue is late."""
         return self.late_after if isinstance(self.late_after, float) else self.late_after.get(queue, LATE_AFTER)
+
+    def job_defaults_of(self, connection: ConnectionSettings, queue: str) -> JobDefaults:
+        """Return the defaults for a queue's jobs: those of the pool that owns it, then those of the connection."""
+        configured = self.pools if isinstance(self.pools, Mapping) else {}
+        pools = {
+            name: pool
+            for name, pool in configured.items()
+            if isinstance(pool, Mapping) and pool.get("connection", self.default) == connection.name
+        }
+        return apply_pool(connection.job_defaults, pools, queue=queue, default_queue=connection.queue)
 
     def url_of_trace(self, trace_id: str) -> str | None:
         """Return the URL of this trace, or None if JOBS_TRACE_URL is not set."""
@@ -291,9 +307,9 @@ def _connection(
     except ConfigurationError as error:
         message = str(error).replace(repr(merged["driver"]), masked_repr(merged["driver"]))
         raise ConfigurationError(f"{where}['driver']: {message}") from None
+    known = [*COMMON, *available_job_options(own), "driver", *sorted(own)]
     for key in merged:
-        if key not in COMMON and key != "driver" and key not in own:
-            known = [*COMMON, "driver", *sorted(own)]
+        if key not in known:
             raise ConfigurationError(
                 f"{where} has no setting {key!r}.{did_you_mean(key, known)} The choices are {', '.join(known)}."
             )
@@ -327,7 +343,14 @@ def _settings(name: str, where: str, merged: Mapping[str, Any], own: Collection[
         max_history=_count(merged["max_history"], f"{where}['max_history']"),
         keep_fields=_flag(merged["keep_fields"], f"{where}['keep_fields']"),
         prefetch_rows=None if prefetch_rows == "auto" else _flag(prefetch_rows, f"{where}['prefetch_rows']"),
+        job_defaults=_job_defaults(where, merged, own),
     )
+
+
+def _job_defaults(where: str, merged: Mapping[str, Any], own: Collection[str]) -> JobDefaults:
+    keys = [key for key in available_job_options(own) if key in merged]
+    values = {key: _checked(partial(read_job_option, key), merged[key], f"{where}[{key!r}]") for key in keys}
+    return JobDefaults(**values)
 
 
 def _invalid(what: str, expected: str, value: object) -> ConfigurationError:

@@ -83,12 +83,20 @@ def _normalize_options(
 ) -> dict[str, Any]:
     drivers = [value for key, value in raw.items() if _word(key) == "driver" and _text(value) is not None]
     driver, own = _find_driver(drivers[-1] if drivers else default_driver, driver_keys)
-    options = _merge_keys(raw, ["driver", *COMMON_OPTIONS, *own])
+    job_options = available_job_options(own)
+    options = _merge_keys(raw, ["driver", *COMMON_OPTIONS, *job_options, *own])
     converters = {key: convert for key, (_, convert) in COMMON_OPTIONS.items()}
+    converters |= job_options
     converters |= _DRIVER_OPTIONS.get(str(driver), {})
     if "store" in converters:
         converters["store"] = lambda name: _match(name, connections)
     return {**_convert(options, converters), "driver": driver}
+
+
+def available_job_options(own: Collection[str]) -> _Converters:
+    """Return the job options of a connection whose driver has the `own` options. The driver keeps a shared name."""
+    taken = {_word(key) for key in own}
+    return {key: convert for key, convert in JOB_OPTIONS.items() if key not in taken}
 
 
 def _merge_keys(raw: Mapping[Any, Any], known: Collection[str]) -> dict[str, Any]:
@@ -153,6 +161,15 @@ def _duration(value: object) -> object:
     if not isinstance(value, str):
         return value
     return _text(value) if (seconds := parse_duration(value)) is None else seconds
+
+
+def _durations(value: Any) -> object:
+    if isinstance(value, str):
+        try:
+            value = json.loads(value)
+        except ValueError:
+            value = value.split(",") if "," in value else value
+    return [_duration(item) for item in value] if isinstance(value, list | tuple) else _duration(value)
 
 
 def _mapping(value: Any) -> Any:
@@ -248,6 +265,9 @@ COMMON_OPTIONS: Mapping[str, tuple[object, Callable[[Any], object]]] = {
     "clock": (None, _word),
 }
 """The default and the converter of each option that all connections have."""
+
+JOB_OPTIONS: _Converters = {"max_attempts": _integer, "timeout": _duration, "backoff": _durations}
+"""The converter of each job option for which a connection can set a default."""
 
 POOL_OPTIONS: _Converters = {
     "connection": _unchanged,

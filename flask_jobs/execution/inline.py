@@ -5,7 +5,9 @@ from __future__ import annotations
 import random
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
+from functools import lru_cache
 
+from ..config.job_defaults import JobDefaults
 from ..control import JobInterrupted
 from ..driver import Driver
 from ..driver.envelope import Fail, Reservation, Settled
@@ -20,12 +22,17 @@ from .runner import FinishedJob, HeldJob, JobRunner
 from .runtime import Timer
 from .timeouts import SignalTimer, can_use_signals
 
-# Inline jobs run inside the caller's code, so they have no time limit unless they set their own.
 _NO_TIMEOUT = WorkerDefaults(timeout=None)
 
 
 def run_inline(
-    reservation: Reservation, *, driver: Driver, executor: Executor, events: JobEvents, fallback_timer: Timer
+    reservation: Reservation,
+    *,
+    driver: Driver,
+    executor: Executor,
+    events: JobEvents,
+    fallback_timer: Timer,
+    defaults: JobDefaults,
 ) -> tuple[Settled, Exception | None]:
     """Run and settle the job now. Returns the store's result and, if the job failed, the error to raise.
 
@@ -35,7 +42,9 @@ def run_inline(
     """
     timer_context: AbstractContextManager[Timer] = SignalTimer() if can_use_signals() else nullcontext(fallback_timer)
     with timer_context as timer:
-        worker = InlineWorker(driver, executor, events, timer=timer, has_queue=False)
+        worker = InlineWorker(
+            driver, executor, events, timer=timer, defaults=_inline_defaults(defaults), has_queue=False
+        )
         attempt = worker.runner.attempt(HeldJob(reservation))
         attempt.run_undo()
         finished = worker.runner.decide(HeldJob(reservation), _without_retry(attempt))
@@ -81,6 +90,12 @@ class InlineWorker:
         settled = self._driver.settle([finished.settlement])
         self._reporter.report_all([(finished.attempt, finished.settlement)], settled)
         return settled
+
+
+@lru_cache  # resolved options are cached by the identity of their defaults
+def _inline_defaults(defaults: JobDefaults) -> WorkerDefaults:
+    # Inline jobs run inside the caller's code, so they have no time limit unless they or their connection set one.
+    return WorkerDefaults(defaults.max_attempts, defaults.timeout, defaults.backoff)
 
 
 def _without_retry(attempt: Attempt) -> Attempt:

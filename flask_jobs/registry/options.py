@@ -28,6 +28,8 @@ logger = logging.getLogger(__name__)
 
 Delays = tuple[float, ...] | Callable[[int], float] | None
 
+DEFAULT_TIMEOUT = 60.0
+
 
 @dataclass(frozen=True, slots=True)
 class WorkerDefaults:
@@ -38,7 +40,7 @@ class WorkerDefaults:
     """
 
     tries: int | None = None
-    timeout: float | None = 60.0
+    timeout: float | None = DEFAULT_TIMEOUT
     backoff: float | tuple[float, ...] | None = None
     lease: float | None = None
 

@@ -16,7 +16,7 @@ from .._internal import log
 from .._internal.cron import UTC
 from .._internal.ids import new_id
 from ..app_state import AppState
-from ..config import ConnectionSettings
+from ..config import Config, ConnectionSettings
 from ..driver import Driver, Renewable
 from ..driver.envelope import Ack, At, Envelope, ErrorRecord, Fail, Popped, Release, Room, Settlement, instant
 from ..driver.pushes import Push
@@ -33,7 +33,7 @@ from ..execution.runner import HeldJob
 from ..execution.timeouts import SignalTimer
 from ..job import Job, require_job
 from ..records.replay import Simulation
-from ..registry.options import WorkerDefaults, check, deadline, read_option
+from ..registry.options import DEFAULT_TIMEOUT, WorkerDefaults, check, deadline, read_option
 from ..serializer.metadata import JobTick
 from ..serializer.records import RecordData
 from ..worker.leases import LeaseRenewer
@@ -148,7 +148,8 @@ def run_attempt(
     Ctrl-C interrupts the job without using up an attempt, and is re-raised. With `replay`, a job that begins a wait
     gets a dry run, and `AssertionError` is raised if that breaks a replay rule.
     """
-    defaults = _worker_defaults(state.connections.settings(connection), driver)
+    settings, queue = state.connections.settings(connection), held_job.reservation.envelope.queue
+    defaults = _worker_defaults(settings, driver, config=state.config, queue=queue)
     with state.set_session_aside(), SignalTimer() as timer:
         executor = executor or _executor_for(state, driver, connection)
         worker = InlineWorker(driver, executor, state.events(connection), timer=timer, defaults=defaults)
@@ -179,11 +180,15 @@ def _assert_no_breach(name: str, simulation: Simulation) -> None:
         raise AssertionError(f"{name} cannot be resumed safely. {simulation.breach}")
 
 
-def _worker_defaults(settings: ConnectionSettings, driver: Driver) -> WorkerDefaults:
+def _worker_defaults(settings: ConnectionSettings, driver: Driver, *, config: Config, queue: str) -> WorkerDefaults:
+    # A fake simulates the app's pools. On a real store, the caller is a worker that belongs to none of them.
+    configured = settings.job_defaults if driver.durable else config.job_defaults_of(settings, queue)
+    timeout = DEFAULT_TIMEOUT if configured.timeout is None else configured.timeout
+    defaults = WorkerDefaults(configured.max_attempts, timeout, configured.backoff)
     if _is_renewed(settings, driver):
-        return WorkerDefaults()
+        return defaults
     lease = settings.retry_after - safety_margin(settings.retry_after)
-    defaults = WorkerDefaults(lease=lease)
+    defaults = replace(defaults, lease=lease)
     # The workers' --timeout is unknown here, so a fake only rejects jobs whose own timeout exceeds the lease.
     return defaults if driver.durable else replace(defaults, timeout=min(defaults.timeout or lease, 0.99 * lease))
 

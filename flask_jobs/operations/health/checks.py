@@ -10,6 +10,7 @@ from functools import partial
 from ... import clock
 from ..._internal.introspection import signature_of
 from ...app_state import AppState, BoundConnection
+from ...config import WITHOUT_STORE
 from ...driver import Driver, Inspectable, Renewable
 from ...errors import CapabilityMissing, ConfigurationError, ConnectionLost, InvalidArgument, StoreRefused, UnknownJob
 from ...job import Job
@@ -31,9 +32,12 @@ _SEARCHED_JOBS = 1_000
 
 
 def check_app(
-    state: AppState, connections: Sequence[str], *, timeout: float, with_stores: bool = True
+    state: AppState, connections: Sequence[str], *, timeout: float | None, with_stores: bool = True
 ) -> list[Finding]:
-    """Check all jobs, and the settings and stores of these connections. `timeout` is the workers' `--timeout`."""
+    """Check all jobs, and the settings and stores of these connections.
+
+    `timeout` is the workers' `--timeout`, or None if they use the default of their connection.
+    """
     findings = [*check_jobs(state), *check_declared_schedules(state), *check_consumers(state)]
     for name in connections:
         try:
@@ -48,7 +52,9 @@ def check_app(
         if driver.runs_inline:
             continue
         bound = BoundConnection(state, state.connections.settings(name), driver)
-        findings += check_time_limits(bound, timeout=timeout, grace=None)
+        findings += check_time_limits(
+            bound, timeout=_default_timeout(bound) if timeout is None else timeout, grace=None
+        )
         if with_stores:
             findings += problems or check_names(state.registry, name, driver)
     return findings
@@ -60,8 +66,13 @@ def collect_warnings(state: AppState, *, grace: float | None = None) -> list[Fin
     for name, cls in state.registry.jobs().items():
         messages = (*find_misspellings(cls), *options.find_shadowed(cls), *options.find_invalid(cls, only_ignored=True))
         warnings += [Finding("options", message, subject=name) for message in messages]
-    for found in check_timeouts(None, job_timeouts(state.registry), retry_after=0, renew=True, grace=grace):
-        warnings.append(Finding("timeout", found.problem, found.advice, found.job))
+    limits: dict[str, float | None] = {**job_timeouts(state.registry)}
+    for name, settings in state.config.connections.items():
+        if settings.driver not in WITHOUT_STORE:
+            limits[f"A job of connection {name}"] = settings.job_defaults.timeout
+    for found in check_timeouts(None, limits, retry_after=0, renew=True, grace=grace):
+        subject = found.job if found.job in state.registry.jobs() else found.setting
+        warnings.append(Finding("timeout", found.problem, found.advice, subject))
     return [*warnings, *check_atomic_arguments(state)]
 
 
@@ -192,6 +203,11 @@ def check_names(registry: Registry, connection: str, driver: Driver) -> Iterator
             problem = f"{jobs} stored as {name!r} in queue {queue} of connection {connection}: no class has this name."
             advice = f"Register the class with aliases=[{name!r}], or delete the jobs with `flask jobs cancel`."
             yield Finding("name", problem, advice, name, connection)
+
+
+def _default_timeout(bound: BoundConnection) -> float:
+    timeout = bound.settings.job_defaults.timeout
+    return options.DEFAULT_TIMEOUT if timeout is None else timeout
 
 
 def _check_connection(state: AppState, cls: type[Job]) -> None:

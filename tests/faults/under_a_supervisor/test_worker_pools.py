@@ -223,3 +223,13 @@ def test_stop_when_empty_runs_jobs_that_arrive_while_another_pool_is_busy(site: 
 
     assert supervisor.wait() == 0
     assert site.ledger("end", job=job_id)
+
+
+def test_variables_are_the_defaults_of_pools(site: Site) -> None:
+    site.config["JOBS_POOLS"] = {"mail": {"queue": "mail"}, "video": {"queue": "video", "threads": 2}}
+
+    supervisor = site.supervise("--stop-when-empty", FLASK_JOBS_WORK_THREADS="3")
+
+    assert supervisor.wait() == 0
+    assert "queues mail, 3 threads." in supervisor.log
+    assert "queues video, 2 threads." in supervisor.log
