@@ -40,12 +40,12 @@ def test_statements_prepared_in_a_failed_transaction_remain_usable(engine, open_
     driver = open_driver(engine.url.set(drivername=f"postgresql+{client}"))
     driver.push([job(queue="other")])  # prunes expired ids now, so that the following pushes do not
     driver.prune_history(0)  # likewise
-    without_rights = "SET ROLE pg_monitor"
-    before_each_use(driver, without_rights, without_rights, "RESET ROLE")
+    before_each_use(driver, "SET ROLE pg_monitor")
     with pytest.raises(StoreRefused):
         driver.push([job(), job()])
     with pytest.raises(StoreRefused):
         driver.exchange([], ["default"], new_id(), Room(10))
+    before_each_use(driver, "RESET ROLE")
 
     done = [work(driver) for _ in range(2)]
 
