@@ -33,6 +33,9 @@ YIELDED = "yielded at a checkpoint"
 WITHOUT_TIMEOUT = "without a timeout"
 """How the description of a wait ends if it has no deadline."""
 
+WAITS_TO_RUN_ALONE = "it must run alone after a worker crash, and another such job is still running"
+"""The reason recorded when a worker postpones a job that may have caused a crash."""
+
 _CRASHES = {Event.WORKER_DIED, Event.LEASE_EXPIRED, Event.INTERRUPTED, Event.TIMED_OUT}
 
 _EVENTS = {event.value for event in Event}

@@ -75,9 +75,10 @@ class Interrupted:
 
 @fast_dataclass
 class Died:
-    """The worker process died unexpectedly while running the job."""
+    """The worker process died unexpectedly while running the job. `was_alone` means that no other job was running."""
 
     error: WorkerDied
+    was_alone: bool = True
 
 
 @fast_dataclass

@@ -1,7 +1,8 @@
 """Decides how to settle a job after an attempt, based on the reservation, outcome, job options and current time.
 
 The store counts an attempt when the job is popped, so that crashes are counted too. The count is decremented again if
-`handle()` did not start, if a stopping worker interrupted it, or if this worker's code cannot rebuild the job.
+`handle()` did not start, if a stopping worker interrupted it, if this worker's code cannot rebuild the job, or if
+another job may have caused the crash.
 """
 
 from __future__ import annotations
@@ -61,6 +62,9 @@ FIRST_LINE_DELAY = 0.05
 
 _NOT_REBUILT = {Event.UNKNOWN_JOB, Event.NEWER_VERSION}
 
+# These events do not show whether the job would have killed its process.
+_INCONCLUSIVE = {Event.INTERRUPTED, Event.LEASE_EXPIRED, *_NOT_REBUILT}
+
 # This many doublings exceed LONGEST_DELAY. Capping the exponent avoids huge numbers.
 _DOUBLINGS = 6
 
@@ -101,10 +105,8 @@ def decide(
             return _after_error(case, error, Event.TIMED_OUT, reason)
         case Interrupted(reason):
             return _after_interruption(case, reason)
-        case Died(error):
-            # Nothing was raised, so max_exceptions does not apply. The first crash is often not the job's fault.
-            delay = None if _has_died_before(reservation) else 0.0
-            return _retry_or_fail(case, error, reservation.counters.plus(), Event.WORKER_DIED, str(error), delay)
+        case Died():
+            return _after_death(case, outcome)
         case Unretryable(error):
             return case.fail(error, reservation.counters, Event.ERROR, history.summary(error))
         case Refused(error):
@@ -130,6 +132,23 @@ def postpone_failure(fail: Fail, now: float) -> Release:
     reservation = fail.reservation
     entry = fail.entry or Entry(Event.ERROR, now, reservation.attempt, fail.error.message)
     return Release(reservation, NOW, replace(fail.counters, attempts=reservation.attempt), entry)
+
+
+def is_suspect(reservation: Reservation) -> bool:
+    """Whether the job must run alone, because its worker died and no attempt has run to its end since."""
+    for entry in reversed(reservation.history):
+        if entry.event is Event.WORKER_DIED or entry.reason == history.WAITS_TO_RUN_ALONE:
+            return True
+        if entry.event not in _INCONCLUSIVE and not _is_blocked(entry):
+            return False
+    return False
+
+
+def postpone_suspect(reservation: Reservation, *, delay: float, now: float) -> Release:
+    """Release a suspect that cannot run alone yet. This counts towards none of its limits."""
+    # These entries may displace the death from the history, so they use an event that also counts as a crash.
+    entry = Entry(Event.INTERRUPTED, now, reservation.attempt, history.WAITS_TO_RUN_ALONE, now + delay)
+    return Release(reservation, After(delay), reservation.counters.plus(attempts=-1), entry)
 
 
 def _has_run(outcome: Outcome) -> bool:
@@ -260,6 +279,19 @@ def _after_error(case: _Case, error: BaseException, event: Event, reason: str) -
     if limit is not None and counters.errors >= limit:
         return case.fail(error, counters, event, reason)
     return _retry_or_fail(case, error, counters, event, reason)
+
+
+def _after_death(case: _Case, outcome: Died) -> Settlement:
+    reservation, error = case.reservation, outcome.error
+    refunded = reservation.counters.plus(attempts=-1, interruptions=1)
+    limit = case.options.max_interruptions
+    # A suspect is charged even if other jobs were running. Otherwise, one that is never alone would never fail.
+    if not outcome.was_alone and not is_suspect(reservation) and (limit is None or refunded.interruptions <= limit):
+        reason = f"{error} Other jobs were running too, so the attempt does not count."
+        return case.release(NOW, refunded, Event.WORKER_DIED, reason)
+    # Nothing was raised, so max_exceptions does not apply. The first crash is often not the job's fault.
+    delay = None if _has_died_before(reservation) else 0.0
+    return _retry_or_fail(case, error, reservation.counters.plus(), Event.WORKER_DIED, str(error), delay)
 
 
 def _has_died_before(reservation: Reservation) -> bool:

@@ -296,7 +296,8 @@ class DeadWorker:
                 )
                 return TimedOut(limit, JobTimeout(message), was_killed=True)
             case JobStage.STARTED if not self.was_killed:
-                return Died(WorkerDied(f"The worker process {self.cause} while the job ran."))
+                was_alone = all(other.current_job is None for other in self.threads if other.number != view.number)
+                return Died(WorkerDied(f"The worker process {self.cause} while the job ran."), was_alone)
             case JobStage.ENTERED | JobStage.STARTED:
                 return Interrupted(f"the worker process {self.cause}")
             case _:

@@ -12,6 +12,7 @@ from .. import clock
 from .._internal import log
 from .._internal.threads import start_with_signals_blocked
 from ..driver import Driver
+from ..driver.envelope import Reservation
 from ..errors import ConnectionLost, StoreRefused
 from ..execution.runner import HeldJob
 from ..scoreboard.writer import NullWriter
@@ -72,6 +73,13 @@ class PrefetchBuffer:
         """Discard the jobs that have not started. The next `return_jobs` requeues them."""
         self._watchdog.cancel()
         self._discard()
+
+    def withdraw(self, matches: Callable[[Reservation], bool]) -> list[HeldJob]:
+        """Discard the jobs that have not started, and return the matching ones, which the caller must settle."""
+        self._watchdog.cancel()
+        withdrawn = [held_job for held_job in self._discard() if matches(held_job.reservation)]
+        self._kept.update(held_job.reservation.envelope.id for held_job in withdrawn)
+        return withdrawn
 
     def return_later(self, token: str, *, keep: Collection[str] | None = None) -> None:
         """Mark this pop's jobs for requeueing, except the ids in `keep`. Pass None if the pop's reply was lost."""

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from .._internal.portability import can_supervise
 from ..execution.timeouts import SignalTimer, ThreadTimer, can_use_signals
 from .context import WorkerContext
+from .isolation import SuspectGate
 from .signals import StopSignals
 from .stopping import StopReason
 from .worker import Worker
@@ -23,7 +24,7 @@ class WorkerThreads:
     """Runs one worker for each context, until all workers have stopped.
 
     A single worker runs in the main thread, if SIGALRM can enforce its time limits. Several workers run in threads.
-    `make(context=…, timer=…)` creates a worker.
+    `make(context=…, timer=…)` creates a worker. Workers in threads also receive the `gate` that they share.
 
     If one worker stops for a process-wide reason, such as memory, a job timeout or a restart, the remaining workers
     stop after their current jobs. Meanwhile, `on_draining` is called repeatedly with the reason.
@@ -37,9 +38,10 @@ class WorkerThreads:
         if len(contexts) == 1 and can_use_signals():
             self._single = make(context=contexts[0], timer=SignalTimer())
             return
+        gate = SuspectGate()
         for context in contexts:
             timer = ThreadTimer()
-            self._threads.append(_WorkerThread(make(context=context, timer=timer), timer))
+            self._threads.append(_WorkerThread(make(context=context, timer=timer, gate=gate), timer))
 
     @property
     def workers(self) -> Sequence[Worker]:

@@ -7,25 +7,28 @@ from __future__ import annotations
 
 import logging
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from .. import clock
 from .._internal import log
 from ..control import JobStopped
 from ..driver import Driver
-from ..driver.envelope import Popped
+from ..driver.envelope import Popped, Reservation
 from ..errors import ConnectionLost, StoreRefused
 from ..events import JobEvents
+from ..execution import policy
 from ..execution.coroutines import shared_event_loop
-from ..execution.executor import Executor
+from ..execution.executor import Attempt, Executor
 from ..execution.failed_hooks import FailedHooks
-from ..execution.outcome import Interrupted, Outcome, TimedOut, Unretryable
+from ..execution.outcome import Interrupted, Outcome, Released, TimedOut, Unretryable
 from ..execution.reporter import OutcomeReporter
-from ..execution.runner import HeldJob, JobRunner
+from ..execution.runner import FinishedJob, HeldJob, JobRunner
 from ..execution.timeouts import JobTimer, SignalTimer, with_fork_exit
+from ..registry.options import resolve
 from .abort import AbortingTimer
 from .context import JobBudget, WorkerContext
 from .fetcher import MAX_PREFETCH, Fetcher, FetchRequest, FetchResult
+from .isolation import SuspectGate, SuspectTurn
 from .leases import LeaseRenewer
 from .outage import Outage, sleep
 from .prefetched import PrefetchBuffer
@@ -51,7 +54,7 @@ class Worker:
     - The lease renewer keeps the reservations alive from a background thread.
 
     In the main thread the worker handles SIGTERM, SIGINT, SIGQUIT and SIGHUP. An unavailable store does not stop the
-    worker, unless `give_up_after` is set. The workers of a process share `budget`, and may share `fetcher`.
+    worker, unless `give_up_after` is set. The workers of a process share `budget` and `gate`, and may share `fetcher`.
     """
 
     def __init__(
@@ -65,6 +68,7 @@ class Worker:
         budget: JobBudget | None = None,
         timer: JobTimer | None = None,
         fetcher: Fetcher | None = None,
+        gate: SuspectGate | None = None,
         statements: StatementCanceller | None = None,
         jitter: Callable[[], float] = random.random,
     ) -> None:
@@ -120,6 +124,7 @@ class Worker:
             # A worker that fetches one job at a time must not share fetches with other threads.
             fetcher = Fetcher(driver, settings.queues, settings.shares)
         self._fetcher = fetcher
+        self._gate = gate
         self._request: StopReason | None = None
         self._started_at = 0.0
         # The name and duration of each job since the last fetch.
@@ -173,7 +178,7 @@ class Worker:
             if self._context.hook_requests:
                 self._settler.settle()
                 self._hooks.call_requested()
-            limit = 0 if self._context.is_paused() else self._budget.take(self._max_prefetch)
+            limit = 0 if self._is_paused() else self._budget.take(self._max_prefetch)
             if not limit:
                 self._wait_while_paused()
                 return
@@ -181,7 +186,7 @@ class Worker:
             for reclaimed in result.popped.reclaimed:
                 self._events.lease_expired(reclaimed, retry_after=self._settings.retry_after)
             if result.popped.reservations:
-                self._run_fetched_jobs()
+                self._run_fetched_jobs(result.popped.reservations)
             elif not result.others_took_all:
                 self._wait_for_work(result.popped)
         except (ConnectionLost, StoreRefused) as error:
@@ -244,8 +249,38 @@ class Worker:
 
     # Run
 
-    def _run_fetched_jobs(self) -> None:
+    def _run_fetched_jobs(self, reservations: Sequence[Reservation]) -> None:
+        """Run the jobs if the gate admits them. Jobs that remain in the buffer are returned to the queue."""
         self._is_idle = False
+        if self._gate is None:
+            self._run_buffered_jobs()
+            return
+        try:
+            if any(policy.is_suspect(each) for each in reservations if each.history):
+                self._run_alone(self._gate)
+            elif self._gate.enter(self):
+                self._run_buffered_jobs()
+        finally:
+            self._gate.leave(self)
+
+    def _run_alone(self, gate: SuspectGate) -> None:
+        # The suspect waits in the buffer, where its lease is renewed and no time limit applies.
+        turn = gate.enter_alone(self, is_cancelled=lambda: self._must_not_start() or self._context.is_paused())
+        if turn is SuspectTurn.GRANTED:
+            self._run_buffered_jobs()
+        elif turn is SuspectTurn.POSTPONED:
+            for held_job in self._buffer.withdraw(policy.is_suspect):
+                self._postpone(held_job, gate.max_wait)
+
+    def _postpone(self, held_job: HeldJob, delay: float) -> None:
+        now = held_job.store_time()
+        release = policy.postpone_suspect(held_job.reservation, delay=delay, now=now)
+        outcome = Released(delay, release.entry.reason, started=False)
+        attempt = Attempt(outcome, resolve(None, self._settings.defaults), None, 0.0, started_at=now)
+        self._settler.add(FinishedJob(held_job, attempt, release))
+        self._settler.settle()
+
+    def _run_buffered_jobs(self) -> None:
         while (held_job := self._buffer.next(must_not_start=self._must_not_start)) is not None:
             self._run_job(held_job)
 
@@ -294,7 +329,10 @@ class Worker:
         sleep(self._settings.sleep, until=lambda: self._reason_to_stop() is not None or not self._must_not_fetch())
 
     def _must_not_fetch(self) -> bool:
-        return self._context.is_paused() or self._budget.is_spent
+        return self._is_paused() or self._budget.is_spent
+
+    def _is_paused(self) -> bool:
+        return self._context.is_paused() or (self._gate is not None and self._gate.is_closed())
 
     def _wait_for_work(self, popped: Popped) -> None:
         """Wait until there may be work, the next job is due, or the worker has something else to do."""

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import pairwise
 
-from flask_jobs.driver.envelope import Hook
+from flask_jobs.driver.envelope import Event, Hook
 from flask_jobs.driver.stored import FailedJob
 from tests.chaos.app import NAP, PAGES, SLOTS
 from tests.chaos.ledger import Line
@@ -198,9 +198,16 @@ class Check:
             self.findings.counts[f"failed() not called, and noted as {record.hook.value}"] += 1
         if not trace.hooks and record.hook is Hook.PENDING and not self._may_expire:
             self._report(trace, "failed() was never called")
-        missing = trace.made["attempts"] - len(trace.begins)
+        missing = trace.made["attempts"] + self._count_refunded_begins(trace, record) - len(trace.begins)
         if missing != self._count_killed_on_entry(trace, range(1, trace.made["attempts"] + 1)):
             self._report(trace, f"began {len(trace.begins)} times, not {trace.made['attempts']}")
+
+    def _count_refunded_begins(self, trace: JobTrace, record: FailedJob) -> int:
+        """Return 1 if the job repeated the attempt of its first death, which is refunded if other jobs were running."""
+        first = next((entry for entry in record.history if entry.event is Event.WORKER_DIED), None)
+        if first is None or "does not count" not in first.reason:
+            return 0
+        return int(sum(begin["attempt"] == first.attempt for begin in trace.begins) > 1)
 
     def _check_reruns(self, trace: JobTrace) -> None:
         for before, after in pairwise(trace.begins):

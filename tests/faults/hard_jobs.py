@@ -273,6 +273,7 @@ class DiesInHook(Job):
     """Kills its worker once the file "die" exists, and then each worker that calls its `failed()` hook."""
 
     max_attempts = 1
+    max_interruptions = 0  # one death fails the jobs of all threads
 
     def __init__(self, number: int) -> None:
         self.number = number

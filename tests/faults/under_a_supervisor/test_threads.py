@@ -7,6 +7,7 @@ import signal
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
+from itertools import product
 from urllib.parse import urlsplit
 
 import pytest
@@ -74,6 +75,42 @@ def test_jobs_in_other_threads_finish_after_one_job_times_out(site: Site) -> Non
     assert [failed.envelope.id for failed in site.failed()] == [late]
     assert [line["attempt"] for line in site.ledger("end", job=other)] == [1]
     assert site.ledger("end", label="next")[0]["pid"] != before
+
+
+def test_a_job_that_kills_its_process_is_the_only_one_to_lose_an_attempt(site: Site) -> None:
+    others = site.dispatch(Gated("one"), Gated("two"))
+    site.supervise("--preload", "--threads", "3")
+    wait_until(lambda: len(site.ledger("begin")) == 2)
+
+    (culprit,) = site.dispatch(Misbehaving("die", tries=2))
+    wait_until(lambda: len({line["pid"] for line in site.ledger("begin")}) > 1)
+    for label, attempt in product(("one", "two"), (1, 2, 3)):
+        site.open_gate(label, attempt)
+    wait_until(lambda: site.sizes() == (0, 0, 0, 1))
+
+    assert [failed.envelope.id for failed in site.failed()] == [culprit]
+    assert [line["attempt"] for line in site.ledger("begin", job=culprit)] == [1, 1, 2]
+    assert [[line["attempt"] for line in site.ledger("begin", job=job_id)] for job_id in others] == [[1, 1]] * 2
+
+
+@pytest.mark.slow
+def test_a_job_that_waits_to_run_alone_keeps_its_lease_and_is_returned_on_shutdown(site: Site) -> None:
+    site.connection["retry_after"] = 4
+    site.dispatch(Gated("one"), Gated("one"))
+    worker = site.supervise("--preload", "--threads", "2").started()
+    wait_until(lambda: len(site.ledger("begin")) == 2)
+    os.kill(site.ledger("begin")[0]["pid"], signal.SIGKILL)
+    wait_until(lambda: len(site.ledger("begin")) == 3)
+
+    sleep(5)
+    worker.send(signal.SIGTERM)
+    wait_until(lambda: site.sizes() == (1, 0, 1, 0))
+    site.open_gate("one", 1)
+
+    assert worker.wait() == 0
+    assert len(site.ledger("begin")) == 3
+    (waiting,) = [stored for line in site.ledger("begin")[:2] if (stored := site.stored(line["job"]))]
+    assert (waiting.counters.attempts, len(waiting.history)) == (0, 1)
 
 
 def test_max_jobs_applies_across_all_threads(site: Site) -> None:
@@ -175,10 +212,10 @@ def test_no_job_is_lost_by_a_kill_pause_or_stop_and_only_running_jobs_lose_an_at
     assert (reserved, failed) == (0, 0)
     assert ready > 0
     assert {line["job"] for line in site.ledger("end")} >= set(ids)
-    # Up to six jobs were running when the worker was killed. Only those lose an attempt.
+    # Up to six jobs were running when the worker was killed. A job loses an attempt only if it was alone.
     begun_at = [[line["attempt"] for line in site.ledger("begin", job=job_id)] for job_id in ids]
     twice = [attempts for attempts in begun_at if len(attempts) > 1]
     assert len(twice) <= 6
-    assert all(attempts == [1, 2] for attempts in twice)
+    assert twice == [[1, 2]] or all(attempts == [1, 1] for attempts in twice)
     # A job may have been killed before it recorded its start.
-    assert sum(stored.counters.attempts for stored in waiting) <= 6
+    assert sum(stored.counters.attempts for stored in waiting) <= 1

@@ -94,6 +94,49 @@ def test_a_job_is_retried_with_backoff_if_a_worker_death_follows_an_expired_leas
     assert again.due == After(30)
 
 
+DIED_WITH_OTHERS = replace(DIED, was_alone=False)
+
+
+def test_a_death_among_other_jobs_is_refunded_only_once():
+    first = released(decide(reservation(attempts=1), DIED_WITH_OTHERS, options(max_attempts=1)))
+    second = decide(reservation(attempts=1, history=(first.entry,)), DIED_WITH_OTHERS, options(max_attempts=1))
+
+    assert first.counters == Counters(attempts=0, interruptions=1)
+    assert history.has_crashed([first.entry])
+    assert isinstance(second, Fail)
+
+
+def test_a_death_beyond_max_interruptions_uses_an_attempt():
+    result = released(decide(reservation(attempts=1), DIED_WITH_OTHERS, options(max_interruptions=0)))
+
+    assert result.counters == Counters(attempts=1)
+
+
+@pytest.mark.parametrize(
+    ("outcome", "is_suspect"),
+    [
+        (Raised(BOOM), False),
+        (Released(0, "by itself", started=True), False),
+        (Released(0, "by middleware", started=False), True),
+        (Interrupted("shutdown"), True),
+        (DIED, True),
+    ],
+)
+def test_a_job_is_a_suspect_until_it_completes_an_attempt(outcome: Outcome, is_suspect: bool):
+    held = reservation(attempts=1, history=entries(Event.WORKER_DIED, 1))
+
+    result = released(policy.decide(held, outcome, options(), now=NOW, jitter=1, seconds=1))
+
+    assert policy.is_suspect(replace(held, history=(*held.history, result.entry))) is is_suspect
+
+
+def test_a_postponement_preserves_the_crash_once_the_history_is_trimmed():
+    trimmed = (policy.postpone_suspect(reservation(attempts=1), delay=30, now=NOW).entry,)
+
+    assert policy.is_suspect(reservation(history=trimmed))
+    assert history.has_crashed(trimmed)
+
+
 # Releases
 
 
