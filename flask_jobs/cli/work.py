@@ -5,9 +5,7 @@ from __future__ import annotations
 import gc
 import json
 import os
-import signal
 import socket
-import sys
 import threading
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
@@ -18,7 +16,6 @@ import click
 from flask.cli import ScriptInfo
 
 from .._internal.portability import can_fork_workers, can_supervise, read_peak_memory
-from .._internal.threads import install_handler, restore_handler
 from ..app_state import current_state
 from ..errors import ConfigurationError, ConnectionLost, StoreRefused
 from ..supervisor.spawn.command import own_command_line
@@ -30,7 +27,7 @@ from ..worker import main as worker_main
 from ..worker.main import SUPERVISOR_NAME, WORKER_NAME, reject_green_threads
 from ..worker.process import VARIABLE, SupervisorHandle
 from ..worker.settings import WorkSettings
-from ..worker.signals import handled_stop_signals
+from ..worker.signals import ExitOnSignal
 from . import parameters
 from .group import defer_to_app_command, jobs_cli
 from .log_output import json_events, log_to_stderr, thread_named
@@ -48,6 +45,7 @@ from .streams import resilient_streams
 from .target import CommandTarget, connection_option
 
 _LOADING, _WATCH_OUTPUTS = "flask_jobs.loading", "flask_jobs.watch_outputs"
+_SIGNALS = "flask_jobs.signals"
 
 # The garbage collector's threshold while the application loads. Imports create many objects and little garbage.
 _LOADING_THRESHOLD = 50_000
@@ -79,9 +77,8 @@ class WorkCommand(click.Command):
             # Replace the streams before loading the application, because log handlers keep references to them.
             ctx.meta[_WATCH_OUTPUTS] = running.enter_context(resilient_streams())
             if VARIABLE not in os.environ and threading.current_thread() is threading.main_thread():
-                # Skip SIGINT, for which Python already installs a handler.
-                for number in set(handled_stop_signals()) - {signal.SIGINT}:
-                    running.callback(restore_handler, number, install_handler(number, lambda *_: sys.exit(0)))
+                signals = ctx.meta[_SIGNALS] = ExitOnSignal()
+                running.enter_context(signals.handling())
             defer_to_app_command(ctx)
             return super().invoke(ctx)
 
@@ -243,6 +240,8 @@ def work(**options: Any) -> None:
     """
     loading, observer = click.get_current_context().meta.get(_LOADING, (ExitStack(), None))
     loading.close()
+    if signals := click.get_current_context().meta.get(_SIGNALS):
+        signals.exit_if_requested()
     handle = SupervisorHandle.take()
     command = None if options["in_process"] or handle is not None or not can_supervise() else _own_command_line()
     options["reload"] = current_state().app.debug if options["reload"] is None else options["reload"]

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from .. import clock
 from .._internal import log
 from ..scoreboard.layout import ControlFlag
-from ..worker.signals import stop_message
+from ..worker.signals import interrupt_message, stop_message
 from ..worker.stopping import StopReason
 from .system import SystemdNotifier
 from .watchdog import KillReason
@@ -60,12 +60,15 @@ class Shutdown:
             why = "" if by_signal else reason.description
             log.write(logger, logging.INFO, stop_message(running, grace=grace, why=why, again=by_signal))
 
-    def advance(self, *, is_urgent: bool) -> None:
-        """Interrupt the jobs if `is_urgent` or the grace period has expired. Later, kill any remaining workers."""
+    def advance(self, *, second_signal: int | None) -> None:
+        """Interrupt the jobs after a second signal or the grace period. Later, kill any remaining workers."""
         now = clock.monotonic()
         is_grace_over = now >= self._interrupt_at
-        if not self.is_immediate and (is_urgent or is_grace_over):
-            if is_grace_over and (jobs := running_jobs(self._processes())):
+        if not self.is_immediate and (second_signal is not None or is_grace_over):
+            jobs = running_jobs(self._processes())
+            if jobs and second_signal is not None:
+                log.write(logger, logging.INFO, "%s", interrupt_message(second_signal, names_of(jobs)))
+            elif jobs:
                 message = "--grace (%g s) has expired; interrupting %s. Increase it to let such jobs finish."
                 log.write(logger, logging.INFO, message, self._grace, names_of(jobs))
             self._interrupt_jobs()

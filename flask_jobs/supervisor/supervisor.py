@@ -365,13 +365,14 @@ class Supervisor:
 
     def _stop_if_requested(self) -> None:
         """Begin a shutdown if a signal, stop request or time limit calls for one, or advance the current shutdown."""
+        signals = tuple(self._signals.requests.signals)
         # A signal also puts a deadline on a shutdown that was waiting indefinitely for running jobs.
-        if self._signals.stops and self._shutdown.reason in _WITHOUT_GRACE:
-            self._report_stop_signal()
+        if signals and self._shutdown.reason in _WITHOUT_GRACE:
+            self._report_stop_signal(signals[0])
             self._shutdown.begin(StopReason.SIGNAL, grace=self._settings.grace)
         if self._shutdown.reason is None and (reason := self._reason_to_stop()) is not None:
             self._shutdown.begin(reason, grace=None)
-        self._shutdown.advance(is_urgent=self._signals.stops > 1)
+        self._shutdown.advance(second_signal=signals[1] if len(signals) > 1 else None)
 
     def _reason_to_stop(self) -> StopReason | None:
         """Return why the workers must stop after their current jobs. A restart may let them continue for now."""
@@ -402,8 +403,8 @@ class Supervisor:
             self._signals.is_paused = self._is_paused_by_signal = self._remote_control.is_paused
             self._report_pause(command.command is ControlCommand.PAUSE, f"{command.by} paused them", command.pool)
 
-    def _report_stop_signal(self) -> None:
-        name, queues = signal.Signals(self._signals.first_stop).name, self._settings.worker.queues
+    def _report_stop_signal(self, number: int) -> None:
+        name, queues = signal.Signals(number).name, self._settings.worker.queues
         running = len(running_jobs(self._processes()))
         self._reports.call(lambda: self._connection_events.interrupted(queues, signal=name, running=running))
 

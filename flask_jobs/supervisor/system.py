@@ -14,23 +14,22 @@ from types import FrameType
 from .. import clock
 from .._internal.threads import install_handler, restore_handler
 from ..worker.memory import read_control_group
-from ..worker.signals import STOP_SIGNALS, handled_stop_signals, is_hangup
+from ..worker.signals import STOP_SIGNALS, ShutdownRequests, handled_stop_signals, inherit_requests
 from ..worker.subprocesses import THIS_THREAD_ONLY, list_processes
 
 
 class SupervisorSignals:
-    """Counts stop signals, and tracks whether the workers should pause (SIGUSR2) or resume (SIGCONT)."""
+    """Records stop signals, and tracks whether the workers should pause (SIGUSR2) or resume (SIGCONT)."""
 
     def __init__(self) -> None:
-        self.stops = 0
-        self.first_stop = 0
-        """The number of the first stop signal, or 0 if none has arrived."""
+        self.requests = ShutdownRequests()
         self.is_paused = False
         self._reading = -1
 
     @contextlib.contextmanager
     def handling(self) -> Iterator[None]:
         """Handle the signals during the `with` block."""
+        self.requests = inherit_requests()
         with contextlib.ExitStack() as stack:
             self._reading, writing = os.pipe()
             for descriptor in (self._reading, writing):
@@ -48,11 +47,7 @@ class SupervisorSignals:
 
     def _receive(self, number: int, frame: FrameType | None) -> None:
         if number in STOP_SIGNALS:
-            self.first_stop = self.first_stop or number
-        if is_hangup(number):
-            self.stops = max(self.stops, 1)
-        elif number in STOP_SIGNALS:
-            self.stops += 1
+            self.requests.record(number)
         elif number in (signal.SIGUSR2, signal.SIGCONT):
             self.is_paused = number == signal.SIGUSR2
 

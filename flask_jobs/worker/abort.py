@@ -10,22 +10,40 @@ from types import FrameType
 
 from .. import clock
 from ..control import JobInterrupted, JobTimeout
+from ..execution.runtime import never
 from ..execution.timeouts import JobTimer
 from ..scoreboard.writer import NullWriter
 from . import subprocesses
+from .outage import sleep
 from .query_cancellation import HeldConnections, StatementCanceller
+from .signals import SAME_REQUEST_SECONDS, STOP_SIGNALS
 
 # Seconds after which an interrupted thread that has not advanced counts as blocked in native code.
 _BLOCKED_AFTER = 0.25
+
+# How Python and shells report a process that a stop signal has terminated.
+_SIGNAL_EXIT_CODES = frozenset(code for number in STOP_SIGNALS for code in (-number, 128 + number))
+
+# FFmpeg and ssh handle stop signals, and then exit with this code.
+_HANDLED_SIGNAL_EXIT_CODE = 255
 
 
 class AbortingTimer:
     """Wraps the timer of a worker thread, and cleans up after each call that the timer interrupts.
 
     The job's `finally` blocks run before the cleanup, unless the thread is blocked on an SQL statement or subprocess.
+    A call that fails because the shutdown has terminated its subprocess also raises `JobInterrupted`.
     """
 
-    def __init__(self, timer: JobTimer, statements: StatementCanceller, scoreboard: NullWriter) -> None:
+    def __init__(
+        self,
+        timer: JobTimer,
+        statements: StatementCanceller,
+        scoreboard: NullWriter,
+        *,
+        is_stopping: Callable[[], bool] = never,
+    ) -> None:
+        self._is_stopping = is_stopping
         self._timer = timer
         self._statements = statements
         self._connections = HeldConnections(scoreboard.backends_changed)
@@ -43,11 +61,25 @@ class AbortingTimer:
             self._collect_subprocesses(subprocesses.is_child_of_this_thread)
             self._abort()
             raise
+        except Exception as error:  # libraries report the death of a subprocess with their own errors
+            if not self._is_caused_by_shutdown(error):
+                raise
+            self._collect_subprocesses(subprocesses.is_child_of_this_thread)
+            self._abort()
+            raise JobInterrupted("its subprocess was terminated during shutdown") from error
 
     def watch_this_thread(self) -> None:
         """Register the calling thread as the one that runs the jobs."""
         self._thread, self._native_id = threading.get_ident(), threading.get_native_id()
         self._statements.track_this_thread(self._connections)
+
+    def _is_caused_by_shutdown(self, error: Exception) -> bool:
+        codes = subprocesses.find_exit_codes(error)
+        if codes & _SIGNAL_EXIT_CODES:
+            # The host may signal the subprocess before this process.
+            sleep(SAME_REQUEST_SECONDS, until=self._is_stopping)
+            return self._is_stopping()
+        return _HANDLED_SIGNAL_EXIT_CODE in codes and self._is_stopping()
 
     def _on_interrupt(self) -> None:
         # Collect them now: on an error `subprocess.run` kills only its direct child, orphaning the rest of the tree.

@@ -11,6 +11,7 @@ from functools import partial
 from types import FrameType
 from typing import Any
 
+from .. import clock
 from .._internal import log
 from .._internal.portability import block_signals, find_signals, restore_signal_mask
 from .._internal.threads import CallThread, install_handler, is_installed, restore_handler
@@ -23,6 +24,9 @@ logger = logging.getLogger(__name__)
 STOP_SIGNALS = find_signals("SIGTERM", "SIGINT", "SIGQUIT", "SIGHUP")
 """The stop signals that this platform supports."""
 
+SAME_REQUEST_SECONDS = 1.0
+"""How far apart the signals of one stop request may be. Hosts signal every process, and wrappers forward the signal."""
+
 
 def handled_stop_signals() -> list[int]:
     """Return the stop signals to handle. SIGHUP is left out if it is ignored, as under `nohup`."""
@@ -34,10 +38,64 @@ def is_hangup(number: int) -> bool:
     return number == getattr(signal, "SIGHUP", None)
 
 
-class StopSignals:
-    """Calls `stop` with the number of each stop signal, and also `stop_now` if the signal interrupts running jobs.
+class ShutdownRequests:
+    """Groups the stop signals that a process receives into requests. `signals` has the signal that began each one."""
 
-    `must_interrupt` is told whether this is the first stop signal, and decides whether to interrupt. All three
+    def __init__(self) -> None:
+        self.signals: list[int] = []
+        self._latest_at = 0.0
+
+    def record(self, number: int) -> bool:
+        """Record a stop signal, and return whether it is a new request rather than a repeat of the previous one."""
+        now = clock.monotonic()
+        if self.signals and (is_hangup(number) or now - self._latest_at < SAME_REQUEST_SECONDS):
+            return False
+        self._latest_at = now
+        self.signals.append(number)
+        return True
+
+
+class ExitOnSignal:
+    """Handles stop signals before and after a supervisor or worker does, by exiting.
+
+    It also records them, because application code or a finalizer may swallow the exception.
+    """
+
+    def __init__(self) -> None:
+        self.requests = ShutdownRequests()
+
+    def __call__(self, number: int, frame: FrameType | None) -> None:
+        """Exit, unless the signal is a repeat, which must not abort the cleanup."""
+        if self.requests.record(number):
+            self.exit_if_requested()
+
+    @contextmanager
+    def handling(self) -> Iterator[None]:
+        """Handle the signals during the `with` block. SIGINT is left alone if it is ignored or has a custom handler."""
+        with ExitStack() as handlers:
+            for number in handled_stop_signals():
+                if number != signal.SIGINT or signal.getsignal(number) is signal.default_int_handler:
+                    handlers.callback(restore_handler, number, install_handler(number, self))
+            yield
+
+    def exit_if_requested(self) -> None:
+        """Raise `KeyboardInterrupt` after Ctrl-C, and exit with code 0 after any other stop signal."""
+        if signals := self.requests.signals:
+            raise KeyboardInterrupt if signals[-1] == signal.SIGINT else SystemExit(0)
+
+
+def inherit_requests() -> ShutdownRequests:
+    """Return the requests of the installed `ExitOnSignal`, if any, for the handler that is about to replace it."""
+    for handler in map(signal.getsignal, STOP_SIGNALS):
+        if isinstance(handler, ExitOnSignal):
+            return handler.requests
+    return ShutdownRequests()
+
+
+class StopSignals:
+    """Calls `stop` with the signal number of each stop request, and `stop_now` if a signal interrupts running jobs.
+
+    `must_interrupt` is told whether the signal is the first or a repeat, and decides whether to interrupt. All three
     callbacks run in a signal handler, so they must not take a lock. No handlers are installed outside the main thread,
     because Python does not allow it.
     """
@@ -48,7 +106,7 @@ class StopSignals:
         self._stop = stop
         self._stop_now = stop_now
         self._must_interrupt = must_interrupt
-        self._has_received = False
+        self._requests = ShutdownRequests()
         # Bound once for identity comparisons: each attribute access creates a new method object.
         self._handler = self._receive
         self._previous: dict[int, Any] = {}
@@ -56,8 +114,11 @@ class StopSignals:
 
     def __enter__(self) -> StopSignals:
         if threading.current_thread() is threading.main_thread():
+            self._requests = inherit_requests()
             self._previous = {number: install_handler(number, self._handler) for number in handled_stop_signals()}
             self._blocked = block_signals(())
+            if self._requests.signals:
+                self._stop(self._requests.signals[0])
         return self
 
     def __exit__(self, *exception: object) -> None:
@@ -75,9 +136,10 @@ class StopSignals:
         restore_signal_mask(self._blocked)
 
     def _receive(self, number: int, frame: FrameType | None) -> None:
-        is_first, self._has_received = not self._has_received, True
-        self._stop(number)
-        if self._must_interrupt(is_first) and not is_hangup(number):
+        if is_new := self._requests.record(number):
+            self._stop(number)
+        is_further_request = is_new and len(self._requests.signals) > 1
+        if self._must_interrupt(not is_further_request) and not is_hangup(number):
             self._stop_now()
 
 
@@ -108,6 +170,11 @@ def stop_message(jobs: int, *, grace: float | None = None, why: str = "", again:
     what, them = ("1 running job", "it") if jobs == 1 else (f"{jobs} running jobs", "them")
     hint = f"; a second signal interrupts {them}" if again else ""
     return f"Stopping{why and f' because {why}'}: waiting {limit}for {what}{hint}."
+
+
+def interrupt_message(number: int, jobs: str) -> str:
+    """Return the log line for the signal that interrupts these running jobs."""
+    return f"Received a second stop signal ({signal.Signals(number).name}); interrupting {jobs}."
 
 
 PAUSE_SIGNAL = "SIGUSR2"
@@ -153,10 +220,13 @@ class SignalReporter:
         self._thread.start()
 
     def report_stop(self, number: int) -> None:
-        """Report the first stop signal. Safe to call from a signal handler."""
+        """Report a stop request. Any but the first interrupts the jobs. Safe to call from a signal handler."""
         if not self._has_stopped:
             self._has_stopped = True
             self._thread.call(partial(self._report_stop, number, self._running()))
+        elif jobs := self._running():
+            message = interrupt_message(number, "1 running job" if jobs == 1 else f"{jobs} running jobs")
+            self._thread.call(partial(log.write, logger, logging.INFO, message))
 
     def report_pause(self, is_paused: bool) -> None:
         """Report that the workers have paused or resumed. Safe to call from a signal handler."""

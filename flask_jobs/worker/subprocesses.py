@@ -1,11 +1,13 @@
-"""Finds and kills the subprocesses of one job. Requires Linux's `/proc`, and finds nothing on other systems."""
+"""Finds and kills the subprocesses of one job. Finding running processes requires Linux's `/proc`."""
 
 from __future__ import annotations
 
 import os
 import signal
 import subprocess
+import sys
 import time
+import traceback
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
@@ -77,6 +79,36 @@ def find_pids_on_stack(frame: FrameType | None) -> Iterator[int]:
             if issubclass(type(value), subprocess.Popen):  # `isinstance` would resolve proxies
                 yield getattr(value, "pid", 0)
         frame = frame.f_back
+
+
+def find_exit_codes(error: BaseException) -> set[int]:
+    """Return the exit codes of the subprocesses in an error, its causes and the local variables of their tracebacks."""
+    kinds: tuple[type, ...] = (subprocess.CalledProcessError, subprocess.CompletedProcess, subprocess.Popen)
+    if async_process := getattr(sys.modules.get("asyncio.subprocess"), "Process", None):
+        kinds += (async_process,)
+    values: list[object] = []
+    for cause in _walk_causes(error):
+        values.append(cause)
+        for frame, _ in traceback.walk_tb(cause.__traceback__):
+            # Before Python 3.13, reading the locals of the frame that caught the error would create a reference cycle.
+            if frame.f_globals.get("__package__") != __package__:
+                values.extend(frame.f_locals.values())
+    codes = (getattr(value, "returncode", None) for value in values if issubclass(type(value), kinds))
+    return {code for code in codes if isinstance(code, int)}
+
+
+def _walk_causes(error: BaseException) -> Iterator[BaseException]:
+    pending: list[BaseException | None] = [error]
+    seen: set[int] = set()
+    while pending:
+        cause = pending.pop()
+        if cause is None or id(cause) in seen:
+            continue
+        seen.add(id(cause))
+        yield cause
+        pending += (cause.__cause__, cause.__context__)
+        if isinstance(cause, BaseExceptionGroup):
+            pending += cause.exceptions
 
 
 def _read(pid: int) -> Process | None:

@@ -86,7 +86,9 @@ class Worker:
         self.leases = LeaseRenewer(
             driver, is_enabled=settings.renew, retry_after=settings.retry_after, scoreboard=scoreboard
         )
-        self._aborting_timer = AbortingTimer(self._timer, statements or StatementCanceller(), scoreboard)
+        self._aborting_timer = AbortingTimer(
+            self._timer, statements or StatementCanceller(), scoreboard, is_stopping=lambda: self.is_stopping
+        )
         job_timer = with_fork_exit(self._aborting_timer)
         self._runner = JobRunner(
             driver,

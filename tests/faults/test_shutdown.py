@@ -9,6 +9,7 @@ import psutil
 import pytest
 
 from flask_jobs.driver.stored import State
+from flask_jobs.worker.signals import SAME_REQUEST_SECONDS
 from tests.support.processes import wait_until
 
 from .app import Brief, Gated, RunsSubprocess
@@ -40,13 +41,14 @@ def test_a_second_ctrl_c_releases_the_job_without_using_an_attempt(site: Site) -
 
     worker.send(signal.SIGINT)
     wait_until(lambda: "Stopping: waiting for 1 running job; a second signal interrupts it.\n" in worker.log)
-    time.sleep(1)
+    time.sleep(SAME_REQUEST_SECONDS)
     was_alive = worker.is_alive
     worker.send(signal.SIGINT)
     code = worker.wait()
 
     stored = site.stored(job_id)
     assert was_alive
+    assert "Received a second stop signal (SIGINT); interrupting 1 running job." in worker.log
     assert code == 1
     assert stored is not None
     assert (stored.state, stored.counters.attempts, stored.counters.interruptions) == (State.READY, 0, 1)
@@ -61,6 +63,8 @@ def test_interruptions_do_not_count_as_attempts(site: Site) -> None:
         worker = site.work("--tries", "2")
         wait_until(lambda expected=round_: len(site.ledger("begin")) == expected)
         worker.send(signal.SIGTERM)
+        wait_until(lambda stopping=worker: "Stopping: " in stopping.log)
+        time.sleep(SAME_REQUEST_SECONDS)
         worker.send(signal.SIGQUIT)
         assert worker.wait() == 1
         assert site.sizes() == (1, 0, 0, 0)

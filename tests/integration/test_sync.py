@@ -284,7 +284,11 @@ def test_outer_timeout_still_applies_after_an_inner_job(shop: InProcessShop, inn
 
 
 @pytest.mark.parametrize("timeout", [None, 60])
-def test_second_sigterm_interrupts_both_jobs(shop: InProcessShop, timeout: float | None) -> None:
+def test_second_sigterm_interrupts_both_jobs(
+    shop: InProcessShop, timeout: float | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("flask_jobs.worker.signals.SAME_REQUEST_SECONDS", 0)
+
     class Outer(Job):
         def handle(self) -> None:
             shop.jobs.dispatch(StopsTwice(), connection="sync")

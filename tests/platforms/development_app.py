@@ -36,7 +36,7 @@ def _press_ctrl_c_repeatedly(presses: int) -> None:
     # Raised in-process, because Ctrl-C cannot be sent to a Windows process without a console.
     for _ in range(presses):
         signal.raise_signal(signal.SIGINT)
-        time.sleep(1)
+        time.sleep(2)  # presses within a second count as one
 
 
 @jobs.task("wait")

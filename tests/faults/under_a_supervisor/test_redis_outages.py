@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import os
 import signal
+import time
 from pathlib import Path
 
 import pytest
 
+from flask_jobs.worker.signals import SAME_REQUEST_SECONDS
 from tests.faults.app import Brief, Gated
 from tests.faults.hard_jobs import Misbehaving
 from tests.faults.workers import Site
@@ -60,6 +62,8 @@ def test_the_supervisor_settles_a_finished_job_if_the_worker_cannot(site: Site, 
         site.dispatch(Gated("one"))
         wait_until(lambda: site.ledger("begin"))
         worker.send(signal.SIGTERM)
+        wait_until(lambda: "Stopping: " in worker.log)
+        time.sleep(SAME_REQUEST_SECONDS)
         server.stop()
         site.open_gate("one", 1)
         wait_until(lambda: site.ledger("end") and "The store is unavailable" in worker.log)

@@ -8,6 +8,7 @@ import time
 import pytest
 
 from flask_jobs.driver.stored import State
+from flask_jobs.worker.signals import SAME_REQUEST_SECONDS
 from tests.faults.app import Brief, Gated, RunsSubprocess
 from tests.faults.hard_jobs import Misbehaving
 from tests.faults.workers import Site
@@ -46,12 +47,14 @@ def test_a_second_ctrl_c_releases_the_job_without_using_an_attempt(site: Site, w
     worker.send(signal.SIGINT)
     message = "Stopping: waiting up to 30 s for 1 running job; a second signal interrupts it.\n"
     wait_until(lambda: message in worker.log)
+    time.sleep(SAME_REQUEST_SECONDS)
     was_alive = worker.is_alive
     worker.send(signal.SIGINT)
     code = worker.wait(8)
 
     stored = site.stored(job_id)
     assert (was_alive, code) == (True, 1)
+    assert f"Received a second stop signal (SIGINT); interrupting [job:{job_id}] faults.hard." in worker.log
     assert stored is not None
     assert (stored.state, stored.counters.attempts, stored.counters.interruptions) == (State.READY, 0, 1)
     assert site.sizes() == (1, 0, 0, 0)

@@ -158,7 +158,9 @@ def test_results_are_kept_when_the_fallback_settle_also_fails(harness: WorkerHar
     assert harness.signals() == ["job-processing", "job-processed"]
 
 
-def test_second_signal_abandons_a_failing_settlement(harness: WorkerHarness) -> None:
+def test_second_signal_abandons_a_failing_settlement(harness: WorkerHarness, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("flask_jobs.worker.signals.SAME_REQUEST_SECONDS", 0)
+
     def handle(self: Job) -> None:
         os.kill(os.getpid(), signal.SIGTERM)
         second.start()

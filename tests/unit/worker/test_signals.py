@@ -42,7 +42,11 @@ def test_signal_stops_the_worker_after_its_current_job(harness: WorkerHarness, n
     assert harness.store.size("default") == Sizes(ready=1)
 
 
-def test_second_signal_interrupts_and_requeues_the_job_without_using_an_attempt(harness: WorkerHarness) -> None:
+def test_second_signal_interrupts_and_requeues_the_job_without_using_an_attempt(
+    harness: WorkerHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("flask_jobs.worker.signals.SAME_REQUEST_SECONDS", 0)
+
     ended: list[str] = []
 
     def handle(self: Job) -> None:
