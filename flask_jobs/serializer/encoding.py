@@ -18,7 +18,7 @@ from werkzeug.local import LocalProxy
 from ..errors import NotRegistered, UnserializableJob
 from ..job import attributes_of
 from ..registry.registry import Registry, ValueCodec, kebab
-from . import pydantic_models
+from . import numpy_scalars, pydantic_models
 from .annotations import RETURN, Annotations, Scope
 from .codec import (
     DEPTH,
@@ -144,7 +144,18 @@ class Encoder:
             return self._dataclass(type(value), pydantic_models.fields_of(value), depth, scope)
         if self.extra_codec is not None and type(value) is self.extra_codec.cls:
             return self._with_codec(self.extra_codec, value, depth, scope)
+        if numpy_scalars.is_scalar(value):
+            return self._numpy_scalar(value, depth, scope)
         raise InvalidValue(_unsupported_type(value))
+
+    def _numpy_scalar(self, value: object, depth: int, scope: Scope) -> JSON:
+        plain = numpy_scalars.to_python(value)
+        if plain is None:
+            raise InvalidValue(
+                f"is a NumPy {type(value).__name__} that no supported Python type represents exactly. Convert it, or "
+                f"{_advice(type(value))}"
+            )
+        return self._value(plain, depth, scope)
 
     def _bytes(self, value: bytes, depth: int, scope: Scope) -> JSON:
         self._use_characters(len(value))
@@ -204,6 +215,8 @@ class Encoder:
     def _key(self, key: object, depth: int, scope: Scope) -> JSON:
         cls: type = unfrozen(type(key))
         if key is None or cls in SCALAR_CLASSES or isinstance(key, Enum) or self._registry.base_codec_of(cls):
+            return self._value(key, depth, scope)
+        if numpy_scalars.is_scalar(key):
             return self._value(key, depth, scope)
         raise InvalidValue(
             f"is a key of type {cls.__qualname__}; a key must be a scalar value, such as a string, a number or an "
