@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Any
 
-from flask import Flask, appcontext_pushed, current_app, request_finished, request_started
+from flask import Flask, current_app, request_finished, request_started
 
 from .._internal import log
 from ..dispatch.missing_commit import check_response
@@ -18,8 +18,9 @@ from ..registry.registry import Registry
 from ..sessions.discovery import watch_from_first_context
 from ..sessions.transactions import watch_request_errors
 from .bound import BoundConnection
-from .state import EXTENSION, AppState, apply_base_url
+from .state import EXTENSION, AppState, is_in_job
 from .surroundings import build_surroundings
+from .urls import apply_base_url
 
 __all__ = ["EXTENSION", "AppState", "BoundConnection", "attach", "current_state", "state_if_any", "state_of"]
 
@@ -38,7 +39,7 @@ def attach(app: Flask, *, registry: Registry, session: Any, factories: Mapping[s
     if state.config.on_missing_commit != "discard":
         request_finished.connect(partial(check_response, state.config.on_missing_commit), app, weak=False)
     if state.config.base_url is not None:
-        appcontext_pushed.connect(apply_base_url, app)
+        apply_base_url(app, state.config.base_url, is_in_job)
 
     def begin() -> None:
         _begin_before_savepoints(state)

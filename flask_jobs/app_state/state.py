@@ -9,11 +9,8 @@ from contextvars import ContextVar
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
-from urllib.parse import urlsplit
 
-from flask import Flask, current_app, has_app_context, has_request_context
-from flask.ctx import AppContext
-from flask.globals import app_ctx
+from flask import Flask, current_app, has_app_context
 
 from .. import config, drivers
 from .._internal.cron import Timing
@@ -59,6 +56,7 @@ from ..serializer.signing import ENVELOPE_SALT, Signer, Unsigned
 from ..sessions.base import NoSessions, Sessions
 from ..sessions.discovery import sessions_of
 from ..sessions.write_tracker import start_tracking
+from .urls import bind_urls
 
 if TYPE_CHECKING:
     from ..dispatch.rollback_fixtures import RollbackFixture
@@ -314,7 +312,7 @@ class AppState:
         """Create an app context like the one a job runs in. External URLs use JOBS_BASE_URL if it is set."""
         context = self.app.app_context()
         if self.config.base_url is not None:
-            _bind_urls(context, self.config.base_url)
+            bind_urls(context, self.config.base_url)
         return context
 
     def _attempt_context(self, connection: str) -> AbstractContextManager[object]:
@@ -406,12 +404,6 @@ class AppState:
             )
 
 
-def _bind_urls(context: AppContext, base_url: str) -> None:
-    parts = urlsplit(base_url)
-    context.url_adapter = context.app.url_map.bind(parts.netloc, script_name=parts.path or "/", url_scheme=parts.scheme)
-
-
-def apply_base_url(app: Flask, **_: object) -> None:
-    """Apply JOBS_BASE_URL to the attempt's app context, and to any context that the job pushes itself."""
-    if _job_connection.get() is not None and not has_request_context():
-        _bind_urls(app_ctx, app.extensions[EXTENSION].config.base_url)
+def is_in_job() -> bool:
+    """Whether the caller runs within an attempt or a `failed()` hook."""
+    return _job_connection.get() is not None

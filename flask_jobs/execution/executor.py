@@ -156,7 +156,9 @@ class Executor:
             return refused.error
         running.set(run)
         self._events.processing(reservation, job=run.job, now=now)
-        return run.run()
+        if (raised := run.run()) is not None:
+            _explain_url_error(raised)
+        return raised
 
     def _rebuild(self, envelope: Envelope, can_run_without: Callable[[ModelNotFound], bool]) -> Job:
         try:
@@ -208,6 +210,7 @@ class Executor:
             seconds = limit(job)
             timer(seconds, lambda: await_result(job.failed(error), seconds), grace=GRACE)  # type: ignore[func-returns-value,arg-type]
         except BaseException as raised:  # a hook's error must not change the stored failure or stop the worker
+            _explain_url_error(raised)
             message = "failed() of job %s (%s) raised."
             log.write(logger, logging.ERROR, message, envelope.id, envelope.name, fields=fields, error=raised)
             return Hook.RAISED
@@ -269,6 +272,13 @@ class Attempt:
 
 AttemptAndSettlement = tuple[Attempt, Settlement]
 """A finished attempt and its settlement."""
+
+
+def _explain_url_error(error: BaseException) -> None:
+    """Add a note to the error that `url_for` raises without a request. Flask gives it no class of its own."""
+    match error:
+        case RuntimeError(args=[str(message)]) if message.startswith("Unable to build URLs outside an active request"):
+            error.add_note("To build URLs in jobs, set JOBS_BASE_URL to the site's URL, like 'https://shop.example'.")
 
 
 def _outlasts_lease(timeout: float, lease: float, reservation: Reservation) -> ConfigurationError | None:
