@@ -20,12 +20,14 @@ from werkzeug.local import LocalProxy
 
 from . import clock
 from ._internal import log
+from ._internal.redaction import redact
 from .control import JobInterrupted, JobTimeout
 from .driver import history
 from .driver.envelope import Envelope, Reclaimed, Reservation
 from .driver.stored import FailedJob, StoredJob
 from .job import Job
-from .serializer.metadata import named
+from .registry.carried import stored_values
+from .serializer.metadata import named, read_metadata
 
 logger = logging.getLogger(__name__)
 lifecycle = logging.getLogger("flask_jobs.lifecycle")
@@ -86,7 +88,17 @@ def has_success_listeners() -> bool:
 def log_fields(reservation: Reservation) -> dict[str, object]:
     """Return the fields to attach to log records about a reserved job."""
     envelope = reservation.envelope
-    return {"job_id": envelope.id, "job_name": envelope.name, "queue": envelope.queue, "attempt": reservation.attempt}
+    fields = {"job_id": envelope.id, "job_name": envelope.name, "queue": envelope.queue, "attempt": reservation.attempt}
+    return _with_carried(fields, envelope)
+
+
+def _with_carried(fields: dict[str, object], envelope: Envelope) -> dict[str, object]:
+    """Return a log record's fields, plus ``carried`` if the job has values from `Jobs.carry`."""
+    if '"carried":' not in envelope.body:  # true for most bodies
+        return fields
+    stored = stored_values(read_metadata(envelope.body))
+    values = {name: redact(value) if isinstance(value, str) else value for name, value in stored.items()}
+    return {**fields, "carried": values} if values else fields
 
 
 class JobEvents:
@@ -132,7 +144,8 @@ class JobEvents:
         listed = ", ".join(f"[job:{envelope.id}] {named(envelope)}" for envelope in envelopes[:_MAX_LISTED])
         more = f" and {len(envelopes) - _MAX_LISTED} more" if len(envelopes) > _MAX_LISTED else ""
         level, advice = (logging.WARNING, "") if mistake is None else (logging.ERROR, f". {mistake}")
-        log.write(lifecycle, level, "discarded, because %s: %s%s", reason, listed, more + advice, fields={})
+        fields = _with_carried({}, envelopes[0]) if len(envelopes) == 1 else {}
+        log.write(lifecycle, level, "discarded, because %s: %s%s", reason, listed, more + advice, fields=fields)
         for envelope in envelopes:
             _send(job_discarded, self.app, {**self._fields(envelope, 0), "reason": reason})
 
@@ -286,7 +299,7 @@ class JobEvents:
             if signal in _OUTCOME_SIGNALS and (rows := self._label_rows(envelope)):
                 line += " %s"
                 args += (rows,)
-            log.write(lifecycle, level, line, *names, *args, fields=fields, error=shown)
+            log.write(lifecycle, level, line, *names, *args, fields=_with_carried(fields, envelope), error=shown)
         _send(signal, self.app, fields | details)
 
 

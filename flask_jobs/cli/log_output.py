@@ -25,10 +25,12 @@ from .output import is_terminal, iso, plain, wrap_text
 def log_to_stderr(*, verbose: bool, name: str) -> Iterator[None]:
     """Within the block, write the library's log to stderr, unless the application has set up logging."""
     logger = logging.getLogger("flask_jobs")
-    if logger.hasHandlers():
+    if _is_configured(logger):
         yield
         return
     handler = logging.StreamHandler(sys.stderr)
+    duplicates = DuplicateLogFilter()
+    handler.addFilter(duplicates.install)
     handler.setFormatter(WorkerLogFormatter(name, is_for_terminal=is_terminal(sys.stderr)))
     level = logger.level
     logger.addHandler(handler)
@@ -39,6 +41,57 @@ def log_to_stderr(*, verbose: bool, name: str) -> Iterator[None]:
     finally:
         logger.removeHandler(handler)
         logger.setLevel(level)
+        duplicates.uninstall()
+
+
+def _is_configured(logger: logging.Logger) -> bool:
+    """Whether the application has set up logging for this logger, beyond Python's defaults."""
+    if not logger.hasHandlers():
+        return False
+    has_level = logger.level != logging.NOTSET or logging.root.level != logging.WARNING
+    return has_level or bool(logger.handlers) or not all(map(_is_default_handler, logging.root.handlers))
+
+
+def _is_default_handler(handler: logging.Handler) -> bool:
+    """Whether the handler is like the one that a call such as `logging.warning()` adds to the root logger."""
+    if type(handler) is not logging.StreamHandler or handler.stream not in (sys.stderr, sys.__stderr__):
+        return False
+    if handler.level != logging.NOTSET or handler.filters or type(handler.formatter) is not logging.Formatter:
+        return False
+    sample = logging.LogRecord("name", logging.INFO, "", 0, "message", None, None)
+    try:
+        return handler.format(sample) == logging.Formatter(logging.BASIC_FORMAT).format(sample)
+    except (TypeError, ValueError):  # the application's format may need attributes of its own
+        return False
+
+
+class DuplicateLogFilter(logging.Filter):
+    """Keeps the library's records out of Python's default handler, which would write them to stderr a second time.
+
+    The records still propagate, because the application may add other handlers later.
+    """
+
+    def __init__(self) -> None:
+        super().__init__("flask_jobs")
+        self._checked: list[logging.Handler] = []
+
+    def filter(self, record: logging.LogRecord) -> bool:
+        """Accept only the records of other loggers."""
+        return not super().filter(record)
+
+    def install(self, _record: logging.LogRecord) -> bool:
+        """Attach to the default handler. A job can create it at any time, so this runs as a filter for each record."""
+        for handler in logging.root.handlers:
+            if handler not in self._checked:
+                if _is_default_handler(handler):
+                    handler.addFilter(self)
+                self._checked = [each for each in (*self._checked, handler) if each in logging.root.handlers]
+        return True
+
+    def uninstall(self) -> None:
+        """Detach from the default handler."""
+        for handler in logging.root.handlers:
+            handler.removeFilter(self)
 
 
 class WorkerLogFormatter(logging.Formatter):

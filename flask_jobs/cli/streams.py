@@ -42,7 +42,8 @@ def resilient_streams() -> Iterator[Callable[[], None]]:
     """Within the block, discard writes to stdout and stderr once their readers have disconnected.
 
     Otherwise every `print` in a job would raise, and the job's subprocesses would be killed. Streams that are not plain
-    files, such as a test runner's, are left unchanged.
+    files, such as a test runner's, are left unchanged. The others are line-buffered, so that output appears at once in
+    a pipe or file, and is not lost if the worker is killed.
 
     Subprocesses write to the file descriptors directly. To protect them too, call the yielded function, which starts a
     watcher thread.
@@ -77,7 +78,7 @@ def _resilient(stream: Any) -> Any:
         encoding=stream.encoding,
         errors=stream.errors,
         newline=os.linesep,
-        line_buffering=stream.line_buffering,
+        line_buffering=True,
         write_through=stream.write_through,
     )
 

@@ -144,3 +144,18 @@ def test_invalid_carried_values_and_registrations_are_rejected(jobs_shop: InProc
         jobs.carry("locale", "de", tenant.set)  # type: ignore[arg-type]
     with pytest.raises(InvalidArgument, match="not a valid name"):
         jobs.carry("", tenant.get, tenant.set)
+
+
+def test_log_records_have_the_values_of_their_own_job(
+    carrying: InProcessShop, caplog: pytest.LogCaptureFixture
+) -> None:
+    task = carrying.jobs.task("divide", max_attempts=1, failed=lambda error: 1 / 0)(lambda: 1 / 0)
+    g.request = 7
+    carrying.jobs.dispatch(task())
+    del g.request
+    carrying.jobs.dispatch(task())
+
+    carrying.work()
+
+    carried = [getattr(record, "carried", None) for record in caplog.records if record.levelname == "ERROR"]
+    assert carried == [{"request": 7}, {"request": 7}, None, None]
