@@ -20,6 +20,7 @@ from ..driver.stored import StoredRecord
 from ..errors import ConnectionLost, MalformedEnvelope, NewerVersion, StoreError, StoreRefused
 from ..events import log_fields
 from ..serializer.records import RecordData
+from ..sessions.sqlite_locks import is_caused_by_sqlite_lock
 from .service import AppRecords
 
 if TYPE_CHECKING:
@@ -130,7 +131,8 @@ class Claim:
             except (ConnectionLost, StoreRefused) as error:
                 if clock.monotonic() + pause > deadline:
                     raise RecordUnavailable(f"The job's record is unavailable: {error}") from error
-                refusals = refusals + 1 if self._accepts_writes() else 0
+                # A locked SQLite file still renews leases, so a renewal would not show that it accepts writes.
+                refusals = refusals + 1 if not is_caused_by_sqlite_lock(error) and self._accepts_writes() else 0
                 if refusals >= _MAX_REFUSALS:
                     self.is_refused = True
                     raise RecordUnavailable(

@@ -15,6 +15,7 @@ from . import internals, statements
 from .commit_queue import QUEUE, CommitQueue
 from .connections import begin_on_sqlite, has_rolled_back
 from .row_refresh import needs_refresh, refresh_loaded_rows
+from .sqlite_locks import record_sqlite_write
 from .write_tracker import rolled_back, tracker_of
 
 # An attribute of a connection that has the listener `_after_execute`, and of a statement for which it has work.
@@ -87,6 +88,7 @@ def _on_write(queue: CommitQueue, cursor: object, statement: str, context: Defau
         return
     if tracker is not None and not internals.is_flushing(state.session):
         tracker.on_write(statement)
+    record_sqlite_write(connection, cursor)
     state.record_write(connection.engine, write.description)
     if statements.commits_itself(write, connection):
         state.record_implicit_commit(connection.engine)

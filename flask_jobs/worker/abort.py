@@ -68,6 +68,11 @@ class AbortingTimer:
             self._abort()
             raise JobInterrupted("its subprocess was terminated during shutdown") from error
 
+    @property
+    def connections(self) -> HeldConnections:
+        """The app's connections that the job's thread has checked out."""
+        return self._connections
+
     def watch_this_thread(self) -> None:
         """Register the calling thread as the one that runs the jobs."""
         self._thread, self._native_id = threading.get_ident(), threading.get_native_id()

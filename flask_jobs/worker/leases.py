@@ -12,7 +12,7 @@ from functools import partial
 from .. import clock
 from .._internal import log
 from .._internal.threads import PeriodicThread
-from ..driver import Driver, Renewable
+from ..driver import Driver, Renewable, Transactional
 from ..driver.envelope import Counters, Envelope, Reservation
 from ..events import log_fields
 from ..execution.runner import HeldJob
@@ -34,15 +34,25 @@ class LeaseRenewer:
 
     Under a supervisor this class renews a lease only if the supervisor's renewal is overdue, or after
     `take_over_leases`. Both sides record their confirmed renewals on the `scoreboard`.
+
+    `unsettled` returns the finished jobs whose outcome is not stored yet. On SQLite their leases are renewed too,
+    because another job's transaction can delay a settlement for longer than a lease.
     """
 
     def __init__(
-        self, driver: Driver, *, is_enabled: bool, retry_after: float, scoreboard: NullWriter | None = None
+        self,
+        driver: Driver,
+        *,
+        is_enabled: bool,
+        retry_after: float,
+        scoreboard: NullWriter | None = None,
+        unsettled: Callable[[], Sequence[HeldJob]] = tuple,
     ) -> None:
         self._driver = driver if is_enabled and isinstance(driver, Renewable) else None
         self._scoreboard = NullWriter() if scoreboard is None else scoreboard
         self._is_supervised = self._scoreboard.is_supervised
         self._retry_after = driver.retry_after if isinstance(driver, Renewable) else retry_after
+        self._unsettled = unsettled
         self._held: list[HeldJob] = []
         self._renewed_until = lambda: self._scoreboard.supervisor_renewed_at + self._retry_after
         self._thread: PeriodicThread | None = None
@@ -85,6 +95,8 @@ class LeaseRenewer:
         # Read the time before listing the jobs, so that a job added in between does not count as renewed.
         sent = clock.monotonic()
         held = [held_job for held_job in self._held if held_job.is_held and self._must_renew(held_job)]
+        if isinstance(driver, Transactional) and driver.has_one_writer:
+            held += filter(self._must_renew, self._unsettled())
         if not held:
             return
         lost = driver.renew([held_job.reservation for held_job in held])

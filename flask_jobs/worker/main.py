@@ -26,6 +26,7 @@ from .signals import handle_pause_signals
 from .stopping import StopReason, code_changed
 from .threads import WorkerThreads
 from .worker import Worker
+from .write_locks import WriteLockMonitor
 
 logger = logging.getLogger(__name__)
 
@@ -77,6 +78,11 @@ def create_statement_canceller(bound: BoundConnection) -> StatementCanceller:
         return StatementCanceller(bound.state.sessions.engines(), bound.state.job_context)
 
 
+def _uses_sqlite(bound: BoundConnection) -> bool:
+    with bound.state.job_context():
+        return any(engine.dialect.name == "sqlite" for engine in bound.state.sessions.engines())
+
+
 def _keep_connections_open(bound: BoundConnection, threads: int) -> None:
     """Stop the app's pools from closing their overflow connections after each job. Their upper limits stay the same."""
     with bound.state.job_context():
@@ -110,6 +116,7 @@ def create_threads(
         budget=JobBudget.of(settings.worker),
         fetcher=fetcher,
         statements=statements,
+        write_locks=stack.enter_context(WriteLockMonitor()) if _uses_sqlite(bound) else None,
     )
     events.of_connection.process_started(settings.worker.queues)
     with stack, statements.listening():

@@ -14,7 +14,7 @@ from ..errors import ConnectionLost, StoreRefused
 from ..execution.attempt_log import AttemptLog
 from ..execution.executor import AttemptAndSettlement
 from ..execution.reporter import OutcomeReporter
-from ..execution.runner import FinishedJob
+from ..execution.runner import FinishedJob, HeldJob
 from ..scoreboard.writer import NullWriter
 from .outage import Outage, sleep
 
@@ -56,6 +56,11 @@ class Settler:
     def settlements(self) -> Sequence[Settlement]:
         """The settlements that the store has not confirmed."""
         return [finished.settlement for finished in self._finished]
+
+    @property
+    def held_jobs(self) -> list[HeldJob]:
+        """The finished jobs whose settlements the store has not confirmed. Safe to read from any thread."""
+        return [finished.held_job for finished in self._finished]
 
     @property
     def job_ids(self) -> set[str]:

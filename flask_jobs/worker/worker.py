@@ -37,6 +37,7 @@ from .settings import WorkerSettings
 from .settler import Settler
 from .signals import StopSignals
 from .stopping import StopReason, reason_to_stop
+from .write_locks import WriteLockMonitor
 
 logger = logging.getLogger(__name__)
 
@@ -70,6 +71,7 @@ class Worker:
         fetcher: Fetcher | None = None,
         gate: SuspectGate | None = None,
         statements: StatementCanceller | None = None,
+        write_locks: WriteLockMonitor | None = None,
         jitter: Callable[[], float] = random.random,
     ) -> None:
         self.is_stopping = False
@@ -84,7 +86,11 @@ class Worker:
         self._outage = Outage()
         self._signals = StopSignals(self._on_stop_signal, self._timer.interrupt, context.must_interrupt)
         self.leases = LeaseRenewer(
-            driver, is_enabled=settings.renew, retry_after=settings.retry_after, scoreboard=scoreboard
+            driver,
+            is_enabled=settings.renew,
+            retry_after=settings.retry_after,
+            scoreboard=scoreboard,
+            unsettled=lambda: self._settler.held_jobs,
         )
         self._aborting_timer = AbortingTimer(
             self._timer, statements or StatementCanceller(), scoreboard, is_stopping=lambda: self.is_stopping
@@ -136,7 +142,9 @@ class Worker:
         self._is_idle = False
         self._has_interrupted = False
         self._needs_new_process = False
-        self._running_receipt: str | None = None
+        self._running: Reservation | None = None
+        if write_locks is not None:
+            write_locks.watch(self._aborting_timer.connections, lambda: self._running)
 
     def stop(self) -> None:
         """Stop after the current job. Safe to call from any thread and any signal handler."""
@@ -293,12 +301,12 @@ class Worker:
     def _run_job(self, held_job: HeldJob) -> None:
         """Run one job. A success is settled with the next fetch, and all other outcomes are settled immediately."""
         self._scoreboard.job_entered(held_job.position)
-        self._running_receipt = held_job.reservation.receipt
+        self._running = held_job.reservation
         self._budget.count_run()  # count it now, so that other threads reach --recycle without waiting for a long job
         try:
             finished = self._runner.run(held_job)
         finally:
-            self._running_receipt = None
+            self._running = None
             # Do this even after a bug. If the lease were renewed forever, no worker could run the job.
             held_job.is_held = False
             self._scoreboard.idle()
@@ -319,8 +327,8 @@ class Worker:
 
     def _stopped_by(self) -> str | None:
         """Return the operator who asked to stop the running job, if any."""
-        receipt = self._running_receipt
-        return None if receipt is None else self._context.stop_requests.get(receipt)
+        running = self._running
+        return None if running is None else self._context.stop_requests.get(running.receipt)
 
     # Wait
 

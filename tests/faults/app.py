@@ -115,6 +115,32 @@ class Brief(Job):
             time.sleep(self.seconds)
 
 
+@jobs.register("faults.import")
+class LongImport(Job):
+    """Holds a write transaction for `seconds`, ends it, and then keeps running for `afterwards` seconds."""
+
+    def __init__(self, seconds: float, *, commits: bool = True, afterwards: float = 0, pages: int = 1) -> None:
+        self.seconds = seconds
+        self.commits = commits
+        self.afterwards = afterwards
+        self.pages = pages
+
+    def handle(self) -> None:
+        with recorded_attempt():
+            while Path(current_app.instance_path, "delay-import").exists():
+                time.sleep(0.02)
+            for _ in range(self.pages):
+                db.session.add(Row(text=new_id()))
+                db.session.flush()
+                write_ledger("locked")
+                time.sleep(self.seconds)
+                if self.commits:
+                    db.session.commit()
+                else:
+                    db.session.rollback()
+            time.sleep(self.afterwards)
+
+
 @jobs.register("faults.short")
 class Short(Job):
     """Takes a millisecond, and fails its first `fails` attempts."""

@@ -30,3 +30,14 @@ def test_wal_is_enabled_unless_the_file_stays_locked(tmp_path, caplog, attempts_
         with engine.connect() as connection:
             assert connection.exec_driver_sql("PRAGMA journal_mode").scalar() == mode
     assert ("flask jobs init-db" in caplog.text) == (mode != "wal")
+
+
+def test_the_log_shrinks_after_a_large_transaction(tmp_path):
+    engine = open_engine(f"sqlite:///{tmp_path / 'jobs.db'}")
+    with closing(DatabaseDriver(engine)) as driver:
+        driver.prepare()
+        with engine.connect() as connection:
+            connection.exec_driver_sql("CREATE TABLE pictures AS SELECT zeroblob(20000000) AS data")
+            connection.exec_driver_sql("INSERT INTO pictures VALUES ('')")
+
+        assert (tmp_path / "jobs.db-wal").stat().st_size <= 16 * 1024 * 1024

@@ -101,6 +101,8 @@ STATEMENTS: Mapping[str, str] = {
     "_LeaseStatements.update_progress": "note_progress: stores the progress of a running job.",
     "_LeaseStatements.give_back_key": "give_back_key: takes the unique key from a running job.",
     "_LeaseStatements.renew": "renew: extends a lease that is not over.",
+    "_LeaseStatements.expiry": "renew: reads when a lease expires, if another transaction holds SQLite's write lock.",
+    "DeferredRenewals._extend": "Before any write: applies a renewal that SQLite's write lock had blocked.",
     "_LeaseStatements.held_by": "recover: finds the jobs that a pop still holds.",
     "_LeaseStatements.recover": "recover: puts a job back at the head of its queue, without the attempt.",
     "_LeaseStatements.find_held": "held: reads the jobs that a pop still holds.",
@@ -270,8 +272,10 @@ NOT_SENT: Mapping[str, set[str]] = {
     | {"JobInserter._remove_again", "JobInserter._expired_keys", "_RecordStatements.upsert"}
     | {"DatabaseDriver._write_nothing"},
     "mysql": {"QueueNotifier._notify", "EndedJobs._delete_oldest", "JobReserver._reserve", "_RecordStatements.upsert"}
+    | {"_LeaseStatements.expiry"}
     | _NEVER_ALONE,
     "postgresql": {"EndedJobs._expired", "EndedJobs._forget", "JobReserver._next_queue"}
+    | {"_LeaseStatements.expiry"}
     | _NEVER_ALONE
     | {"Partitions._lock", "Partitions._set_first", "Partitions._run", "Partitions._remove"},
 }

@@ -16,6 +16,7 @@ from ...driver.validation import is_queue_name, queue_name
 from ..transitions import chunked
 from .chains import ends_of_removed
 from .compiler import Compiler, constant, limited, lowest, padded, parameter, placeholders
+from .deferred_renewals import with_renewals
 from .history.writer import HistoryWriter
 from .listing import Listing
 from .receipts import EndedJobs
@@ -118,11 +119,12 @@ class AdminQueries(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promota
         """Return the stored job with this id, or None."""
         if not self.has_tables():
             return None
+        renewals = {} if self.deferred_renewals is None else self.deferred_renewals.read()
         with self.reading() as transaction:
             rows = transaction.rows(self._queue_statements.find, {"job_id": job_id})
             if not rows:
                 return None
-            job = job_row(rows[0]).stored_job(self.current_time(transaction))
+            job = with_renewals(job_row(rows[0]), renewals).stored_job(self.current_time(transaction))
             if job.state is State.WAITING and job.envelope.line is None:
                 return replace(job, line=self.partitions.position(transaction, job_id))
             return job

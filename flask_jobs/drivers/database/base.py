@@ -14,6 +14,7 @@ from ...driver import KeepsHistory
 from ...driver.validation import seconds
 from ...errors import ConfigurationError, ConnectionLost, JobsError, Stored
 from .compiler import Compiler
+from .deferred_renewals import DeferredRenewals
 from .notifier import QueueNotifier
 from .partitions import Partitions
 from .rate_limits import RateLimits
@@ -21,6 +22,7 @@ from .schema_checks import SchemaChecks
 from .servers.connection_cache import ConnectionCache
 from .servers.dialect import Parameters, SingleStatement, Statement, StatementResult
 from .servers.errors import ReadOnly
+from .servers.sqlite import begin_within
 from .statements import AppTransaction, OwnTransaction, PipelinedTransaction, Row, Transaction
 
 
@@ -44,6 +46,9 @@ class DatabaseBase(SchemaChecks, KeepsHistory):
         self.notifier = QueueNotifier(self.compile, notify=notify)
         self._connection_cache = ConnectionCache(engine)
         self._select_now = self.compile(sa.select(self.compile.now))
+        self.deferred_renewals: DeferredRenewals | None = None
+        if self.dialect.has_one_writer:
+            self.deferred_renewals = DeferredRenewals(self.compile, (engine.url.database or "").removeprefix("file:"))
 
     def close_idle(self) -> None:
         """Close the driver's idle connections."""
@@ -57,15 +62,21 @@ class DatabaseBase(SchemaChecks, KeepsHistory):
         return RateLimits(self.compile)
 
     @contextmanager
-    def writing(self, *, durable: bool = True) -> Iterator[OwnTransaction]:
+    def writing(self, *, durable: bool = True, busy_timeout: float | None = None) -> Iterator[OwnTransaction]:
         """Open a read-write transaction. Commit on success, roll back on error.
 
-        Unless `durable` is set, the commit may skip the disk flush, and be lost in a power failure.
+        Unless `durable` is set, the commit may skip the disk flush, and be lost in a power failure. `busy_timeout`
+        is only for SQLite, and sets how many seconds to wait for the write lock.
         """
+        renewals = self.deferred_renewals
         with self.translating() as translation, self.checkout() as connection:
             try:
-                self.dialect.begin(connection, durable=durable)
+                if busy_timeout is None:
+                    self.dialect.begin(connection, durable=durable)
+                else:
+                    begin_within(connection, busy_timeout)
                 transaction = self._transaction(connection)
+                applied = () if renewals is None else renewals.apply(transaction)
                 try:
                     yield transaction
                 finally:
@@ -77,6 +88,8 @@ class DatabaseBase(SchemaChecks, KeepsHistory):
             except Exception:
                 self._roll_back(connection)
                 raise
+            if applied and renewals is not None:
+                renewals.remove(applied)
             self._wake(connection, transaction.queues_to_wake)
 
     def wake(self, queues: Collection[str]) -> None:

@@ -345,6 +345,8 @@ class DatabaseDriver(TableDriver, CancelsWithin):
         A job is skipped if the transaction cannot see it.
         """
         with self.within(connection) as transaction, without_snapshot_isolation(connection):
+            if self.deferred_renewals is not None:  # otherwise a running job could count as waiting
+                self.deferred_renewals.apply(transaction)
             deleted = dict(zip(job_ids, self.remove_waiting(transaction, job_ids, planned=True), strict=True))
             # If an id is repeated, only its first occurrence counts as deleted.
             return [deleted.pop(job_id, False) for job_id in job_ids]

@@ -14,10 +14,13 @@ import sqlalchemy as sa
 
 from ...driver import Renewable, TracksProgress
 from ...driver.envelope import Ack, Fail, Hook, Progress, Release, Reservation, Settled, Settlement
+from ...errors import StoreRefused
+from ...sessions.sqlite_locks import is_caused_by_sqlite_lock
 from ..transitions import dump_progress
 from .base import DatabaseBase
 from .chains import JobEnd
 from .compiler import Compiler, column_parameters, constant, in_chunks, parameter, update_columns
+from .deferred_renewals import DeferredRenewals
 from .notifier import QueueNotifier
 from .pop import LEASE_STEP, OF_ROW, requeue_jobs
 from .push import digest_of, select_head
@@ -215,8 +218,31 @@ class Leases(DatabaseBase, Renewable, TracksProgress):
         """Extend unexpired leases to `retry_after` from now, and return the reservations that were lost."""
         if not reservations:
             return []
+        if self.deferred_renewals is None:
+            return self._renew_rows(reservations)
+        try:
+            # Wait only briefly, so that enough of the lease is left to defer the renewal.
+            return self._renew_rows(reservations, busy_timeout=self.retry_after / 20)
+        except StoreRefused as error:
+            if not is_caused_by_sqlite_lock(error):
+                raise
+        return self._defer_renewal(reservations, self.deferred_renewals)
+
+    def _defer_renewal(self, reservations: Sequence[Reservation], renewals: DeferredRenewals) -> list[Reservation]:
+        earlier, expiries = renewals.read(), {}
+        with self.reading() as transaction:
+            now = self.current_time(transaction)
+            for index, one in enumerate(reservations):
+                rows = transaction.rows(self._lease_statements.expiry, receipt_parameters(one))
+                if rows and max(rows[0][0], earlier.get(one.receipt, 0.0)) > now:
+                    expiries[one.receipt] = now + self.retry_after + index * LEASE_STEP
+        if expiries:
+            renewals.add(expiries)
+        return [one for one in reservations if one.receipt not in expiries]
+
+    def _renew_rows(self, reservations: Sequence[Reservation], busy_timeout: float | None = None) -> list[Reservation]:
         statements = self._lease_statements
-        with self.writing() as transaction:
+        with self.writing(busy_timeout=busy_timeout) as transaction:
             if len(reservations) > 1:
                 self.settlement_writer.lock_in_order(transaction, reservations)
             renewed = [
@@ -275,6 +301,7 @@ class _LeaseStatements:
         recover = requeue_jobs(READY, parameter("head", sa.Double)).where(OF_ROW)
         self.row_locks = RowLocks(compile_)
         self.renew = compile_(sa.update(jobs).where(*IS_LIVE, jobs.c.at > compile_.now).values(at=lease))
+        self.expiry = compile_(sa.select(jobs.c.at).where(*IS_LIVE))
         self.held_by = compile_(_held_by(jobs.c.seq, jobs.c.id, jobs.c.queue))
         self.find_held = compile_(_held_by(*JOB_COLUMNS))
         self.recover = compile_(recover.values(attempts=jobs.c.attempts - constant(1)))

@@ -29,6 +29,9 @@ from .sqlite import FileWithDeadline, OpenFile, Sqlite, use_explicit_transaction
 BUSY_TIMEOUT = 5.0
 """Seconds that SQLite waits for another process's transaction."""
 
+# In bytes. Without a limit, SQLite's write-ahead log keeps the largest size that it has ever reached.
+_JOURNAL_SIZE_LIMIT = 16 * 1024 * 1024
+
 
 def open_engine(url: str | sa.URL, *, durable: bool = False, answer_within: float | None = None) -> sa.Engine:
     """Create an engine for the driver's exclusive use.
@@ -86,6 +89,8 @@ def _open_sqlite(url: sa.URL, app: AppConnections | None, *, durable: bool, answ
         **connect_options(url, app, lambda from_app: {**from_app, "timeout": answer_within or BUSY_TIMEOUT}),
     )
     sa.event.listen(engine, "connect", partial(_configure_sqlite, "FULL" if durable else "NORMAL"))
+    if app is None:
+        sa.event.listen(engine, "connect", _limit_journal_size)
     # A connection to a deleted or replaced file must not be used: other processes would not see its jobs.
     if answer_within is None:
         check_on_checkout(engine, lambda connection, _entry: OpenFile.of(connection).is_current)
@@ -97,6 +102,12 @@ def _open_sqlite(url: sa.URL, app: AppConnections | None, *, durable: bool, answ
 def _readable(stored: bytes) -> str:
     """Escape undecodable bytes, so that one corrupt row does not make other rows unreadable."""
     return stored.decode("utf-8", "backslashreplace")
+
+
+def _limit_journal_size(connection: DBAPIConnection, _entry: ConnectionPoolEntry) -> None:
+    cursor = connection.cursor()
+    cursor.execute(f"PRAGMA journal_size_limit = {_JOURNAL_SIZE_LIMIT}")
+    cursor.close()
 
 
 def _configure_sqlite(synchronous: str, connection: DBAPIConnection, _entry: ConnectionPoolEntry) -> None:

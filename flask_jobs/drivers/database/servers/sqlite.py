@@ -153,6 +153,18 @@ class Sqlite(OnConflictDialect):
 NO_TABLES = "The tables of flask_jobs are missing in {file}. Create them with `flask jobs init-db`."
 
 
+def begin_within(connection: PoolProxiedConnection, seconds: float) -> None:
+    """Take the write lock, waiting no longer than `seconds` or the connection's own busy timeout."""
+    with closing(connection.cursor()) as cursor:
+        cursor.execute("PRAGMA busy_timeout")
+        before = cursor.fetchall()[0][0]
+        cursor.execute(f"PRAGMA busy_timeout = {int(min(before, seconds * 1000))}")
+        try:
+            cursor.execute("BEGIN IMMEDIATE")
+        finally:
+            cursor.execute(f"PRAGMA busy_timeout = {before}")
+
+
 def _is_locked(error: BaseException | None) -> bool:
     """Whether another process has locked the file."""
     return isinstance(error, sqlite3.OperationalError) and _code(error) == sqlite3.SQLITE_BUSY
