@@ -13,6 +13,7 @@ from click.core import ParameterSource
 
 from ..driver import validation
 from ..errors import InvalidArgument
+from ..worker.wildcard import WILDCARD
 
 T = TypeVar("T")
 V = TypeVar("V")
@@ -60,14 +61,14 @@ MAX_SHARE = 1_000
 
 
 def queue_shares(text: str) -> dict[str, int]:
-    """Parse queue names with optional weights, such as ``high:3,default:1``.
+    """Parse queue names with optional weights, such as ``high:3,default:1``. A name may be ``*``.
 
     If no queue has a weight, all weights are 0. Otherwise a missing weight defaults to 1.
     """
     shares: dict[str, int] = {}
     for part in text.split(","):
         name, colon, share = part.partition(":")
-        name = queue(name.strip())
+        name = WILDCARD if name.strip() == WILDCARD else queue(name.strip())
         if colon and not (share.strip().isdecimal() and 1 <= int(share) <= MAX_SHARE):
             raise click.BadParameter(
                 f"{part.strip()!r} is not a valid queue name. A queue with a share is written QUEUE:SHARE, with a "

@@ -9,6 +9,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
+from statistics import median_low
 
 from .. import clock
 from .._internal import log
@@ -20,6 +21,7 @@ from ..execution.attempt_log import EndedAttempt, read_attempts
 from ..operations.notes.heartbeats import SupervisorReport, read_heartbeats
 from ..scoreboard.layout import HeldEntry, ThreadView
 from ..worker.settings import PoolRules, WorkSettings
+from ..worker.wildcard import wait_for_jobs
 from .slots import ProcessSlot
 
 logger = logging.getLogger(__name__)
@@ -129,7 +131,8 @@ class Autoscaler:
         job, running = view.current_job, view.running
         if job is None:
             return BusyThread(0.0)
-        return BusyThread(0.0 if running is None else now - running.began, self._run_times.of_name(job.name))
+        elapsed = 0.0 if running is None else now - running.began
+        return BusyThread(elapsed, self._run_times.of_name(job.name), queue=job.queue, name=job.name)
 
     def _poll(self, busy_threads: Sequence[BusyThread] | None, held: Sequence[HeldEntry], *, must_wait: bool) -> None:
         """Read the peers' heartbeats. If `busy_threads` is given, also update the desired process count."""
@@ -154,7 +157,7 @@ class Autoscaler:
             for report in read_heartbeats(self._driver)
             if report.most_workers is not None
             and not report.is_silent
-            and (report.name, report.queues) == work
+            and (report.name, report.configured_queues) == work
             and report.key != self._key
         ]
         peers = Peers(self._key, self._rules.max_processes, others)
@@ -170,22 +173,28 @@ class Autoscaler:
         """Count the due jobs, and return this supervisor's share of the required processes."""
         limit = min(peers.combined_max, self._rules.total or peers.combined_max)
         combined = replace(self._rules, min_processes=0, max_processes=limit)
-        backlogs = self._backlogs(combined, held)
+        backlogs = self._backlogs(combined, held, busy_threads)
         if must_wait and not any(backlog.jobs for backlog in backlogs):
-            timeout = min(self._settings.worker.sleep, _READ_HEARTBEATS_EVERY)
-            self._driver.wait(self._settings.worker.queues, timeout=timeout, stopping=lambda: self._is_stopped)
-            backlogs = self._backlogs(combined, held)
+            worker = self._settings.worker
+            timeout = min(worker.sleep, _READ_HEARTBEATS_EVERY)
+            wait_for_jobs(
+                self._driver, worker.queues, worker.wildcard, timeout=timeout, stopping=lambda: self._is_stopped
+            )
+            backlogs = self._backlogs(combined, held, busy_threads)
         busy_threads = [*busy_threads, *peers.busy_threads]
         return peers.share(desired_processes(combined, backlogs, busy_threads, threads=self._settings.threads))
 
-    def _backlogs(self, rules: PoolRules, held: Sequence[HeldEntry]) -> list[Backlog]:
+    def _backlogs(self, rules: PoolRules, held: Sequence[HeldEntry], busy: Sequence[BusyThread]) -> list[Backlog]:
         """Count each queue's due jobs, stopping at the number that would saturate the pool."""
         driver, names = self._driver, defaultdict[str, list[str]](list)
         for job in held:
             names[job.queue].append(job.name)
         paused = driver.paused() if isinstance(driver, Pausable) else {}
-        queues = [queue for queue in self._settings.worker.queues if queue not in paused]
-        seconds = {queue: self._run_times.of_queue(queue, names[queue]) for queue in queues}
+        queues = [queue for queue in self._settings.worker.find_queues() if queue not in paused]
+        elapsed = self._run_times.estimate_from_running(busy)
+        seconds = {
+            queue: max(self._run_times.of_queue(queue, names[queue]), elapsed.get(queue, 0.0)) for queue in queues
+        }
         if isinstance(driver, MeasuresQueues) and queues:
             count_limit = saturating_jobs(rules, min(seconds.values()), threads=self._settings.threads)
             sizes = {queue: levels.sizes for queue, levels in driver.levels_of(queues, upto=count_limit).items()}
@@ -254,6 +263,8 @@ class BusyThread:
 
     seconds: float
     usual: float = UNKNOWN_SECONDS
+    queue: str = ""
+    name: str = ""
 
 
 def desired_processes(
@@ -373,6 +384,21 @@ class MeanRunTimes:
     def of_name(self, name: str) -> float:
         """Return the mean run time of jobs with this name, in seconds."""
         return self._names.get(name, UNKNOWN_SECONDS)
+
+    def estimate_from_running(self, busy: Sequence[BusyThread]) -> dict[str, float]:
+        """Return the median elapsed time of each queue's running jobs, in seconds. The means do not cover them yet.
+
+        A job without recent runs is assumed to take as long as the oldest running job of its name. The median keeps one
+        long job among short ones from inflating the estimate.
+        """
+        longest: dict[str, float] = defaultdict(float)
+        for thread in busy:
+            longest[thread.name] = max(longest[thread.name], thread.seconds)
+        elapsed: dict[str, list[float]] = defaultdict(list)
+        for thread in busy:
+            is_known = self._has_run_recently(thread.queue, thread.name)
+            elapsed[thread.queue].append(thread.seconds if is_known else longest[thread.name])
+        return {queue: median_low(seconds) for queue, seconds in elapsed.items()}
 
     def _has_run_recently(self, queue: str, name: str) -> bool:
         latest = self._latest_runs.get((queue, name))

@@ -11,6 +11,7 @@ import socket
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, closing, nullcontext, suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -20,7 +21,7 @@ from ..app_state import BoundConnection
 from ..driver import KeepsLocks, KeepsNotes
 from ..errors import ConnectionLost, StoreRefused
 from ..execution import sentry
-from ..execution.attempt_log import AttemptLog
+from ..execution.attempt_log import AttemptLog, read_attempts
 from ..operations.health.checks import check_clock, check_jobs, check_pool_grace, check_time_limits, collect_warnings
 from ..operations.health.metrics import expected_series, metrics, pool_name
 from ..operations.notes.heartbeats import QueueHeartbeat, SupervisorHeartbeat, SupervisorReport
@@ -137,7 +138,7 @@ def _run_supervisor(
         # The current `flask jobs restart` also sends a control command, which arrives sooner.
         stop_reason=_restart_request(bound, every=_CHECK_OLD_RESTART_EVERY),
         probes=probes,
-        record=(lambda message: True) if recorder is None else recorder.add,
+        record=partial(_record_attempts, recorder, pools),
         fork_server=fork_server,
         cancel_statements=worker_main.create_statement_canceller(bound).cancel_backends,
     )
@@ -146,20 +147,37 @@ def _run_supervisor(
         Stats() if recorder is None else recorder.totals,
         _desired_processes(supervisor.pools),
         leader.status,
-        expected=expected_series(bound, settings.worker.queues),
+        expected=expected_series(bound, settings.worker.known_queues),
     )
     with ExitStack() as stack:
         for pool in supervisor.pools:
             report = partial(supervisor.report, pool, host=socket.gethostname(), version=bound.state.config.version)
             stack.enter_context(_queue_heartbeat(bound, pool.settings, partial(_is_serving, report)))
             if isinstance(bound.driver, KeepsNotes):
-                stack.enter_context(SupervisorHeartbeat(bound.driver, report))
+                stack.enter_context(SupervisorHeartbeat(bound.driver, partial(_expand_queues, report, pool)))
         with (
             nullcontext() if settings.reload else worker_main.create_scheduler(bound),  # see `worker.main.run`
             leader.join_election(),
             recorder or nullcontext(),
         ):
             return supervisor.run()
+
+
+def _record_attempts(recorder: Recorder | None, pools: Sequence[WorkSettings], message: bytes) -> bool:
+    """Pass a worker's attempts to the recorder, and their queues to the pools that serve ``*``."""
+    for pool in pools:
+        if pool.worker.wildcard is not None:
+            pool.worker.wildcard.record_use(attempt.queue for attempt in read_attempts(message)[1])
+    return recorder is None or recorder.add(message)
+
+
+def _expand_queues(report: Callable[[], SupervisorReport], pool: Pool) -> SupervisorReport:
+    """Return the pool's report with the queues that ``*`` currently matches."""
+    worker = pool.settings.worker
+    if worker.wildcard is None:
+        return report()
+    queues = worker.find_queues()  # first, because the report would age while the store is slow
+    return replace(report(), queues=queues, queue_pattern=worker.queues)
 
 
 def _is_serving(report: Callable[[], SupervisorReport]) -> bool:
@@ -213,7 +231,7 @@ def _queue_heartbeat(
     """Return a heartbeat that marks the queues as having a worker, if the driver supports it."""
     if not isinstance(bound.driver, KeepsLocks):
         return nullcontext()
-    return QueueHeartbeat(bound.driver.store, settings.worker.queues, is_serving)
+    return QueueHeartbeat(bound.driver.store, settings.worker.find_queues, is_serving)
 
 
 def _recorder(bound: BoundConnection) -> Recorder | None:

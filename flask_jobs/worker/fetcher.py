@@ -28,6 +28,7 @@ from .. import clock
 from .._internal.ids import new_id
 from ..driver import Driver
 from ..driver.envelope import Exchange, Popped, Reservation, Room, Settled, Settlement
+from .wildcard import QueueWildcard, WildcardRotation, wait_for_jobs
 
 MAX_PREFETCH = 50
 """The maximum number of jobs that one pop reserves."""
@@ -76,15 +77,24 @@ class FetchResult:
 class Fetcher:
     """Fetches jobs for the workers of one process, one fetch at a time, and waits for work.
 
-    `run_times` decides how many jobs one pop may reserve. See `WorkerSettings` for `shares`.
+    `run_times` decides how many jobs one pop may reserve. See `WorkerSettings` for `shares` and `wildcard`.
     """
 
-    def __init__(self, driver: Driver, queues: Sequence[str], shares: Sequence[int] = ()) -> None:
+    def __init__(
+        self,
+        driver: Driver,
+        queues: Sequence[str],
+        shares: Sequence[int] = (),
+        *,
+        wildcard: QueueWildcard | None = None,
+    ) -> None:
         self.run_times = RunTimes()
         self.on_popped: Callable[[Sequence[Reservation]], None] = lambda reservations: None
         self._driver = driver
         self._queues = queues
         self._order = QueueOrder(queues, shares)
+        self._wildcard = wildcard
+        self._rotation = None if wildcard is None else WildcardRotation(wildcard)
         self._lock = threading.Lock()
         self._enough_joined = threading.Condition(self._lock)
         self._enough = 0
@@ -128,10 +138,15 @@ class Fetcher:
         while not stopping() and (left := deadline - clock.monotonic()) > 0:
             if self._watching.acquire(timeout=min(left, _CHECK_EVERY)):
                 try:
-                    self._driver.wait(self._queues, timeout=deadline - clock.monotonic(), stopping=stopping)
+                    left = deadline - clock.monotonic()
+                    wait_for_jobs(self._driver, self._queues, self._wildcard, timeout=left, stopping=stopping)
                 finally:
                     self._watching.release()
                 return
+
+    def has_new_queues(self) -> bool:
+        """Whether ``*`` matches a queue that the latest fetch did not poll. This may query the store."""
+        return self._rotation is not None and self._rotation.has_new_queues()
 
     def _fetch_for_all(self) -> FetchResult:
         """Send the next shared fetch, pass each worker its result, and return the first request's result."""
@@ -172,11 +187,15 @@ class Fetcher:
         room = self.run_times.room(sum(request.limit for request in requests), workers=len(requests))
         settlements = [settlement for request in requests for settlement in request.settlements]
         queues = self._order.next()
+        if self._rotation is not None:
+            queues = self._rotation.expand(queues)
         if settlements:
             exchange = self._driver.exchange(settlements, queues, token, room)
         else:
             exchange = Exchange(Settled(), self._driver.pop(queues, token, room))
         self.on_popped(exchange.popped.reservations)
+        if self._rotation is not None:
+            self._rotation.advance(exchange.popped.reservations)
         if len(requests) == 1:
             return [FetchResult(exchange.settled, exchange.popped)]
         return self._split(requests, exchange)

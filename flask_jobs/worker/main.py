@@ -54,7 +54,7 @@ def run(bound: BoundConnection, settings: WorkSettings, handle: SupervisorHandle
     )
     worker = settings.worker
     # Shared by the threads, so that one round trip to the store serves them all.
-    fetcher = Fetcher(bound.driver, worker.queues, worker.shares)
+    fetcher = Fetcher(bound.driver, worker.queues, worker.shares, wildcard=worker.wildcard)
     # The supervisor never reloads its code, so with --reload the workers fire the schedules.
     scheduler = create_scheduler(bound) if settings.reload else contextlib.nullcontext()
     with handle_pause_signals(), create_threads(bound, settings, contexts, fetcher) as threads, scheduler:

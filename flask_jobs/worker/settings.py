@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 
 from ..registry.options import WorkerDefaults, read_or_default
 from ..registry.registry import Registry
+from .wildcard import QueueWildcard, replace_wildcard
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,6 +26,7 @@ class WorkerSettings:
     - `retry_after`: the lease duration in seconds, unless the driver specifies one.
     - `prefetch`: how many short jobs one pop may reserve. None means automatic.
     - `shares`: each queue's relative weight for being polled first. If empty, priority order is strict.
+    - `wildcard`: finds the queues that ``*`` stands for. None unless `queues` contains it.
     """
 
     queues: tuple[str, ...]
@@ -40,6 +42,16 @@ class WorkerSettings:
     retry_after: float = 90.0
     prefetch: int | None = None
     shares: tuple[int, ...] = ()
+    wildcard: QueueWildcard | None = None
+
+    def find_queues(self) -> tuple[str, ...]:
+        """Return the queues with ``*`` expanded. This may query the store."""
+        return self.queues if self.wildcard is None else replace_wildcard(self.queues, self.wildcard.find_matches())
+
+    @property
+    def known_queues(self) -> tuple[str, ...]:
+        """The queues with ``*`` expanded as far as is known without querying the store."""
+        return self.queues if self.wildcard is None else replace_wildcard(self.queues, self.wildcard.last_matches)
 
 
 @dataclass(frozen=True, slots=True)

@@ -98,6 +98,7 @@ class SupervisorReport:
     `version` is the app's `JOBS_VERSION`. `most_workers` is set if the pool autoscales. If `is_pool`, `name` is a key
     of `JOBS_POOLS`. `position` numbers a command's heartbeats. `is_restarting` means that a restart is pending.
     `is_closed` means that the pool has no workers and will start none, while other pools are still running.
+    If the pool serves ``*``, `queues` has the current matches, and `queue_pattern` the list as it was configured.
     """
 
     host: str
@@ -115,6 +116,12 @@ class SupervisorReport:
     position: int = 0
     is_restarting: bool = False
     is_closed: bool = False
+    queue_pattern: tuple[str, ...] = ()
+
+    @property
+    def configured_queues(self) -> tuple[str, ...]:
+        """The queues with ``*`` unexpanded. Unlike `queues`, they are the same on every host and at any time."""
+        return self.queue_pattern or self.queues
 
     @property
     def key(self) -> str:
@@ -165,7 +172,15 @@ class SupervisorHeartbeat(RunsPeriodically):
         states = [replace(worker, jobs=(), memory=None, done=None) for worker in report.workers]
         # Report the end of a long job promptly, because `status` alerts on it.
         long = [job.id for job in report.jobs if job.seconds >= LONG_RUN]
-        changing = (report.is_paused, report.is_restarting, report.is_closed, len(report.deaths), states, long)
+        changing = (
+            report.is_paused,
+            report.is_restarting,
+            report.is_closed,
+            len(report.deaths),
+            states,
+            long,
+            report.queues,
+        )
         if changing == self._written and now - self._written_at < _REPORT_INTERVAL:
             return
         # A failed write is retried at the normal interval, because the outage may be a long one.
@@ -214,7 +229,8 @@ def check_heartbeats(
 
 def _replaces(new: SupervisorReport, old: SupervisorReport) -> bool:
     """Whether `new` was started on the same host and queues after `old` went silent."""
-    return (new.host, new.queues) == (old.host, old.queues) and new.started_ago < old.seconds_ago
+    is_same_pool = (new.host, new.configured_queues) == (old.host, old.configured_queues)
+    return is_same_pool and new.started_ago < old.seconds_ago
 
 
 def _silence(report: SupervisorReport, retry_after: float) -> Finding:
@@ -257,7 +273,11 @@ def _text(report: SupervisorReport) -> str:
     if len(text) <= LONGEST_NOTE:
         return text
     # With hundreds of concurrent jobs the report does not fit into a note, so omit the jobs.
-    return json.dumps(asdict(replace(report, workers=tuple(replace(worker, jobs=()) for worker in report.workers))))
+    report = replace(report, workers=tuple(replace(worker, jobs=()) for worker in report.workers))
+    # `*` may match thousands of queues. Those that are omitted still count as served, because they are marked.
+    while len(text := json.dumps(asdict(report))) > LONGEST_NOTE and report.queue_pattern and report.queues:
+        report = replace(report, queues=report.queues[: len(report.queues) // 2])
+    return text
 
 
 def _parse(note: StoredNote) -> SupervisorReport | None:
@@ -282,6 +302,7 @@ def _parse(note: StoredNote) -> SupervisorReport | None:
             position=int(values.get("position", 0)),
             is_restarting=bool(values.get("is_restarting")),
             is_closed=bool(values.get("is_closed")),
+            queue_pattern=tuple(map(str, values.get("queue_pattern", ()))),
         )
     except (ValueError, KeyError, TypeError, AttributeError):
         return None
@@ -353,10 +374,13 @@ def served(store: Store, queues: Collection[str]) -> set[str]:
 class QueueHeartbeat(RunsPeriodically):
     """Marks queues as served while `is_serving()` is true. Uses a thread, because the store may be slow."""
 
-    def __init__(self, store: Store, queues: Sequence[str], is_serving: Callable[[], bool] = lambda: True) -> None:
+    def __init__(
+        self, store: Store, queues: Callable[[], Sequence[str]], is_serving: Callable[[], bool] = lambda: True
+    ) -> None:
         self._is_serving = is_serving
         self._marks = Marks(store)
         self._queues = queues
+        self._marked: set[str] = set()
         self._mark_at = float("-inf")
         self._thread = PeriodicThread(
             self._update,
@@ -371,13 +395,17 @@ class QueueHeartbeat(RunsPeriodically):
         if not self._is_serving():
             self._mark_at = float("-inf")
             self._unmark()
-        elif clock.monotonic() >= self._mark_at:
+            return
+        if clock.monotonic() >= self._mark_at:
             self._mark_at = clock.monotonic() + _MARK_INTERVAL
-            self._mark()
+            self._marked.clear()
+        self._mark()
 
     def _mark(self) -> None:
+        unmarked = [queue for queue in self._queues() if queue not in self._marked]
+        self._marked.update(unmarked)  # a failed mark is retried at the normal interval
         with suppress(ConnectionLost, StoreRefused):  # the workers log outages
-            for queue in self._queues:
+            for queue in unmarked:
                 self._marks.add(queue)
 
     def _unmark(self) -> None:

@@ -233,3 +233,21 @@ def test_variables_are_the_defaults_of_pools(site: Site) -> None:
     assert supervisor.wait() == 0
     assert "queues mail, 3 threads." in supervisor.log
     assert "queues video, 2 threads." in supervisor.log
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("processes", ["1", "0-1"])
+def test_a_wildcard_pool_idles_until_a_new_queue_appears(site_on_each_store: Site, processes: str) -> None:
+    site = site_on_each_store
+    site.config["JOBS_POOLS"] = {"main": {"queue": "default"}, "rest": {"queue": "*", "processes": processes}}
+    site.dispatch(Brief("default"))
+    supervisor = site.supervise("--pool", "rest")
+    wait_until(lambda: pids(site, "rest") if processes == "1" else heartbeats(site, "rest"))
+
+    run_brief_job(site, "new")
+
+    wait_until(lambda: heartbeats(site, "rest")[0]["queues"] == ["new"])
+    queues = json.loads(site.app.test_cli_runner().invoke(args=["jobs", "status", "--json"]).stdout)["queues"]
+    assert [queue["queue"] for queue in queues if queue["served"]] == ["new"]
+    assert not site.ledger("begin", label="default")
+    assert "ERROR" not in supervisor.log

@@ -19,7 +19,7 @@ from flask_jobs.driver.stored import Sizes
 from flask_jobs.drivers.memory.driver import MemoryDriver
 from flask_jobs.errors import ConnectionLost
 from flask_jobs.operations.notes.heartbeats import SupervisorReport, WorkerReport
-from flask_jobs.scoreboard.layout import ControlFlag, HeldEntry, JobStage, ThreadView
+from flask_jobs.scoreboard.layout import ControlFlag, HeldEntry, JobStage, Running, ThreadView
 from flask_jobs.supervisor import autoscaler as pool_module
 from flask_jobs.supervisor.autoscaler import SCALE_DOWN_AFTER, Autoscaler
 from flask_jobs.supervisor.slots import ProcessSlot
@@ -35,11 +35,13 @@ class Process:
         self.started_at = clock.monotonic()
         self.is_ready = True
         self.is_busy = False
+        self.job_began: float | None = None
         self.flags: set[ControlFlag] = set()
 
     def views(self) -> list[ThreadView]:
         job = HeldEntry("1", "1", "default", "shop.note", 1, JobStage.STARTED)
-        return [ThreadView(0, is_busy=self.is_busy, held=(job,) if self.is_busy else ())]
+        running = None if self.job_began is None else Running(0, self.job_began, 0.0, "")
+        return [ThreadView(0, is_busy=self.is_busy, running=running, held=(job,) if self.is_busy else ())]
 
     def stop(self) -> None:
         self.flags.add(ControlFlag.STOP)
@@ -158,6 +160,33 @@ def test_burst_after_an_idle_period_starts_all_workers_in_the_next_round(
     node.push(1_000)
 
     assert node.run_round(busy=1) == 20
+
+
+@pytest.mark.parametrize("elapsed", [[31.0], [31.0, 0.1]])
+def test_due_jobs_are_assumed_to_take_as_long_as_the_running_ones(
+    monkeypatch: pytest.MonkeyPatch, elapsed: list[float]
+) -> None:
+    node = host_with_running_jobs(monkeypatch, elapsed)
+    node.push(4)
+
+    assert node.run_round() == 5
+
+
+def test_one_long_job_among_short_ones_does_not_scale_the_pool_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    node = host_with_running_jobs(monkeypatch, [600.0, 0.0])
+    node.pool.record_attempts(marshal.dumps((0, [("1", "shop.note", "default", "done", 1, 0.0, 0.0, 0.1)])))
+    node.push(50)
+
+    assert node.run_round() == 2
+
+
+def host_with_running_jobs(monkeypatch: pytest.MonkeyPatch, elapsed: list[float]) -> Host:
+    monkeypatch.setattr(pool_module, "CallThread", CallNow)
+    node = Host(Time(monkeypatch), PoolRules(len(elapsed), 20, clear_in=30), CountingDriver())
+    node.run_round()
+    for process, seconds in zip(node.processes, elapsed, strict=True):
+        process.job_began = node.time.now - seconds
+    return node
 
 
 def test_pool_with_an_idle_worker_does_not_query_queue_sizes(host: Callable[[PoolRules], Host]) -> None:

@@ -30,8 +30,8 @@ def test_heartbeat_applies_only_to_its_own_queue() -> None:
 
 def test_queue_counts_as_served_until_its_last_worker_stops_cleanly() -> None:
     store = MemoryStore()
-    with QueueHeartbeat(store, ["mail", "default"]):
-        with QueueHeartbeat(store, ["mail"]):
+    with QueueHeartbeat(store, lambda: ["mail", "default"]):
+        with QueueHeartbeat(store, lambda: ["mail"]):
             wait_until(lambda: is_served(store, "default"))
             Marks(store).add("killed")
         was_served = [is_served(store, queue) for queue in ("mail", "default")]
