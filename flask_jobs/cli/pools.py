@@ -24,6 +24,7 @@ from ..registry.options import WorkerDefaults, read_or_default
 from ..worker.settings import PoolRules, WorkerSettings, WorkSettings, check_timeouts, job_timeouts, safety_margin
 from .parameters import is_given
 from .target import CommandTarget
+from .wildcard import create_wildcard
 
 Options = Mapping[str, Any]
 """Parsed options of `flask jobs work`, by parameter name."""
@@ -62,6 +63,9 @@ def read_pools(work: click.Command) -> dict[str, Options]:
         with _as_configuration_error(where):
             connection = config.connection(pool.get("connection"))
         pools[name] = {"queues": {connection.queue: 0}, **pool, "connection": connection.name}
+    for name, own in pools.items():
+        siblings = [other for other in pools.values() if other["connection"] == own["connection"]]
+        pools[name] = {**own, "named_queues": [queue for other in siblings for queue in other["queues"]]}
     return pools
 
 
@@ -189,7 +193,8 @@ def merge_pools(pools: Sequence[Options], *, is_supervised: bool) -> Options:
     timeout = apply_connection_defaults(click.get_current_context().params, pools)["timeout"]
     timeouts = [timeout] if _is_on_command_line("timeout") else [pool.get("timeout", timeout) for pool in pools]
     queues = {queue: 0 for pool in pools for queue in pool["queues"]}
-    return {"connection": pools[0]["connection"], "queues": queues, "timeout": max(timeouts) if all(timeouts) else 0}
+    shared = {key: pools[0][key] for key in ("connection", "named_queues")}
+    return {**shared, "queues": queues, "timeout": max(timeouts) if all(timeouts) else 0}
 
 
 def plan_pools(target: CommandTarget, options: Options, pools: Sequence[Options]) -> list[WorkSettings]:
@@ -208,7 +213,7 @@ def plan_pools(target: CommandTarget, options: Options, pools: Sequence[Options]
     planned = planned or _expand({**options, "queues": options["queues"] or {target.settings.queue: 0}})
     # Workers divide their container's memory by the process count of the whole command.
     processes = {"processes": [sum(pool["processes"][1] for pool in planned)] * 2, **_FIXED_SIZE}
-    keys = (*_KEYS.values(), "name", "is_pool")
+    keys = (*_KEYS.values(), "name", "is_pool", "named_queues")
     sent = [
         {key: pool.get(key) for key in keys} | processes | {"has_siblings": pool["balance"] or pool["processes"][1] > 1}
         for pool in planned
@@ -238,6 +243,7 @@ def _expand(pool: Options) -> list[Options]:
         raise click.UsageError(
             f"Balancing needs at least {len(queues) + 1} processes: one for each queue, and one that serves them all."
         )
+    pool = {**pool, "named_queues": pool.get("named_queues") or list(queues)}
     reserved = [{**pool, **_FIXED_SIZE, "queues": {queue: 0}, "processes": (1, 1)} for queue in queues]
     weights = {queue: weight or 1 for queue, weight in queues.items()}
     return [*reserved, {**pool, "queues": weights, "processes": (minimum - len(queues), maximum - len(queues))}]
@@ -265,6 +271,7 @@ def build_settings(target: CommandTarget, options: Options) -> WorkSettings:
             renew=is_renewed,
             retry_after=retry_after,
             prefetch=target.settings.prefetch,
+            wildcard=create_wildcard(target, queues or (), options.get("named_queues") or ()),
         ),
         processes=options["processes"][1],
         pool=_pool_rules(options),

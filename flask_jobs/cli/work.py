@@ -28,6 +28,7 @@ from ..worker.main import SUPERVISOR_NAME, WORKER_NAME, reject_green_threads
 from ..worker.process import VARIABLE, SupervisorHandle
 from ..worker.settings import WorkSettings
 from ..worker.signals import ExitOnSignal
+from ..worker.wildcard import WILDCARD
 from . import parameters
 from .group import defer_to_app_command, jobs_cli
 from .log_output import json_events, log_to_stderr, thread_named
@@ -113,7 +114,10 @@ def _check_preload(context: click.Context, parameter: click.Parameter, enabled: 
     "queues",
     type=parameters.queue_shares,
     metavar="A,B",
-    help="Queues in priority order. With weights A:3,B:1, workers check A first three times out of four.",
+    help=(
+        "Queues in priority order; * is all others. With weights A:3,B:1, workers check A first three times out of "
+        "four."
+    ),
 )
 @click.option("--pool", "pools", multiple=True, metavar="NAME", help="Run only this pool of JOBS_POOLS; repeatable.")
 @click.option("--balance", is_flag=True, help="Reserve one process for each queue. The others serve all queues.")
@@ -356,7 +360,7 @@ def _supervise(
         for finding in find_unserved_queues(target, pools) if pools and not options["pools"] else ():
             say(f"Warning: {finding}", err=True)
         with suppress(ConnectionLost, StoreRefused):  # the workers will log the outage
-            target.warn_of_misspelling(*settings.worker.queues)
+            target.warn_of_misspelling(*(queue for queue in settings.worker.queues if queue != WILDCARD))
         grace = None if parameters.is_given("grace") else settings.grace
         main.log_findings(target, settings, {pool["name"]: pool.get("timeout") for pool in pools}, grace=grace)
         if not can_supervise():

@@ -130,7 +130,7 @@ class Worker:
         self._max_prefetch = min(MAX_PREFETCH, settings.prefetch or MAX_PREFETCH) if can_prefetch else 1
         if fetcher is None or self._max_prefetch == 1:
             # A worker that fetches one job at a time must not share fetches with other threads.
-            fetcher = Fetcher(driver, settings.queues, settings.shares)
+            fetcher = Fetcher(driver, settings.queues, settings.shares, wildcard=settings.wildcard)
         self._fetcher = fetcher
         self._gate = gate
         self._request: StopReason | None = None
@@ -346,6 +346,8 @@ class Worker:
 
     def _wait_for_work(self, popped: Popped) -> None:
         """Wait until there may be work, the next job is due, or the worker has something else to do."""
+        if self._settings.stop_when_empty and self._fetcher.has_new_queues():
+            return
         if not self._is_idle:
             self._is_idle = True
             self._connection_events.idle(self._settings.queues)

@@ -65,7 +65,7 @@ def metrics_of_all_hosts(bound: BoundConnection) -> ProbeResponse:
     processes: Counter[str] = Counter()
     for report in status.supervisors:
         if not report.is_silent:
-            processes[pool_name(report.name, report.queues)] += len(report.workers)
+            processes[pool_name(report.name, report.configured_queues)] += len(report.workers)
     stats = sum_stats(read_stats(notes, since=today, span=HOUR).values())
     return metrics(stats, processes, status, expected=expected_series(bound))
 

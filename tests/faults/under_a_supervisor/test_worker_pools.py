@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from flask_jobs.cli import jobs_cli
 from tests.faults.app import Brief, Gated
 from tests.faults.workers import Site
 from tests.support.processes import free_port, wait_until
@@ -247,7 +248,7 @@ def test_a_wildcard_pool_idles_until_a_new_queue_appears(site_on_each_store: Sit
     run_brief_job(site, "new")
 
     wait_until(lambda: heartbeats(site, "rest")[0]["queues"] == ["new"])
-    queues = json.loads(site.app.test_cli_runner().invoke(args=["jobs", "status", "--json"]).stdout)["queues"]
+    queues = json.loads(site.app.test_cli_runner().invoke(jobs_cli, ["status", "--json"]).stdout)["queues"]
     assert [queue["queue"] for queue in queues if queue["served"]] == ["new"]
     assert not site.ledger("begin", label="default")
     assert "ERROR" not in supervisor.log
