@@ -234,10 +234,9 @@ def summary(stage: Stage, shopper: Shopper, worker_code: int, export_id: str) ->
     for description, passed in checks.items():
         say(f"{'✓' if passed else '✗'} {description}")
     print()
-    say(f"{time.monotonic() - stage.started:.0f} seconds. To try it yourself, in three terminals:\n")
+    say(f"{time.monotonic() - stage.started:.0f} seconds. To try it yourself, in two terminals:\n")
     print("  $ . .venv/bin/activate    # in each terminal")
-    print("  $ flask --app example_app run")
-    print("  $ flask --app example_app jobs work")
+    print("  $ flask --app example_app jobs serve")
     print("  $ flask --app example_app jobs dashboard")
     return 0 if all(checks.values()) else 1
 

@@ -20,6 +20,7 @@ _NAMES = {
     "queues": ("cancel", "clear", "pause", "resume", "run-now"),
     "retries": ("retries",),
     "schedules": ("schedules",),
+    "serve": ("serve",),
     "status": ("status",),
     "work": ("work",),
     "workers": ("stop", "workers"),
@@ -28,7 +29,7 @@ _NAMES = {
 """Maps each module of this package to the commands it registers."""
 
 SECTIONS = {
-    "Running jobs": ("work", "restart", "dispatch", "schedules"),
+    "Running jobs": ("work", "serve", "restart", "dispatch", "schedules"),
     "Monitoring": ("status", "dashboard", "workers", "list", "show", "explain", "batches", "locks", "log"),
     "Failed jobs": ("failed", "retry", "retries", "forget", "flush"),
     "Waiting and running jobs": ("run-now", "cancel", "stop", "pause", "resume", "clear"),

@@ -44,8 +44,8 @@ class JobsGroup(AppGroup):
         """Return this group's context, or delegate to the app's own `jobs` command if it accepts the arguments."""
         _escape_unencodable_characters()
         if info_name == NAME and parent is not None and isinstance(parent.command, FlaskGroup):
-            if args[:1] == ["work"] and not {*args} & {*parent.help_option_names}:
-                parent.meta[_DEFERRED] = [*args]  # `work` must fork and handle signals before loading the app
+            if args[:1] in (["work"], ["serve"]) and not {*args} & {*parent.help_option_names}:
+                parent.meta[_DEFERRED] = [*args]  # these must fork or handle signals before loading the app
             elif (command := find_app_command(parent, self)) is not None:
                 if shows_help(command, parent, args):
                     parent.meta[_APP_COMMAND] = command

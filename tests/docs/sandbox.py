@@ -106,7 +106,7 @@ class Sandbox:
                 return self._process("flask", *words[1:])
             case ["flask", *_, "run"]:
                 return self._succeed(self.app.name)
-            case ["flask", "jobs", "work", *options] if not _exits_by_itself(options):
+            case ["flask", "jobs", "work" | "serve", *options] if not _exits_by_itself(options):
                 self._worker = options
                 return self._catch_up()
             case ["flask", "jobs", *arguments]:

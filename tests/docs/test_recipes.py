@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gzip
+import json
 import os
 import re
 import socket
@@ -69,16 +70,17 @@ def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.fixture
 def container(tmp_path: Path) -> Iterator[tuple[psutil.Popen, int]]:
     Path("shop.py").write_text(block("recipes.md", "<!-- file: shop.py -->\n```python"))
-    Path("start.sh").write_text(block("recipes.md", "```bash"))
     port = free_port()
+    instruction = block("recipes.md", "```dockerfile\nCMD").replace("\\\n", "")
+    command = json.loads(instruction.replace("0.0.0.0:8000", f"127.0.0.1:{port}"))
 
     def is_listening() -> bool:
         with socket.socket() as probe:
             return probe.connect_ex(("127.0.0.1", port)) == 0
 
     with redis_server(tmp_path) as redis:
-        env = {**os.environ, "BIND": f"127.0.0.1:{port}", "FLASK_REDIS_URL": redis.url, "HOME": str(tmp_path)}
-        with psutil.Popen(["bash", "start.sh"], env=env) as script:
+        env = {**os.environ, "FLASK_REDIS_URL": redis.url, "HOME": str(tmp_path)}
+        with psutil.Popen(command, env=env) as script:
             try:
                 wait_until(is_listening)
                 yield script, port
@@ -87,17 +89,16 @@ def container(tmp_path: Path) -> Iterator[tuple[psutil.Popen, int]]:
                     script.terminate()
 
 
-@pytest.mark.parametrize("worker_exits", [False, True])
 def test_a_job_emits_to_the_browser_and_the_container_stops_all_its_processes(
-    container: tuple[psutil.Popen, int], worker_exits: bool
+    container: tuple[psutil.Popen, int],
 ) -> None:
     script, port = container
     received = subprocess.check_output([sys.executable, "-c", BROWSER, f"http://127.0.0.1:{port}"], text=True)
     children = script.children()
-    (next(child for child in children if "work" in child.cmdline()) if worker_exits else script).terminate()
+    script.terminate()
 
     assert received.strip() == "['report_ready', {'year': 2026}]"
-    assert script.wait(60) == int(worker_exits)
+    assert script.wait(60) == 0
     assert [child.is_running() for child in children] == [False, False]
 
 

@@ -1,0 +1,124 @@
+"""The `serve` command, which runs a web server and the workers together."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import sys
+import threading
+from collections.abc import Mapping, Sequence
+from contextlib import nullcontext
+from typing import Any, NoReturn
+
+import click
+from flask.cli import FlaskGroup, ScriptInfo
+
+from .._internal.portability import block_signals, can_supervise
+from ..supervisor import launcher
+from ..supervisor.spawn.command import INITIAL_ENVIRONMENT, initial_directory, own_command_line
+from ..supervisor.spawn.fork_safety import flush_streams
+from ..worker.signals import ExitOnSignal
+from .group import defer_to_app_command, jobs_cli
+from .target import CommandTarget
+from .wildcard import can_list_queues
+from .work import validate_options, work
+
+_EXAMPLE = "as in `flask jobs serve -- gunicorn app:app`"
+
+
+class ServeCommand(click.Command):
+    """Passes its arguments on unparsed, because Click would drop the ``--`` before the server's command."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Handle only `--help`."""
+        options, _ = _split_arguments(args)
+        super().parse_args(ctx, [option for option in options if option in ctx.help_option_names])
+        ctx.params["arguments"] = args
+        return []
+
+    def invoke(self, ctx: click.Context) -> Any:
+        """Load the application and run the command. Until the server starts, a stop signal exits immediately."""
+        signals = ExitOnSignal()  # a container's PID 1 ignores signals that have no handler
+        with signals.handling() if threading.current_thread() is threading.main_thread() else nullcontext():
+            defer_to_app_command(ctx)
+            signals.exit_if_requested()
+            return super().invoke(ctx)
+
+
+@jobs_cli.command(cls=ServeCommand, options_metavar="[WORK OPTIONS] [-- SERVER COMMAND]")
+def serve(arguments: Sequence[str]) -> None:
+    """Run the web server and the workers together.
+
+    The server is `flask run`, or the command after --, as in `flask jobs serve -- gunicorn app:app`. The options are
+    those of `flask jobs work`. Without --queue or JOBS_POOLS, the workers serve all queues; on a broker, only the
+    connection's queue.
+
+    The workers are restarted whenever they exit. SIGTERM or Ctrl-C stops the server and the workers, and running jobs
+    have --grace seconds to finish. The exit code is the server's.
+    """
+    context = click.get_current_context()
+    options, server = _split_arguments(arguments)
+    options = _complete_work_options(context, options)
+    group = _find_group_command(context, arguments)
+    environment = _build_environment(context)
+    os.chdir(initial_directory() or os.curdir)
+    if server and shutil.which(server[0], path=environment.get("PATH")) is None:
+        raise click.UsageError(f"Cannot find the executable {server[0]!r}. Install it, or pass its full path.")
+    _launch(server or _find_default_server(context, group), [*group, "work", *options], environment)
+
+
+def _split_arguments(arguments: Sequence[str]) -> tuple[Sequence[str], Sequence[str]]:
+    """Return the options of `work` and the server's command."""
+    end = arguments.index("--") if "--" in arguments else len(arguments)
+    return arguments[:end], arguments[end + 1 :]
+
+
+def _complete_work_options(context: click.Context, arguments: Sequence[str]) -> Sequence[str]:
+    """Return the arguments for `work`, with all queues as the default. Raise if it would refuse to start."""
+    with work.make_context("work", [*arguments], context.parent, allow_extra_args=True) as parsed:
+        if parsed.args:
+            problem = f"Unexpected argument {parsed.args[0]!r}. Put -- before the server's command, {_EXAMPLE}."
+            raise click.UsageError(problem, context)
+        if parsed.params["once"] or parsed.params["stop_when_empty"]:
+            option = "--once" if parsed.params["once"] else "--stop-when-empty"
+            raise click.UsageError(f"The workers run as long as the server: remove {option}.", context)
+        options = validate_options(parsed.params)
+    if options["queues"] is not None or not can_list_queues(CommandTarget.of(options["connection"])):
+        return arguments
+    # One argument, because Click on Windows expands a lone * to file names.
+    return _complete_work_options(context, [*arguments, "--queue=*"])
+
+
+def _find_group_command(context: click.Context, arguments: Sequence[str]) -> Sequence[str]:
+    """Return this program's command line up to and including `jobs`."""
+    words = [context.info_name or "", *arguments]
+    command = own_command_line(*words)
+    if command is None or [*command[-len(words) :]] != words:
+        raise click.UsageError("This command starts the program again, so run it from the command line.")
+    return command[: -len(words)]
+
+
+def _find_default_server(context: click.Context, group: Sequence[str]) -> list[str]:
+    script = context.parent.parent if context.parent is not None else None
+    if script is None or not isinstance(script.command, FlaskGroup) or "run" not in script.command.commands:
+        raise click.UsageError(f"This program has no `run` command. Name a server, {_EXAMPLE}.")
+    return [*group[:-1], "run"]
+
+
+def _build_environment(context: click.Context) -> dict[str, str]:
+    environment = dict(INITIAL_ENVIRONMENT)
+    # Flask sets this variable so that `app.run()` does nothing, but the server may be a script that calls it.
+    environment.pop("FLASK_RUN_FROM_CLI", None)
+    if app := context.ensure_object(ScriptInfo).app_import_path:
+        environment["FLASK_APP"] = app  # for a server such as `flask run --port 8000`
+    return environment
+
+
+def _launch(server: Sequence[str], workers: Sequence[str], environment: Mapping[str, str]) -> NoReturn:
+    flush_streams()
+    if not can_supervise():  # Windows cannot replace a process
+        sys.exit(launcher.ServerLauncher(server, workers, environment).run())
+    block_signals(launcher.handled_signals())  # they stay pending until the launcher has its handlers
+    command = [sys.executable, "-P", "-S", launcher.__file__, json.dumps(server), json.dumps(workers)]
+    os.execve(sys.executable, command, environment)

@@ -1,0 +1,330 @@
+"""`flask jobs serve` with real servers, signals and terminals."""
+
+import json
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import urllib.request
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from pathlib import Path
+
+import psutil
+import pytest
+from flask import Flask
+
+from flask_jobs import Jobs
+from flask_jobs.cli import jobs_cli
+from tests.platforms.test_without_posix import REMOVE_POSIX
+from tests.support.processes import free_port, wait_until
+
+slow = pytest.mark.slow
+linux_only = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
+
+FLASK = (sys.executable, "-m", "flask", "--app", "shop")
+SCRIPT = ("--", sys.executable, "shop.py")
+GUNICORN = ("--", sys.executable, "-m", "gunicorn", "shop:app")
+AS_PID_1 = ("unshare", "--map-root-user", "--pid", "--fork")
+ATTACH_TERMINAL = """
+import fcntl, os, sys, termios
+fcntl.ioctl(0, termios.TIOCSCTTY, 0)
+os.execv(sys.argv[1], sys.argv[1:])
+"""
+ONE_RUN = ["attempt 1 started", "attempt 1 ended"]
+
+
+def events():
+    return Path("events").read_text().splitlines()
+
+
+def log():
+    return Path("log").read_text()
+
+
+def is_alive(process):
+    with suppress(psutil.NoSuchProcess):
+        return process.is_running() and process.status() != psutil.STATUS_ZOMBIE
+    return False
+
+
+class Host:
+    """Runs the command in the current directory, and remembers its processes."""
+
+    def __init__(self):
+        self.port = free_port()
+        self.processes = []
+        self.command = self.terminal = None
+
+    def start(self, *arguments, prefix=(), stdin=subprocess.DEVNULL, flask=FLASK):
+        with Path("log").open("w") as output:
+            command = [*prefix, *flask, "jobs", "serve", *arguments]
+            self.command = subprocess.Popen(command, stdin=stdin, stdout=output, stderr=output, start_new_session=True)
+        self.launcher = psutil.Process(self.command.pid)
+
+    def start_in_container(self, *arguments):
+        if not shutil.which("unshare") or subprocess.run([*AS_PID_1, "true"], check=False).returncode:
+            pytest.skip("needs PID namespaces")
+        self.start(*arguments, prefix=AS_PID_1)
+        (self.launcher,) = wait_until(self.launcher.children)
+
+    def start_in_terminal(self, *arguments):
+        outer, inner = os.openpty()
+        self.terminal = os.fdopen(outer, "wb", buffering=0)
+        self.start(*arguments, prefix=(sys.executable, "-c", ATTACH_TERMINAL), stdin=inner)
+        os.close(inner)
+
+    def get(self, path):
+        with urllib.request.urlopen(f"http://127.0.0.1:{self.port}{path}", timeout=60) as response:
+            return response.read().decode()
+
+    def is_up(self):
+        assert self.command.poll() is None
+        with suppress(OSError):
+            return self.get("/") == "up"
+        return False
+
+    def start_job(self):
+        wait_until(self.is_up, interval=0.1)
+        self.get("/job")
+        wait_until(events)
+        self.processes = [self.launcher, *self.launcher.children(recursive=True)]
+
+    def find_child(self, word):
+        return next(child for child in self.launcher.children() if word in child.cmdline())
+
+    def terminate(self):
+        self.launcher.terminate()
+
+    def terminate_all(self):
+        for process in self.processes:
+            process.terminate()
+
+    def terminate_unit(self):
+        """Stop as systemd does by default."""
+        for process in self.processes:
+            process.terminate()
+            process.resume()
+
+    def press_ctrl_c(self):
+        self.terminal.write(b"\x03")
+
+    def close_terminal(self):
+        self.terminal.close()
+
+    def finish(self):
+        """Release the job once the shutdown waits for it. Return the exit code when no process remains."""
+        wait_until(lambda: "for 1 running job" in log())
+        assert "attempt 1 ended" not in events()
+        Path("release").touch()
+        wait_until(lambda: not any(map(is_alive, self.processes)))
+        return self.command.wait(60)
+
+    def close(self):
+        if self.command is None:
+            return
+        with suppress(psutil.NoSuchProcess):
+            self.processes += [self.launcher, *self.launcher.children(recursive=True)]
+        for process in self.processes:
+            with suppress(psutil.NoSuchProcess):
+                process.kill()
+        self.command.wait(60)
+        if self.terminal is not None:
+            self.terminal.close()
+        sys.stdout.write(log())
+
+
+@pytest.fixture
+def host(tmp_path, monkeypatch):
+    host = Host()
+    shutil.copy(Path(__file__).with_name("served_app.py"), tmp_path / "shop.py")
+    (tmp_path / "events").touch()
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv("no_proxy", "127.0.0.1")
+    monkeypatch.setenv("FLASK_SECRET_KEY", "not a secret")
+    monkeypatch.setenv("PORT", str(host.port))
+    monkeypatch.setenv("FLASK_RUN_PORT", str(host.port))
+    monkeypatch.setenv("GUNICORN_CMD_ARGS", f"--bind 127.0.0.1:{host.port}")
+    yield host
+    host.close()
+
+
+@pytest.mark.parametrize(
+    ("start", "server", "stop"),
+    [
+        pytest.param(Host.start, GUNICORN, Host.terminate_all, id="heroku"),
+        pytest.param(Host.start_in_container, GUNICORN, Host.terminate, id="docker", marks=slow),
+        pytest.param(Host.start, GUNICORN, Host.terminate_unit, id="systemd", marks=slow),
+        pytest.param(Host.start, GUNICORN, Host.terminate, id="systemd-mixed", marks=slow),
+        pytest.param(Host.start_in_terminal, (*SCRIPT, "drain"), Host.press_ctrl_c, id="ctrl-c", marks=slow),
+        pytest.param(Host.start_in_terminal, GUNICORN, Host.close_terminal, id="closed-terminal", marks=slow),
+    ],
+)
+def test_a_stop_neither_loses_nor_repeats_a_request_or_a_job(host, start, server, stop):
+    start(host, *server)
+    host.start_job()
+    with ThreadPoolExecutor() as threads:
+        response = threads.submit(host.get, "/slow")
+        wait_until(lambda: "request started" in events())
+        stop(host)
+        code = host.finish()
+
+    assert (code, response.result()) == (0, "complete")
+    assert sorted(events()) == sorted([*ONE_RUN, "request started", "request ended"])
+    assert "attempt 1) processed" in log()
+
+
+@slow
+@pytest.mark.parametrize(
+    ("flask", "arguments"),
+    [
+        pytest.param((*FLASK, "--debug"), (), id="debug"),
+        pytest.param(FLASK, ("--in-process", *SCRIPT), id="script"),
+        pytest.param(FLASK, (*GUNICORN, "-k", "gevent"), id="gevent"),
+    ],
+)
+def test_jobs_run_beside_other_servers(host, flask, arguments):
+    host.start(*arguments, flask=flask)
+    host.start_job()
+    host.terminate()
+
+    assert (host.finish(), events()) == (0, ONE_RUN)
+
+
+@slow
+@pytest.mark.parametrize(("victim", "code"), [("server", 137), pytest.param("launcher", -9, marks=linux_only)])
+def test_the_job_finishes_after_a_kill(host, victim, code):
+    host.start()
+    host.start_job()
+    (host.launcher if victim == "launcher" else host.find_child("run")).kill()
+
+    assert (host.finish(), events()) == (code, ONE_RUN)
+
+
+@slow
+def test_sigint_from_another_terminal_stops_the_server_too(host):
+    host.start_in_terminal()
+    host.start_job()
+    host.launcher.send_signal(signal.SIGINT)
+
+    assert (host.finish(), events()) == (0, ONE_RUN)
+
+
+@slow
+def test_a_later_stop_signal_interrupts_the_job(host):
+    host.start("--grace", "600", "--timeout", "600")
+    host.start_job()
+    wait_until(lambda: host.command.terminate() or host.command.poll() is not None, interval=0.3)
+
+    assert events() == ["attempt 1 started"]
+    assert "released" in log()
+
+
+@slow
+def test_no_request_fails_while_the_workers_fail_or_restart(host):
+    def request_until(text, count):
+        wait_until(lambda: host.get("/") == "up" and log().count(text) >= count, interval=0.1)
+
+    Path("broken").touch()
+    host.start(*GUNICORN)
+    wait_until(host.is_up)
+    request_until("Retrying in 2 s", 1)
+    Path("broken").unlink()
+    request_until("worker started", 1)
+    subprocess.run([*FLASK, "jobs", "restart"], check=True)
+    request_until("worker started", 2)
+    host.launcher.send_signal(signal.SIGHUP)
+    request_until("worker started", 3)
+    request_until("Booting worker", 2)
+    host.find_child("work").kill()
+    request_until("worker started", 4)
+
+    assert "was killed by signal 9, so no jobs are started. Retrying in 1 s." in log()
+
+
+@slow
+@pytest.mark.parametrize(("driver", "scheme"), [("redis", "redis"), ("rabbitmq", "amqp")])
+def test_the_server_and_the_workers_start_while_the_store_is_unreachable(host, monkeypatch, driver, scheme):
+    connection = {"driver": driver, "url": f"{scheme}://127.0.0.1:{free_port()}"}
+    if driver == "rabbitmq":
+        connection["store"] = "database"
+    monkeypatch.setenv("FLASK_JOBS_DEFAULT", "main")
+    monkeypatch.setenv("FLASK_JOBS_CONNECTIONS", json.dumps({"main": connection}))
+    host.start()
+    wait_until(lambda: host.is_up() and "on connection main" in log(), interval=0.1)
+
+    assert ("queues default." if driver == "rabbitmq" else "queues *") in log()
+
+
+@slow
+def test_pid_1_stops_while_the_app_loads(host, monkeypatch):
+    monkeypatch.setenv("FLASK_SLOW_START", "1")
+    host.start_in_container()
+    wait_until(events)
+    host.terminate()
+
+    assert host.command.wait(60) == 0
+
+
+@slow
+def test_pid_1_reaps_orphans(host):
+    host.start_in_container("--", "sh", "-c", "(sleep 601 &); echo orphaned > events; exec sleep 600")
+    wait_until(events)
+    (orphan,) = wait_until(lambda: [child for child in host.launcher.children() if "601" in child.cmdline()])
+    orphan.kill()
+
+    assert wait_until(lambda: not orphan.is_running())
+
+
+@slow
+def test_the_apps_own_command_wins(host, monkeypatch):
+    monkeypatch.setenv("FLASK_OWN_COMMAND", "1")
+    host.start()
+
+    assert (host.command.wait(60), events()) == (0, ["own command"])
+
+
+@slow
+def test_without_posix_the_development_worker_runs_the_pools(host, monkeypatch, tmp_path):
+    Path("sitecustomize.py").write_text(REMOVE_POSIX)
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
+    monkeypatch.setenv("FLASK_JOBS_POOLS__main__queue", "imports")
+    host.start_in_terminal()
+    host.start_job()
+    host.press_ctrl_c()
+
+    assert (host.finish(), events()) == (0, ONE_RUN)
+    assert "Development worker" in log()
+    assert "queues imports" in log()
+
+
+@slow
+def test_a_missing_program_is_reported(host):
+    host.start("--", "no-such-server")
+
+    assert host.command.wait(60) == 2
+    assert "Cannot find the executable 'no-such-server'" in log()
+
+
+@pytest.mark.parametrize(
+    ("arguments", "pools", "message"),
+    [
+        ("--threads many", {}, "Invalid value for '--threads'"),
+        ("--once", {}, "remove --once"),
+        ("--in-process --processes 2", {}, "needs a supervisor"),
+        ("--connection sync", {}, "needs no worker"),
+        ("gunicorn shop:app", {}, "Put -- before"),
+        ("--pool mail", {}, "has no 'mail'"),
+        ("", {"mail": {"total": 3}}, "need a range of processes"),
+    ],
+)
+def test_a_mistake_is_reported_before_anything_starts(tmp_path, arguments, pools, message):
+    app = Flask(__name__, instance_path=str(tmp_path))
+    app.config.update(SECRET_KEY="not a secret", JOBS_POOLS=pools)
+    Jobs(app)
+    result = app.test_cli_runner().invoke(jobs_cli, ["serve", *arguments.split()])
+
+    assert result.exit_code != 0
+    assert message in result.output
