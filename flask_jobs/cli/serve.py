@@ -24,6 +24,7 @@ from .target import CommandTarget
 from .wildcard import can_list_queues
 from .work import validate_options, work
 
+_EXITING_OPTIONS = {"once": "--once", "stop_when_empty": "--stop-when-empty"}
 _EXAMPLE = "as in `flask jobs serve -- gunicorn app:app`"
 
 
@@ -36,6 +37,11 @@ class ServeCommand(click.Command):
         super().parse_args(ctx, [option for option in options if option in ctx.help_option_names])
         ctx.params["arguments"] = args
         return []
+
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """List the options of `work` that this command accepts."""
+        accepted = [parameter for parameter in work.params if parameter.name not in _EXITING_OPTIONS]
+        click.Command(self.name, params=accepted).format_options(ctx, formatter)
 
     def invoke(self, ctx: click.Context) -> Any:
         """Load the application and run the command. Until the server starts, a stop signal exits immediately."""
@@ -80,9 +86,9 @@ def _complete_work_options(context: click.Context, arguments: Sequence[str]) -> 
         if parsed.args:
             problem = f"Unexpected argument {parsed.args[0]!r}. Put -- before the server's command, {_EXAMPLE}."
             raise click.UsageError(problem, context)
-        if parsed.params["once"] or parsed.params["stop_when_empty"]:
-            option = "--once" if parsed.params["once"] else "--stop-when-empty"
-            raise click.UsageError(f"The workers run as long as the server: remove {option}.", context)
+        for name, option in _EXITING_OPTIONS.items():
+            if parsed.params[name]:
+                raise click.UsageError(f"The workers run as long as the server: remove {option}.", context)
         options = validate_options(parsed.params)
     if options["queues"] is not None or not can_list_queues(CommandTarget.of(options["connection"])):
         return arguments

@@ -9,6 +9,7 @@ import sys
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from importlib.util import find_spec
 from pathlib import Path
 
 import psutil
@@ -21,6 +22,7 @@ from tests.platforms.test_without_posix import REMOVE_POSIX
 from tests.support.processes import free_port, wait_until
 
 slow = pytest.mark.slow
+needs_gevent = pytest.mark.skipif(find_spec("gevent") is None, reason="gevent is not installed")
 linux_only = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
 
 FLASK = (sys.executable, "-m", "flask", "--app", "shop")
@@ -72,7 +74,7 @@ class Host:
     def start_in_terminal(self, *arguments):
         outer, inner = os.openpty()
         self.terminal = os.fdopen(outer, "wb", buffering=0)
-        self.start(*arguments, prefix=(sys.executable, "-c", ATTACH_TERMINAL), stdin=inner)
+        self.start(*arguments, prefix=(sys.executable, "-S", "-c", ATTACH_TERMINAL), stdin=inner)
         os.close(inner)
 
     def get(self, path):
@@ -182,7 +184,7 @@ def test_a_stop_neither_loses_nor_repeats_a_request_or_a_job(host, start, server
     [
         pytest.param((*FLASK, "--debug"), (), id="debug"),
         pytest.param(FLASK, ("--in-process", *SCRIPT), id="script"),
-        pytest.param(FLASK, (*GUNICORN, "-k", "gevent"), id="gevent"),
+        pytest.param(FLASK, (*GUNICORN, "-k", "gevent"), id="gevent", marks=needs_gevent),
     ],
 )
 def test_jobs_run_beside_other_servers(host, flask, arguments):
@@ -253,9 +255,11 @@ def test_the_server_and_the_workers_start_while_the_store_is_unreachable(host, m
     monkeypatch.setenv("FLASK_JOBS_DEFAULT", "main")
     monkeypatch.setenv("FLASK_JOBS_CONNECTIONS", json.dumps({"main": connection}))
     host.start()
-    wait_until(lambda: host.is_up() and "on connection main" in log(), interval=0.1)
+    expected = "queues default." if driver == "rabbitmq" else " supervisor "  # which logs the outage
+    wait_until(lambda: host.is_up() and expected in log(), interval=0.1)
 
-    assert ("queues default." if driver == "rabbitmq" else "queues *") in log()
+    assert ("--queue=*" in host.find_child("work").cmdline()) == (driver == "redis")
+    assert "no jobs are started" not in log()
 
 
 @slow
