@@ -291,6 +291,26 @@ def work(**options: Any) -> None:
             exit_with(_supervise(target, settings, command, fork_server, plan=plan, pools=pools))
 
 
+def validate_options(given: Options) -> Options:
+    """Raise if `work` would refuse the current context's options. Return them, merged with those of its pools."""
+    given = {**given, "reload": bool(given["reload"])}
+    is_supervised = can_supervise() and not given["in_process"]
+    _reject_unavailable_options(given)
+    reject_green_threads()
+    pools = select_pools(work, given)
+    options = {**given, **merge_pools(pools, is_supervised=is_supervised)} if pools else given
+    target = CommandTarget.of(options["connection"])
+    _check(target)
+    if is_supervised:
+        plan_pools(target, given, pools)
+    else:
+        _reject_supervisor_options(given)
+    build_settings(target, options)
+    if given["health_port"]:
+        _listen(given["health_port"]).close()
+    return options
+
+
 def _sent_options(handle: SupervisorHandle | None) -> dict[str, Any]:
     """Return the options that a worker received from its supervisor, which override the command line."""
     return json.loads(handle.options) if handle is not None and handle.options else {}

@@ -320,6 +320,7 @@ def test_a_missing_program_is_reported(host):
         ("--in-process --processes 2", {}, "needs a supervisor"),
         ("--connection sync", {}, "needs no worker"),
         ("gunicorn shop:app", {}, "Put -- before"),
+        ("--processes 0-2", {}, "run it from the command line"),
         ("--pool mail", {}, "has no 'mail'"),
         ("", {"mail": {"total": 3}}, "need a range of processes"),
     ],
