@@ -232,9 +232,9 @@ def work(**options: Any) -> None:
     Starts worker processes and supervises them: when one dies, its jobs are recovered immediately and the process is
     replaced. Without --queue, it runs the pools in JOBS_POOLS, if there are any.
 
-    SIGTERM, Ctrl-C or a closed terminal stops the command when the running jobs are done, or after --grace; a second
-    signal interrupts them immediately. An interrupted job returns to its queue without using an attempt. SIGUSR2 pauses
-    the workers, SIGCONT resumes them.
+    SIGTERM, Ctrl-C or a closed terminal stops the command when the running jobs are done, or after --grace; another
+    signal, at least a second later, interrupts them. An interrupted job returns to its queue without using an attempt.
+    SIGUSR2 pauses the workers, SIGCONT resumes them.
 
     --tries, --timeout and --backoff are defaults for jobs that do not set their own. They override the
     connection's max_attempts, timeout and backoff.
@@ -298,6 +298,7 @@ def validate_options(given: Options) -> Options:
     _reject_unavailable_options(given)
     reject_green_threads()
     pools = select_pools(work, given)
+    given = apply_connection_defaults(given, pools)
     options = {**given, **merge_pools(pools, is_supervised=is_supervised)} if pools else given
     target = CommandTarget.of(options["connection"])
     _check(target)

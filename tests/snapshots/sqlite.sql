@@ -837,6 +837,28 @@ WHERE flask_jobs.seq = :row_seq
     AND flask_jobs.state = 2
     AND flask_jobs.at > (julianday('now') - 2440587.5) * 86400.0;
 
+-- renew: reads when a lease expires, if another transaction holds SQLite's write lock.
+-- [_LeaseStatements.expiry]
+--   :row_seq  number of the row
+--   :holder   token of the pop that reserved the job
+SELECT flask_jobs.at
+FROM flask_jobs
+WHERE flask_jobs.seq = :row_seq
+    AND flask_jobs.token = :holder
+    AND flask_jobs.state = 2;
+
+-- Before any write: applies a renewal that SQLite's write lock had blocked.
+-- [DeferredRenewals._extend]
+--   :until    when the booking is over, in epoch seconds
+--   :row_seq  number of the row
+--   :holder   token of the pop that reserved the job
+UPDATE flask_jobs
+SET at=:until
+WHERE flask_jobs.seq = :row_seq
+    AND flask_jobs.token = :holder
+    AND flask_jobs.state = 2
+    AND flask_jobs.at < :until;
+
 -- recover: finds the jobs that a pop still holds.
 -- [_LeaseStatements.held_by]
 --   :holder  token of the pop that reserved the job
