@@ -82,7 +82,7 @@ def _split_arguments(arguments: Sequence[str]) -> tuple[Sequence[str], Sequence[
 
 def _complete_work_options(context: click.Context, arguments: Sequence[str]) -> Sequence[str]:
     """Return the arguments for `work`, with all queues as the default. Raise if it would refuse to start."""
-    with work.make_context("work", [*arguments], context.parent, allow_extra_args=True) as parsed:
+    with _parse_work_options(context, arguments) as parsed:
         if parsed.args:
             problem = f"Unexpected argument {parsed.args[0]!r}. Put -- before the server's command, {_EXAMPLE}."
             raise click.UsageError(problem, context)
@@ -94,6 +94,17 @@ def _complete_work_options(context: click.Context, arguments: Sequence[str]) -> 
         return arguments
     # One argument, because Click on Windows expands a lone * to file names.
     return _complete_work_options(context, [*arguments, "--queue=*"])
+
+
+def _parse_work_options(context: click.Context, arguments: Sequence[str]) -> click.Context:
+    try:
+        return work.make_context("work", [*arguments], context.parent, allow_extra_args=True)
+    except click.NoSuchOption as error:
+        raise click.UsageError(
+            f"The workers have no option {error.option_name!r}. Put the server's options after its command, as in "
+            "`flask jobs serve -- flask run --port 8000`.",
+            context,
+        ) from None
 
 
 def _find_group_command(context: click.Context, arguments: Sequence[str]) -> Sequence[str]:

@@ -316,6 +316,7 @@ def test_a_missing_program_is_reported(host):
     ("arguments", "pools", "message"),
     [
         ("--threads many", {}, "Invalid value for '--threads'"),
+        ("--port 8000", {}, "-- flask run --port 8000"),
         ("--once", {}, "remove --once"),
         ("--in-process --processes 2", {}, "needs a supervisor"),
         ("--connection sync", {}, "needs no worker"),
