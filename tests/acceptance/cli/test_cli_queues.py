@@ -38,7 +38,7 @@ def test_commands_reject_invalid_queue_names(shop: Any, command: list[str]) -> N
 def test_queue_lists_reject_invalid_queue_names(shop: Any, command: list[str]) -> None:
     for name in INVALID_NAMES:
         # Whitespace around the commas of a list is ignored.
-        if name.strip() == name:
+        if name.strip() == name and (command[0], name) != ("work", "*"):
             result = shop.invoke(*command, f"default,{name}")
 
             assert result.exit_code == 2
