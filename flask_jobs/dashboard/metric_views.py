@@ -44,6 +44,8 @@ _COLUMNS = {
     "done": Column("Succeeded", _format_number),
     "retried": Column("Retried", _format_number),
     "failed": Column("Failed", _format_number),
+    "expired": Column("Expired", _format_number),
+    "skipped": Column("Skipped", _format_number),
     "per_minute": Column("Jobs/min", _format_number, "Throughput (jobs/min)"),
     "failure_rate": Column("Failure rate", lambda rate: f"{_format_number(100 * rate)}%", "Failure rate (of attempts)"),
     "wait_p95": Column("Wait p95", short, "Wait time (p95)"),
@@ -66,6 +68,8 @@ def job_metrics(current: DashboardRequest) -> Response:
         "series": [{"at": iso(at), **measures} for at, measures in series.items()],
         "deploys": [{"version": deploy.version, "at": iso(deploy.at)} for deploy in deploys],
     }
+    # The table counts each job in one column, whereas "skipped" in JSON includes the expired jobs.
+    shown = {job: {**row, "skipped": row["skipped"] - row["expired"]} for job, row in totals.items()}
     return current.show(
         "job_metrics.html",
         document,
@@ -74,13 +78,18 @@ def job_metrics(current: DashboardRequest) -> Response:
         job_name=name,
         sort=sort,
         order=order,
-        columns=_COLUMNS,
-        rows=jobs,
+        columns=_choose_columns(shown),
+        rows=_sort(shown, sort, reverse=order == "desc"),
         series=series,
         maximums={measure: _axis_maximum(measure, series) for measure, column in _COLUMNS.items() if column.chart},
         times=label_times(key, start),
         marks=place_deploys(deploys, period, start),
     )
+
+
+def _choose_columns(totals: Mapping[str, Measures]) -> dict[str, Column]:
+    unused = {key for key in ("expired", "skipped") if not any(row[key] for row in totals.values())}
+    return {key: column for key, column in _COLUMNS.items() if key not in unused}
 
 
 def _choice(parameter: str, choices: Sequence[str]) -> str:

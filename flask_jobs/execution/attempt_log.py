@@ -31,6 +31,7 @@ class EndedAttempt(NamedTuple):
     is set for a permanent failure. `body` is empty unless the connection keeps job arguments.
     `earlier_seconds` is the run time of the attempts that a resumed job continues. `postponed` is set if the job failed
     or was held back, and will run again: it says since when that has been happening, and when the job is due.
+    `has_expired` is set if the job was skipped because of `expires`.
     """
 
     id: str
@@ -45,6 +46,7 @@ class EndedAttempt(NamedTuple):
     body: str = ""
     earlier_seconds: float = 0.0
     postponed: tuple[float, float] | None = None
+    has_expired: bool = False
 
 
 # Equivalent to `EndedAttempt._make`, but twice as fast.
@@ -102,9 +104,13 @@ def count_done(message: bytes) -> int:
 def _row(attempt: Attempt, settlement: Settlement, keep_fields: bool) -> tuple[object, ...]:
     held = settlement.reservation
     job, cause, postponed = held.envelope, "", None
+    has_expired = False
     match settlement:
         case Ack():
-            outcome = SKIPPED if settlement.skipped else DONE
+            if settlement.skipped:
+                outcome, has_expired = SKIPPED, settlement.has_expired
+            else:
+                outcome = DONE
         case Fail():
             outcome, cause = FAILED, cause_of(job.name, settlement.error)
         case _:
@@ -125,4 +131,5 @@ def _row(attempt: Attempt, settlement: Settlement, keep_fields: bool) -> tuple[o
         job.body if keep_fields and len(job.body) <= LONGEST_NOTE else "",
         0.0 if attempt.checkpoints is None else attempt.checkpoints.earlier_seconds,
         postponed,
+        has_expired,
     )

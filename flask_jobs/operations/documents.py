@@ -221,10 +221,14 @@ def rates(read: QueueRates) -> dict[str, Any]:
 
 
 def stats(counted: JobStats) -> dict[str, Any]:
-    """Serialize the outcome counts, and the 95th percentiles of wait time and run time in seconds."""
+    """Serialize the outcome counts, and the 95th percentiles of wait time and run time in seconds.
+
+    The "skipped" jobs include the "expired" ones.
+    """
     waits, runs = counted.waits.quantile(0.95), counted.runs.quantile(0.95)
     return {
         **{outcome: counted.outcomes[outcome] for outcome in OUTCOMES},
+        "expired": counted.expired,
         "wait_p95": None if waits is None else round(waits, 6),
         "run_p95": None if runs is None else round(runs, 6),
     }

@@ -31,6 +31,9 @@ _PAGE_SIZE, _BODY_PAGE_SIZE = 20, 100
 # Tolerance between the timestamps of a job and its body, in seconds.
 _ROUNDING = 0.001
 
+# Ends the row of a job that expired. Earlier releases ignore it, and read the job as skipped.
+_EXPIRED = "expired"
+
 
 @dataclass(frozen=True, slots=True)
 class EndedJob:
@@ -50,6 +53,14 @@ class EndedJob:
     seconds: float
     host: str
     earlier_seconds: float = 0.0
+    has_expired: bool = False
+
+    @property
+    def label(self) -> str:
+        """The outcome to display: "succeeded", "skipped" or "expired"."""
+        if self.has_expired:
+            return _EXPIRED
+        return "succeeded" if self.outcome == DONE else self.outcome
 
     @property
     def run_seconds(self) -> float:
@@ -128,6 +139,7 @@ class FinishedNotes:
         rows = [
             (*attempt[:5], int(attempt.due * 1e6), int(attempt.started * 1e6), int(attempt.seconds * 1e6))
             + ((int(attempt.earlier_seconds * 1e6),) if attempt.earlier_seconds else ())
+            + ((_EXPIRED,) if attempt.has_expired else ())
             for attempt in fitting
         ]
         self._parts.append(json.dumps(rows)[1:-1])
@@ -240,6 +252,7 @@ def _parse(note: StoredNote) -> Iterator[EndedJob]:
             due, start, seconds, *more = (
                 number / 1e6 for number in microseconds[:4] if isinstance(number, int | float)
             )
-            yield EndedJob(job_id, name, queue, outcome, attempts, due, start, seconds, document["host"], sum(more))
+            host, has_expired = document["host"], _EXPIRED in microseconds
+            yield EndedJob(job_id, name, queue, outcome, attempts, due, start, seconds, host, sum(more), has_expired)
     except (ValueError, KeyError, TypeError):
         return

@@ -37,7 +37,10 @@ _MAX_CAUSES = 200
 MINUTE, HOUR = 60.0, 3_600.0
 
 Row = Sequence[Any]
-"""A stored `JobStats`: queue, name, outcomes, wait buckets and sum, run buckets and sum, longest wait and run."""
+"""A stored `JobStats`: queue, name, outcomes, wait buckets and sum, run buckets and sum, longest wait and run.
+
+The number of expired jobs follows, unless it is 0.
+"""
 
 _ROLLUPS = {MINUTE: MINUTE_STATS, HOUR: HOUR_STATS}
 
@@ -92,11 +95,15 @@ class Histogram:
 
 @dataclass(slots=True)
 class JobStats:
-    """Statistics for one job name in one queue. `attempt_log` defines the `outcomes`."""
+    """Statistics for one job name in one queue. `attempt_log` defines the `outcomes`.
+
+    `expired` is the number of skipped jobs that are known to have expired. Earlier releases do not record it.
+    """
 
     outcomes: Counter[str] = field(default_factory=Counter)
     waits: Histogram = field(default_factory=Histogram)
     runs: Histogram = field(default_factory=Histogram)
+    expired: int = 0
 
     @property
     def ended(self) -> int:
@@ -119,6 +126,7 @@ class JobStats:
         self.outcomes.update(other.outcomes)
         self.waits.merge(other.waits)
         self.runs.merge(other.runs)
+        self.expired += other.expired
 
 
 class Stats:
@@ -140,7 +148,7 @@ class Stats:
         """Add these attempts to the statistics."""
         last, outcomes, waits, runs = None, Counter[str](), Histogram(), Histogram()
         # Inlined, because the supervisor runs this for every job.
-        for _, name, queue, outcome, _, due, started, seconds, cause, _, earlier, _ in attempts:
+        for _, name, queue, outcome, _, due, started, seconds, cause, _, earlier, _, has_expired in attempts:
             if last != (queue, name):
                 last, stats = (queue, name), self._at(queue, name)
                 outcomes, waits, runs = stats.outcomes, stats.waits, stats.runs
@@ -158,6 +166,8 @@ class Stats:
                         waits.longest = started - due
                 elif due:
                     waits.counts[0] += 1
+            elif has_expired:
+                self._at(queue, name).expired += 1
             if cause:
                 self.causes[cause] += 1
 
@@ -218,6 +228,7 @@ def _rows(rows: Sequence[tuple[str, str, JobStats]], max_rows: int) -> list[list
             _trimmed(stats.runs.counts),
             round(stats.runs.seconds, 3),
             *(None if math.isinf(each.longest) else round(each.longest, 6) for each in (stats.waits, stats.runs)),
+            *([stats.expired] if stats.expired else []),
         ]
         for queue, name, stats in kept
     ]
@@ -234,7 +245,7 @@ def _parse(note: StoredNote) -> tuple[Stats, list[str]]:
     try:
         document = json.loads(note.text)
         for row in document["jobs"]:
-            stats._at(row[0], row[1]).merge(_load_row(*row[2:9]))
+            stats._at(row[0], row[1]).merge(_load_row(*row[2:9], expired=_count_expired(row)))
         stats.lost = int(document.get("lost", 0))
         stats.causes.update(document.get("causes", {}))
         return stats, list(document.get("sources", ()))
@@ -242,9 +253,15 @@ def _parse(note: StoredNote) -> tuple[Stats, list[str]]:
         return Stats(), []
 
 
-def _load_row(outcomes: Mapping[str, int], *numbers: Any) -> JobStats:
+def _count_expired(row: Row) -> int:
+    count = row[9] if len(row) > 9 else 0
+    return count if isinstance(count, int) else 0
+
+
+def _load_row(outcomes: Mapping[str, int], *numbers: Any, expired: int) -> JobStats:
     """Parse the columns that follow the queue and job name. Rows from earlier releases lack the two maximums."""
-    return JobStats(Counter(outcomes), _histogram(*numbers[:2], *numbers[4:5]), _histogram(*numbers[2:4], *numbers[5:]))
+    waits, runs = _histogram(*numbers[:2], *numbers[4:5]), _histogram(*numbers[2:4], *numbers[5:])
+    return JobStats(Counter(outcomes), waits, runs, expired)
 
 
 def _histogram(counts: Sequence[int], seconds: float, longest: float | None = None) -> Histogram:
@@ -323,6 +340,7 @@ def sum_rows(rows: Sequence[Row]) -> JobStats:
         [*map(sum, zip_longest(*runs, fillvalue=0))],
         sum(ran),
         *(None if None in column else max(column) for column in longest[:2]),
+        expired=sum(map(_count_expired, rows)),
     )
 
 
