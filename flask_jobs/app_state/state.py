@@ -151,9 +151,10 @@ class AppState:
     def stored_connections(self) -> list[str]:
         """Return the names of the connections in use that store jobs, starting with the default connection.
 
-        A connection is in use if the settings or a job class refer to it. Built-in connections may never be used.
+        A connection is in use if the settings, a job class or a schedule refer to it. A built-in one may be unused.
         """
         by_jobs = {read_or_default(cls, "connection") for cls in self.registry.jobs().values()}
+        by_jobs |= {schedule.connection for schedule in self.registry.schedules.by_name.values()}
         used = [name for name in self.config.named | by_jobs if name in self.config.connections]
         stored = [name for name in used if self.config.connections[name].driver not in config.WITHOUT_STORE]
         return sorted(stored, key=lambda name: (name != self.config.default, name))

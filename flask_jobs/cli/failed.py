@@ -82,7 +82,8 @@ def failed(
         return
     show_table(("ID", "Job", "Failed", "Error"), [cells for cells, _ in rows])
     if output.is_terminal(sys.stdout):
-        say("See what happened with `flask jobs explain ID`, and run a job again with `flask jobs retry ID`.")
+        advice = "See what happened with `flask jobs explain ID`, and run a job again with `flask jobs retry ID`."
+        say(target.qualify(advice))
     if len(rows) == limit:
         say(f"For more: --before {rows[-1][1]}")
 

@@ -64,7 +64,7 @@ def list_indexed(
         return
     rows = [(job["id"], job["name"], job["queue"], text) for job, text in found]
     more = f"--after {rows[-1][0]}" if len(rows) == limit else ""
-    show_page(("ID", "Job", "Queue", "State"), rows, empty=f"No indexed jobs. {describe_reach(driver)}", more=more)
+    show_page(("ID", "Job", "Queue", "State"), rows, empty=f"No indexed jobs. {describe_reach(target)}", more=more)
 
 
 def _parse_scope(options: Sequence[str], names: Sequence[str]) -> dict[str, str]:

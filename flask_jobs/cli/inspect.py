@@ -192,7 +192,7 @@ def _action(action: Action) -> str:
 
 
 def _explain_job(target: CommandTarget, job: AnyJob, *, as_json: bool) -> None:
-    report, record = report_on(target.driver, job), summarize_record(target, job)
+    report, record = report_on(target, job), summarize_record(target, job)
     if as_json:
         document = documents.job_explanation(job, report.explanation.sentence)
         show_json({"connection": target.name, **document, **documents.job_report(report), **record.document()})

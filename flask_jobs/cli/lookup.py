@@ -70,7 +70,8 @@ def retry_hint(target: CommandTarget, id_: str | None) -> str:
         return f": it failed and was retried as {info.id}"
     job = driver.find(id_)
     is_delayed = job is not None and job.state is State.DELAYED
-    return f": it is still waiting, and `flask jobs run-now {id_}` runs it immediately" if is_delayed else ""
+    hint = f": it is still waiting, and `flask jobs run-now {id_}` runs it immediately"
+    return target.qualify(hint) if is_delayed else ""
 
 
 def expand_ids(target: CommandTarget, raw_id: Sequence[str], *sources: IdSource) -> list[str]:
@@ -133,7 +134,7 @@ def _exit_with_unknown(target: CommandTarget, raw_id: str, id_: str | None) -> N
     else:
         print_error(
             f"There is no job {raw_id!r} on connection {target.name!r}: it has ended, or never existed. "
-            f"{describe_reach(target.driver)}{_DROPPED_HINT.format(id_)}"
+            f"{describe_reach(target)}{_DROPPED_HINT.format(id_)}"
         )
     raise click.exceptions.Exit(output.ERROR)
 

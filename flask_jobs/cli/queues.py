@@ -131,5 +131,6 @@ def run_now(*, ids: Sequence[str], target: CommandTarget, as_json: bool) -> None
     for job_id in running:
         print_error(f"{job_id} is already running.")
     for job_id in waiting:
-        print_error(f"{job_id} is waiting for other jobs in its partition or line: see `flask jobs explain {job_id}`.")
+        advice = f"{job_id} is waiting for other jobs in its partition or line: see `flask jobs explain {job_id}`."
+        print_error(target.qualify(advice))
     exit_with(output.ERROR if report.unknown or report.kept else output.OK)

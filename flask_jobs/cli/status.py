@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import time
-from dataclasses import replace
+from collections.abc import Sequence
 
 import click
 
 from .. import clock
-from ..errors import ConnectionLost, StoreRefused
-from ..execution.attempt_log import DONE, FAILED, RETRIED
+from ..app_state import AppState, current_state
+from ..driver import Inspectable
+from ..errors import ConnectionLost, JobsError, StoreRefused
+from ..execution.attempt_log import DONE, FAILED, RETRIED, SKIPPED
+from ..operations.advice import qualify_command
 from ..operations.formatting import duration, short
 from ..operations.health.checks import check_server
+from ..operations.health.connections import describe_unreadable
 from ..operations.health.status import StoreStatus, read_status
 from ..operations.notes.queue_sizes import QueueRates
 from ..operations.notes.stats import JobStats
@@ -34,26 +38,72 @@ _WORKERS = {True: "yes", False: "none", None: "-"}
 @connection_option
 @json_option
 def status(*, check: bool, watch: bool, connection: str | None, as_json: bool) -> None:
-    """Show what needs attention, and each queue's job counts."""
+    """Show what needs attention, and each queue's job counts.
+
+    Without --connection the command covers all connections that the app's settings or its jobs name.
+    """
     if watch and (check or as_json):
         raise click.UsageError("--watch cannot be combined with --check or --json.")
-    target = CommandTarget.of(connection)
+    state = current_state()
+    names = _choose_connections(state, connection)
     if watch:
-        _watch(target)
+        _watch(state, names)
         return
-    store_findings = check_server(target.name, target.driver)
-    read = read_status(target, store_findings)
+    statuses, unreadable = _read_all(state, names)
     if as_json:
-        show_json(read.document(target.settings))
+        first, *others = (read.document(state.connections.settings(name)) for name, read in statuses.items())
+        show_json({**first, "other_connections": others} if others else first)
     else:
-        _show(read)
-    exit_with(output.ERROR if check and read.findings else output.OK)
+        for name, read in statuses.items():
+            _show_heading(name, names)
+            _show(state, name, read)
+    has_findings = any(read.findings for read in statuses.values())
+    exit_with(output.ERROR if names[0] in unreadable or (check and has_findings) else output.OK)
 
 
-def _show(status: StoreStatus) -> None:
+def _choose_connections(state: AppState, connection: str | None) -> list[str]:
+    """Return the given connection, or else all those in use that have a status, starting with the default."""
+    if connection is not None:
+        return [CommandTarget.of(connection).name]
+    names = dict.fromkeys([state.config.default, *state.stored_connections()])
+    return [name for name in names if _has_status(state, name)] or [state.config.default]
+
+
+def _has_status(state: AppState, name: str) -> bool:
+    try:
+        return isinstance(state.connections.driver(name), Inspectable)
+    except JobsError:  # reported when the status is read
+        return True
+
+
+def _read_all(state: AppState, names: Sequence[str]) -> tuple[dict[str, StoreStatus], set[str]]:
+    """Return the statuses, and the names of the unreadable connections. A single connection's error is raised."""
+    statuses, unreadable = {}, set()
+    for name in names:
+        try:
+            target = CommandTarget.of(name)
+            statuses[name] = read_status(target, check_server(name, target.driver))
+        except JobsError as error:
+            if len(names) == 1:
+                raise
+            statuses[name] = StoreStatus(describe_unreadable(state, name, error), queues=[], failed=None)
+            unreadable.add(name)
+    return statuses, unreadable
+
+
+def _show_heading(name: str, names: Sequence[str]) -> None:
+    if name != names[0]:
+        say()
+    if len(names) > 1:
+        show_lines([f"Connection {name}"])
+
+
+def _show(state: AppState, connection: str, status: StoreStatus) -> None:
     """Print the findings, then the table of queues."""
     for finding in status.findings:
         show_lines([f"! {finding.title}", f"  {finding.detail} {finding.advice}".rstrip()])
+    if not status.queues:  # the store could not be read
+        return
     if status.findings:
         say()
     columns: tuple[str, ...] = ("Queue", "Ready", "Latency", "Delayed", "Running", "Paused", "Workers")
@@ -72,46 +122,79 @@ def _show(status: StoreStatus) -> None:
         rows = [(*row, _rates(each, with_added=is_known)) for row, each in zip(rows, rates, strict=True)]
     show_table(columns, rows)
     if status.failed is not None:
-        say(_failed(status.failed))
+        say(_failed(status.failed, qualify_command(state, connection, "flask jobs failed")))
     if status.last_hour is not None and status.last_hour.outcomes:
         say(_last_hour(status.last_hour))
 
 
-def _failed(count: int) -> str:
+def _failed(count: int, command: str) -> str:
     """Describe how many failed jobs are stored. Unlike the hourly count, this excludes retried and deleted jobs."""
-    return f"{count:,} failed job{'s' * (count > 1)}: see `flask jobs failed`." if count else "No failed jobs."
+    return f"{count:,} failed job{'s' * (count > 1)}: see `{command}`." if count else "No failed jobs."
 
 
 def _last_hour(stats: JobStats) -> str:
     """Summarize the last hour: ``Last hour: 38,204 done, 412 failed, wait p95 1.2 s, run p95 340 ms.``"""
     parts = [f"{stats.outcomes[outcome]:,} {outcome}" for outcome in (DONE, FAILED)]
-    if retried := stats.outcomes[RETRIED]:
-        parts.append(f"{retried:,} retried")
+    others = {
+        "retried": stats.outcomes[RETRIED],
+        "expired": stats.expired,
+        "skipped": stats.outcomes[SKIPPED] - stats.expired,
+    }
+    parts += [f"{count:,} {outcome}" for outcome, count in others.items() if count]
     for name, seconds in (("wait", stats.waits.quantile(0.95)), ("run", stats.runs.quantile(0.95))):
         if seconds is not None:
             parts.append(f"{name} p95 {short(seconds)}")
     return f"Last hour: {', '.join(parts)}."
 
 
-def _watch(target: CommandTarget) -> None:
-    """Redraw the status periodically. While the store is unavailable, show the last status and its age."""
-    target = replace(target, driver=target.state.connections.reader(target.name))
-    check = clock.cached_for(lambda: check_server(target.name, target.driver), every=_STORE_CHECK_INTERVAL)
-    last: tuple[float, StoreStatus] | None = None
+class _WatchedConnection:
+    """A connection under `--watch`. While its store is unavailable, it shows the last status and its age."""
+
+    def __init__(self, state: AppState, name: str) -> None:
+        self._state = state
+        self._name = name
+        self._check = clock.cached_for(
+            lambda: check_server(name, state.connections.reader(name)), every=_STORE_CHECK_INTERVAL
+        )
+        self._last: tuple[float, StoreStatus] | None = None
+        self._error: JobsError | None = None
+
+    def refresh(self, *, is_alone: bool) -> None:
+        """Read the status. An error that waiting cannot fix is raised if there is no other connection to watch."""
+        connections = self._state.connections
+        try:
+            target = CommandTarget(self._state, connections.settings(self._name), connections.reader(self._name))
+            read = read_status(target, self._check())
+        except JobsError as error:
+            if is_alone and not isinstance(error, ConnectionLost | StoreRefused):
+                raise
+            self._error = error
+        else:
+            self._last, self._error = (clock.now(), read), None
+
+    def show(self) -> None:
+        """Print the result of the last refresh."""
+        if self._error is not None:
+            output.print_error(str(self._error))
+        if self._last is None:
+            return
+        read_at, read = self._last
+        if self._error is not None:
+            say(f"{duration(clock.now() - read_at)} ago:\n")
+        _show(self._state, self._name, read)
+
+
+def _watch(state: AppState, names: Sequence[str]) -> None:
+    """Redraw the status of these connections periodically."""
+    watched = {name: _WatchedConnection(state, name) for name in names}
     try:
         while True:
-            try:
-                read = read_status(target, check())
-            except (ConnectionLost, StoreRefused) as error:
-                click.clear()
-                output.print_error(str(error))
-                if last is not None:
-                    say(f"{duration(clock.now() - last[0])} ago:\n")
-                    _show(last[1])
-            else:
-                last = clock.now(), read
-                click.clear()
-                _show(read)
+            for connection in watched.values():
+                connection.refresh(is_alone=len(names) == 1)
+            click.clear()
+            for name, connection in watched.items():
+                _show_heading(name, names)
+                connection.show()
             time.sleep(_REDRAW_INTERVAL)
     except KeyboardInterrupt:  # the normal way to exit
         return

@@ -48,6 +48,12 @@ class CommandTarget(BoundConnection):
             for line in lines:
                 say(line)
 
+    def qualify(self, advice: str) -> str:
+        """Add `--connection` to the advised commands that need it."""
+        from ..operations.advice import qualify_advice  # deferred, so that worker processes start faster
+
+        return qualify_advice(self, advice)
+
     def warn_of_misspelling(self, *queues: str | None) -> None:
         """Print a suggested correction on stderr for each queue name that is probably misspelt."""
         from ..operations.jobs.search import queue_typo_hint  # deferred, so that worker processes start faster

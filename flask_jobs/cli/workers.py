@@ -148,7 +148,8 @@ def stop(*, ids: Sequence[str], why: str, target: CommandTarget, as_json: bool) 
     for job_id in by_outcome["running"]:
         print_error(f"{job_id} is still running or waiting for a worker. It fails unless its current attempt succeeds.")
     for job_id in requested.kept:
-        print_error(f"{job_id} is not running. Delete it with `flask jobs cancel {job_id}`.")
+        advice = f"{job_id} is not running. Delete it with `flask jobs cancel {job_id}`."
+        print_error(target.qualify(advice))
     for raw_id in requested.unknown:
         print_error(f"No running job has the id {raw_id!r} on connection {target.name!r}.")
     is_complete = len(by_outcome["stopped"]) == len(outcomes) and not requested.kept and not requested.unknown

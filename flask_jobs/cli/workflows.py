@@ -143,7 +143,7 @@ def explain_chain(target: CommandTarget, chain: StoredChain, *, as_json: bool) -
     sentence = f"The chain {verb} at link {chain.link} of {chain.total}, the job {chain.job_id}."
     past: Iterator[str] = iter(())
     if job is not None:
-        explanation = report_on(target.driver, job).explanation
+        explanation = report_on(target, job).explanation
         sentence, past = f"{sentence} {explanation.sentence}", explanation.past()
     document = {**documents.chain(chain, job), "explanation": sentence}
     target.report(document, *map(plain, (sentence, *past)), as_json=as_json)

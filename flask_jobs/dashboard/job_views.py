@@ -196,7 +196,7 @@ def job(current: DashboardRequest, job_id: str) -> Response:
     if isinstance(found, UnstoredJob):
         return _unstored_job(current, found)
     found = current.visible(found)
-    report = report_on(driver, found)
+    report = report_on(current.bound, found)
     if not current.access.may_act:
         report = replace(report, actions=[*map(redact_action, report.actions)])
     details = documents.job_details(found, current.state.serializer.describe(found.envelope))
@@ -243,7 +243,7 @@ def _unknown_job(current: DashboardRequest, raw_id: str) -> Response:
     """Redirect a shortened id to the search. Any other id is not found."""
     if normalized_id(raw_id) is None and split_short_id(raw_id) and not wants_json():
         return Response(status=303, headers={"Location": link("search", q=raw_id)})
-    why = f"Its record may have expired, or it is the id of a chain that has ended. {describe_reach(current.driver)}"
+    why = f"Its record may have expired, or it is the id of a chain that has ended. {describe_reach(current.bound)}"
     raise RequestError(f"Job {raw_id} was not found on connection {current.connection}. {why}", 404)
 
 

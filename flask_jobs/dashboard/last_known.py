@@ -9,6 +9,7 @@ from flask import Response
 
 from .. import clock
 from ..errors import ConnectionLost, StoreError
+from ..operations.findings import Finding
 from ..operations.queues import QueueStatus
 
 RETRY_AFTER = 5
@@ -20,6 +21,9 @@ _BACKOFF_FACTOR = 2.0
 
 _MAX_QUEUES = 200
 
+# Seconds for which the header reuses a connection's number of findings.
+_FINDINGS_MAX_AGE = 15.0
+
 
 @dataclass(slots=True)
 class LastKnown:
@@ -30,6 +34,16 @@ class LastKnown:
     queues_read: float | None = None
     _error: ConnectionLost | None = None
     _backoff_until: float = 0.0
+    _finding_count: int = 0
+    _findings_due: float = float("-inf")
+
+    def count_findings(self, read: Callable[[], Sequence[Finding]]) -> int:
+        """Return the number of findings, calling `read` only if the cached number is too old."""
+        if clock.monotonic() >= self._findings_due:
+            # Set first, so that concurrent requests do not all wait for a slow store.
+            self._findings_due = clock.monotonic() + _FINDINGS_MAX_AGE
+            self._finding_count = len(read())
+        return self._finding_count
 
     def keep(self, queues: Sequence[QueueStatus]) -> None:
         """Cache the status of the queues. If there are too many, keep the queues with the highest latency."""

@@ -7,6 +7,7 @@ import json
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
+from functools import partial
 from itertools import starmap
 from typing import Any
 
@@ -21,7 +22,9 @@ from ..driver import Driver
 from ..driver.envelope import Envelope
 from ..errors import InvalidArgument, JobsError, StoreError
 from ..operations import documents
+from ..operations.advice import qualify_command
 from ..operations.formatting import iso
+from ..operations.health.connections import check_connection
 from ..operations.jobs.search import Search, misspelt_queues, misspelt_words, queue_typo_hint
 from ..operations.notes.queue_sizes import last_counted
 from .access import BROWSER_COOKIE, TOKEN_FIELD, Access, browser_id, form_token, signer
@@ -73,7 +76,7 @@ class DashboardRequest:
     access: Access
     state: AppState
     settings: ConnectionSettings
-    last_known: LastKnown
+    known_by_connection: dict[str, LastKnown]
 
     @classmethod
     def from_request(cls, access: Access, state: AppState, last_known: dict[str, LastKnown]) -> DashboardRequest:
@@ -83,7 +86,12 @@ class DashboardRequest:
             settings = state.connections.settings(name)
         except InvalidArgument as error:
             raise RequestError(str(error), 404) from None
-        return cls(access, state, settings, last_known.setdefault(settings.name, LastKnown()))
+        return cls(access, state, settings, last_known)
+
+    @property
+    def last_known(self) -> LastKnown:
+        """The last known state of the connection."""
+        return self.known_by_connection.setdefault(self.connection, LastKnown())
 
     @property
     def connection(self) -> str:
@@ -100,6 +108,22 @@ class DashboardRequest:
     def bound(self) -> BoundConnection:
         """The connection, using `driver`. Requiring a capability that the driver lacks results in a 404 response."""
         return _PageConnection(self.state, self.settings, self.driver)
+
+    def read_connection_badges(self) -> dict[str, str]:
+        """Return the header's badge for each connection that has findings, if the app uses several connections."""
+        names = self.state.stored_connections()
+        if len(names) < 2:
+            return {}
+        badges = {}
+        for name in names:
+            known = self.known_by_connection.setdefault(name, LastKnown())
+            if count := known.count_findings(partial(check_connection, self.state, name)):
+                badges[f"connection:{name}"] = "1 alert" if count == 1 else f"{count:,} alerts"
+        return badges
+
+    def qualify(self, command: str) -> str:
+        """Return a `flask jobs` command that applies to this connection."""
+        return qualify_command(self.state, self.connection, command)
 
     def search(self, text: str) -> Search:
         """Parse a search query. Searching by field requires permission to see job fields."""

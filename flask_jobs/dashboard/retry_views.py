@@ -76,7 +76,8 @@ def counts(current: DashboardRequest) -> Response:
         scanned = Counter(row["is_match"] for row in rows)
         numbers["retries"], is_capped = scanned[True], scanned.total() == PORTION
     suffixes = {"retries": "+"} if is_capped else {}
-    return json_response({page: f"{number:,}{suffixes.get(page, '')}" for page, number in numbers.items() if number})
+    badges = {page: f"{number:,}{suffixes.get(page, '')}" for page, number in numbers.items() if number}
+    return json_response(badges | current.read_connection_badges())
 
 
 def _queues_with_retries(driver: Inspectable) -> list[str]:

@@ -77,7 +77,7 @@ def search(current: DashboardRequest) -> Response:
         notice=notice,
         incomplete=document["incomplete"],
         next_skip=document.get("skip"),
-        reach=timeline and describe_reach(driver),
+        reach=timeline and describe_reach(current.bound),
         has_tenants=bool(current.state.registry.carried.names(scope=True)),
     )
 
@@ -95,9 +95,9 @@ def _search_index(
     try:
         return read_timeline(current, terms, skip=skip, scanned=scanned), ""
     except SchemaMissing:
-        reason = "No history is kept until you run `flask jobs init-db`."
+        reason = f"No history is kept until you run `{current.qualify('flask jobs init-db')}`."
     except CapabilityMissing:
-        reason = describe_reach(current.driver)
+        reason = describe_reach(current.bound)
     return None, f"{reason} Only queued, failed and recently succeeded jobs were searched."
 
 

@@ -15,6 +15,7 @@ from .. import clock
 from ..driver import Inspectable, KeepsNotes, Pausable, StoresFailedJobs, validation
 from ..driver.stored import State, StoredJob
 from ..operations import documents
+from ..operations.advice import qualify_findings
 from ..operations.findings import worst_first
 from ..operations.health.checks import check_server
 from ..operations.health.metrics import metrics_of_all_hosts
@@ -132,7 +133,7 @@ def queue(current: DashboardRequest, queue: str) -> Response:
         "queue.html",
         {**documents.queue(status), "next": [{**row["document"], "state_text": row["state_text"]} for row in ready]},
         queue=status,
-        findings=worst_first(findings),
+        findings=qualify_findings(current.state, worst_first(findings), current.connection),
         is_late=bool(_late_queues(current, [status])),
         rate=rates.get(name),
         figures=documents.stats(sum_stats(minutes.values()).total(queue=name)) if minutes else None,

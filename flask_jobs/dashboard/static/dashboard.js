@@ -102,6 +102,8 @@ const loadCounts = async () => {
   }
 };
 loadCounts();
+// Another connection's health can change while this page does not.
+if (document.querySelector(".site [data-count]")) setInterval(() => document.hidden || loadCounts(), 30000);
 
 const expired = document.getElementById("expired");
 let etag = "";

@@ -18,6 +18,7 @@ from ...registry import options
 from ...registry.hints import find_misspellings
 from ...registry.registry import Registry
 from ...worker.settings import check_timeouts, job_timeouts
+from ..advice import qualify_findings
 from ..findings import Finding
 from ..notes.kinds import store_time
 from ..schedules import check_cron_steps
@@ -57,7 +58,7 @@ def check_app(
         )
         if with_stores:
             findings += problems or check_names(state.registry, name, driver)
-    return findings
+    return qualify_findings(state, findings)
 
 
 def collect_warnings(state: AppState, *, grace: float | None = None) -> list[Finding]:

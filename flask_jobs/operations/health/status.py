@@ -17,6 +17,7 @@ from ...driver.stored import Sizes
 from ...errors import CapabilityMissing
 from ...execution.attempt_log import FAILED
 from .. import documents
+from ..advice import qualify_findings
 from ..findings import Finding, worst_first
 from ..locks import find_locks
 from ..notes.heartbeats import READ_REPORTS, SupervisorReport, check_heartbeats, read_heartbeats
@@ -138,6 +139,7 @@ def read_findings(
             *compare_clocks(bound.name, store=now, host=host_time),
         ]
     )
+    findings = qualify_findings(bound.state, findings, bound.name)
     return StoreStatus(
         findings, queues, failed=None, rates=rates, supervisors=supervisors, minutes=minutes, levels=levels or {}
     )

@@ -67,7 +67,7 @@ def _error(job: StoredJob | FailedJob) -> str:
 
 def explain_finished(job: EndedJob, now: float, *, has_expired: bool = False) -> str:
     """Describe when, where and how a job finished."""
-    if has_expired:
+    if has_expired or job.has_expired:
         return f"It expired before it started, and was skipped {relative(job.ended_at, now)} on {job.host}."
     ended = "succeeded" if job.outcome == DONE else "was skipped"
     waited = "" if job.waited is None else f" after waiting {short(job.waited)}"

@@ -8,6 +8,7 @@ from typing import Any
 
 from ... import clock
 from ..._internal.ids import created_at
+from ...app_state import BoundConnection
 from ...driver import Driver, Inspectable, KeepsLocks, KeepsRecords, RunsBatches, RunsChains, StoresFailedJobs
 from ...driver.stored import State, StoredBatch, StoredChain, StoredJob, StoredRecord
 from ...execution.attempt_log import DONE
@@ -15,6 +16,7 @@ from ...execution.stop_requests import StopRequest
 from ...records.endings import find_ending
 from ...records.service import AppRecords
 from ...serializer.records import RecordData
+from ..advice import qualify_advice
 from ..notes.audit_log import Action, actions_on
 from ..notes.control_commands import read_commands
 from ..notes.finished import ended_at, find_finished
@@ -38,8 +40,9 @@ class JobReport:
     running_since: float | None
 
 
-def report_on(driver: Driver, job: AnyJob) -> JobReport:
+def report_on(bound: BoundConnection, job: AnyJob) -> JobReport:
     """Explain a job's state, taking into account its queue, the workers and the audit log."""
+    driver = bound.driver
     queue, retried_from = job.envelope.queue, job.envelope.retried_from
     served = is_served(driver.store, queue) if isinstance(driver, KeepsLocks) else None
     stop = find_stop_request(driver, job)
@@ -58,6 +61,7 @@ def report_on(driver: Driver, job: AnyJob) -> JobReport:
         stopped_by=None if stop is None else stop.by,
         running_since=started,
     )
+    explanation = replace(explanation, sentence=qualify_advice(bound, explanation.sentence))
     # A retried job does not record when the original job was dispatched.
     since = None if retried_from else min([job.pushed_at, *(entry.at for entry in job.history)])
     actions = actions_on(driver, *filter(None, (job.envelope.id, retried_from)), since=since)

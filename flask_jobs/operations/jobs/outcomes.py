@@ -8,10 +8,11 @@ from typing import Any
 
 from ... import clock
 from ...app_state import BoundConnection
-from ...driver import Driver, Inspectable, KeepsHistory
+from ...driver import Inspectable, KeepsHistory
 from ...errors import MalformedEnvelope, NewerVersion, SchemaMissing
 from ...execution.attempt_log import DONE, SKIPPED
 from ...records.info import JobInfo, JobState
+from ..advice import qualify_advice
 from ..formatting import iso, relative
 from ..notes.finished import EndedJob, find_finished
 from .browsing import AnyJob
@@ -53,7 +54,7 @@ def look_up_job(bound: BoundConnection, job_id: str) -> AnyJob | UnstoredJob | N
         info = JobInfo(job_id, finished.name, JobState.ENDED, finished.attempts, queue=finished.queue)
         return UnstoredJob(info, explain_finished(finished, clock.now()), finished)
     if info.state in (JobState.DONE, JobState.ENDED):
-        return _describe_ended(driver, info)
+        return _describe_ended(bound, info)
     return find_stored_job(driver, info.id) or UnstoredJob(info, _explain_planned(info))
 
 
@@ -70,8 +71,9 @@ def name_status(info: JobInfo[Any]) -> str:
     return (info.outcome or info.reason or "unknown") if info.has_ended else info.state.value
 
 
-def describe_reach(driver: Driver) -> str:
+def describe_reach(bound: BoundConnection) -> str:
     """Return a sentence that says how far back the history reaches."""
+    driver = bound.driver
     if not isinstance(driver, KeepsHistory):
         return "This connection's driver keeps no history."
     if not driver.keep_history:
@@ -80,17 +82,17 @@ def describe_reach(driver: Driver) -> str:
         if (start := driver.history_start()) is None:
             return "The history is empty."
         return f"The history reaches back to {iso(start)} ({relative(start, clock.now())})."
-    return "No history is kept until you run `flask jobs init-db`."
+    return qualify_advice(bound, "No history is kept until you run `flask jobs init-db`.")
 
 
-def _describe_ended(driver: Driver, info: JobInfo[Any]) -> UnstoredJob:
+def _describe_ended(bound: BoundConnection, info: JobInfo[Any]) -> UnstoredJob:
     status = name_status(info)
-    finished = find_finished(driver, info.id) if status == "unknown" or status in _AS_FINISHED else None
+    finished = find_finished(bound.driver, info.id) if status == "unknown" or status in _AS_FINISHED else None
     # A sample with another outcome belongs to an earlier job with the same id.
     if finished is not None and _AS_FINISHED.get(status) in (None, finished.outcome):
         return UnstoredJob(info, explain_finished(finished, clock.now(), has_expired=status == "expired"), finished)
     if status == "unknown":
-        return UnstoredJob(info, f"The job has ended, and its outcome is unknown. {describe_reach(driver)}")
+        return UnstoredJob(info, f"The job has ended, and its outcome is unknown. {describe_reach(bound)}")
     if status == "forgotten" and info.chain is not None and info.name is None:
         return UnstoredJob(info, "The job never ran, because an earlier link failed and was deleted.")
     return UnstoredJob(info, f"The job {_ENDINGS[status]}.")
