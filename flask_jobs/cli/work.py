@@ -24,6 +24,7 @@ from ..supervisor.spawn.fork_safety import LoadObserver
 from ..supervisor.spawn.fork_server import ForkServer
 from ..supervisor.spawn.preload import renew_fork_server, start_fork_server
 from ..worker import main as worker_main
+from ..worker.load_error import report_load_error
 from ..worker.main import SUPERVISOR_NAME, WORKER_NAME, reject_green_threads
 from ..worker.process import VARIABLE, SupervisorHandle
 from ..worker.settings import WorkSettings
@@ -80,8 +81,12 @@ class WorkCommand(click.Command):
             if VARIABLE not in os.environ and threading.current_thread() is threading.main_thread():
                 signals = ctx.meta[_SIGNALS] = ExitOnSignal()
                 running.enter_context(signals.handling())
-            defer_to_app_command(ctx)
-            return super().invoke(ctx)
+            try:
+                defer_to_app_command(ctx)
+                return super().invoke(ctx)
+            except (Exception, SystemExit) as error:  # the application may raise anything while it loads
+                report_load_error(error)
+                raise
 
 
 def _restore_gc_threshold(threshold: int) -> None:

@@ -15,6 +15,8 @@ from ..operations.jobs.actions import stop_jobs
 from ..operations.notes import control_commands
 from ..operations.notes.control_commands import ControlCommand, StopOutcome
 from ..operations.notes.heartbeats import SupervisorReport, WorkerReport, read_heartbeats
+from ..operations.notes.kinds import NoteStore
+from ..operations.notes.load_errors import read_load_errors
 from . import lookup, output
 from .group import jobs_cli, without_command
 from .output import exit_with, print_error, say, show_json, show_table, why_option
@@ -43,6 +45,8 @@ def workers(*, target: CommandTarget, as_json: bool) -> None:
     if as_json:
         show_json({"connection": target.name, "supervisors": [asdict(report) for report in supervisors]})
         return
+    for error in read_load_errors(NoteStore(target.driver)):
+        say(str(error))
     rows = [row for report in supervisors for row in _worker_rows(report)]
     if not rows:
         say("No workers.")
@@ -74,7 +78,10 @@ def _runs(report: SupervisorReport, worker: WorkerReport) -> str:
     if not worker.is_ready:
         return "is starting"
     is_paused = report.is_paused or worker.is_paused
-    jobs = [f"{job.name} {job.id} for {duration(job.seconds + report.seconds_ago)}" for job in worker.jobs]
+    jobs = [
+        f"{job.name} {job.id} for {duration(job.seconds + report.seconds_ago)}{job.lock_wait and f', {job.lock_wait}'}"
+        for job in worker.jobs
+    ]
     if worker.is_unresponsive:
         jobs.append("unresponsive")
     if worker.is_stopping:

@@ -15,8 +15,9 @@ from ..driver.stored import Sizes, State, StoredJob, StoredLine
 from .findings import Finding
 from .formatting import duration
 from .notes.audit_log import Action, latest_pauses
-from .notes.heartbeats import SupervisorReport, WorkerReport, served
+from .notes.heartbeats import RunningJob, SupervisorReport, WorkerReport, served
 from .notes.kinds import store_time
+from .notes.load_errors import LoadError
 from .notes.queue_sizes import QueueRates, measure_queues
 from .notes.stats import OTHERS, Stats
 
@@ -28,6 +29,8 @@ DRAINING_AFTER = 3.0
 
 PAUSED_AFTER = 3_600.0
 """The latency in seconds at which a paused queue raises an alert."""
+
+DATABASE_LOCK_ADVICE = "Commit or end the database transaction that holds the lock."
 
 # Minimum similarity of a suggested queue name, from 0 to 1. "hihg" and "high" score 0.75.
 _MIN_SIMILARITY = 0.7
@@ -57,6 +60,8 @@ class QueueStatus:
     are paused, and `has_draining_workers` if some are finishing their last jobs. If the queue has no workers, `similar`
     suggests a similarly named queue that does. `line` is the queue's oldest line, if it determines the latency,
     and `holders` are the jobs that hold its lock. `is_in_maintenance` and `is_unresponsive` refer to all workers.
+    `ready_waiting` is the latency without `line`. `has_exiting_workers` is true during a brief shutdown.
+    `blocked_jobs` occupy the queue's workers while they wait for a database lock.
     """
 
     name: str
@@ -73,6 +78,14 @@ class QueueStatus:
     holders: Sequence[str] = ()
     is_in_maintenance: bool = False
     is_unresponsive: bool = False
+    ready_waiting: float = 0.0
+    has_exiting_workers: bool = False
+    blocked_jobs: Sequence[RunningJob] = ()
+    load_error: LoadError | None = None
+
+    def is_overdue(self, late_after: float) -> bool:
+        """Whether the oldest job is late, or has waited for longer than workers take to restart."""
+        return self.waiting >= UNSERVED_AFTER or self.waiting > late_after
 
     @property
     def has_latency(self) -> bool:
@@ -107,6 +120,9 @@ def _read(
 ) -> list[QueueStatus]:
     paused = read_pauses(driver)
     draining = {queue for one in supervisors if one.is_draining and not one.is_silent for queue in one.queues}
+    live = [report for report in supervisors if not report.is_silent]
+    exiting = {queue for report in live if report.is_exiting_soon for queue in report.queues}
+    blocked = [(job, report.queues) for report in live for job in report.jobs if job.waits_for_database_lock]
     measured, are_served = measure_queues(driver, queues, levels), _are_served(driver, queues, supervisors)
     statuses = [
         QueueStatus(
@@ -118,6 +134,8 @@ def _read(
             paused_until=paused[queue].until if queue in paused else None,
             has_paused_workers=_are_paused(supervisors, queue),
             has_draining_workers=queue in draining,
+            has_exiting_workers=queue in exiting,
+            blocked_jobs=tuple(job for job, its_queues in blocked if queue in its_queues),
             is_in_maintenance=_all_workers(supervisors, queue, lambda worker: worker.is_in_maintenance),
             is_unresponsive=_all_workers(supervisors, queue, lambda worker: worker.is_unresponsive),
             paused_by=paused[queue].by if queue in paused else "",
@@ -136,7 +154,7 @@ def _with_line(status: QueueStatus, line: StoredLine | None, now: float) -> Queu
     """Include the time that jobs have spent in line in the queue's latency."""
     if line is None or (waited := max(0.0, now - line.since)) < status.waiting:
         return status
-    return replace(status, waiting=waited, line=line)
+    return replace(status, waiting=waited, line=line, ready_waiting=status.waiting)
 
 
 def read_pauses(driver: Driver) -> Mapping[str, Pause]:
@@ -176,7 +194,12 @@ def _check_queue(queue: QueueStatus, late_after: float, rates: QueueRates | None
         by, advice = f" by {queue.paused_by}" if queue.paused_by else "", f"Resume it with `flask jobs resume {name}`."
         return None if queue.waiting < PAUSED_AFTER else finding("paused-queue", f"Queue {name} is paused{by}", advice)
     unserved = partial(finding, "unserved-queue")
-    is_overdue = queue.waiting >= UNSERVED_AFTER or queue.waiting > late_after
+    is_overdue = queue.is_overdue(late_after)
+    if queue.load_error is not None and is_overdue:
+        advice = "Fix that error, then restart `flask jobs work`. Its log has the traceback."
+        return unserved(f"Workers of queue {name} cannot start", advice, f" {queue.load_error}")
+    if queue.is_served is False and queue.has_exiting_workers:
+        return None
     if queue.is_in_maintenance and queue.waiting > late_after:
         advice = "Turn JOBS_MAINTENANCE off. If it is a function, check the workers' log for its errors."
         return unserved(f"The workers of queue {name} are in maintenance mode and take no jobs", advice)
@@ -194,6 +217,10 @@ def _check_queue(queue: QueueStatus, late_after: float, rates: QueueRates | None
         if queue.similar is not None:
             advice = f"Did you mean the queue {queue.similar!r}, which has workers? If not, start {worker}"
         return unserved(f"No worker serves queue {name}", advice)
+    blocked = [job for job in queue.blocked_jobs if queue.line is None or job.id in queue.holders]
+    if queue.waiting > late_after and blocked:
+        job = max(blocked, key=lambda job: job.seconds)
+        return finding("late-queue", late, DATABASE_LOCK_ADVICE, f" {job.name} (job {job.id}) is {job.lock_wait}.")
     if queue.waiting > late_after and queue.line is not None:
         line, count = queue.line.line, queue.line.waiting
         jobs = "1 job is" if count == 1 else f"{count:,} jobs are"

@@ -8,8 +8,8 @@ A scoreboard is a header and one section for each worker thread:
   threads that are held back;
 - section: small fields (the token of the pending pop, the running job, renewals), then two records. A record holds the
   jobs of one pop. The thread writes the unused record and then switches `CURRENT`, so one is always complete;
-- after the sections: the worker's messages (see `MessageRing`), then each thread's database backends, provided that
-  both processes support them.
+- after the sections: the worker's messages (see `MessageRing`), then each thread's database backends, then the
+  error with which the app failed to load, provided that both processes support them.
 
 A checksum precedes each field that is longer than a byte, so that the reader can detect a torn write.
 """
@@ -61,6 +61,9 @@ CHECKSUM = struct.Struct("<I")
 
 BACKENDS_SIZE = 1_024
 """The bytes reserved for one thread's database backends, stored as a checksum and null-terminated text."""
+
+LOAD_ERROR_SIZE = 1_024
+"""The bytes reserved for the error with which the app failed to load, stored as null-terminated text."""
 
 # Record fields, as offsets from the start of the record.
 

@@ -46,7 +46,7 @@ class Scoreboard:
     @classmethod
     def create(cls, threads: int) -> tuple[Scoreboard, int]:
         """Create an empty scoreboard, and return it with its file descriptor. The caller must close the descriptor."""
-        size = _size(threads) + RING_SIZE + threads * layout.BACKENDS_SIZE
+        size = _size(threads) + RING_SIZE + threads * layout.BACKENDS_SIZE + layout.LOAD_ERROR_SIZE
         descriptor = open_shared_memory(size)
         memory = mmap.mmap(descriptor, size)
         memory[: len(layout.MAGIC)] = layout.MAGIC
@@ -75,6 +75,12 @@ class Scoreboard:
     def ready(self) -> None:
         """Record that the worker process is ready to fetch jobs."""
         self._memory[layout.STATUS] = ProcessStatus.READY
+
+    def record_load_error(self, error: str) -> None:
+        """Record why the app could not be loaded, unless the supervisor's release has no space for that."""
+        if at := self._backends_at(self._threads):
+            text = error.encode(errors="replace")[: layout.LOAD_ERROR_SIZE]
+            self._memory[at : at + len(text)] = text
 
     def leaving(self, reason: int) -> None:
         """Record that the worker process is exiting. `reason` is the index of its `StopReason`."""
@@ -143,12 +149,20 @@ class Scoreboard:
 
     def backends(self) -> list[str]:
         """Read the database backends that the threads of a dead process were using."""
-        backends = []
-        for at in filter(None, map(self._backends_at, range(self._threads))):
-            text = self._memory[at + layout.CHECKSUM.size : at + layout.BACKENDS_SIZE].partition(b"\0")[0]
-            if self._is_intact(at, text):
-                backends += text.decode().split()
-        return backends
+        return [backend for number in range(self._threads) for backend in self.backends_of(number)]
+
+    def backends_of(self, number: int) -> list[str]:
+        """Read the database backends that one thread is using."""
+        if (at := self._backends_at(number)) is None:
+            return []
+        text = self._memory[at + layout.CHECKSUM.size : at + layout.BACKENDS_SIZE].partition(b"\0")[0]
+        return text.decode().split() if self._is_intact(at, text) else []
+
+    def load_error(self) -> str:
+        """Read why a dead process could not load the app. The result is empty if it recorded no error."""
+        if (at := self._backends_at(self._threads)) is None:
+            return ""
+        return self._memory[at : at + layout.LOAD_ERROR_SIZE].partition(b"\0")[0].decode(errors="replace")
 
     def views(self) -> list[ThreadView]:
         """Read the sections of all threads."""

@@ -129,6 +129,7 @@ def _run_supervisor(
     """Supervise worker processes until shutdown, and return the exit code."""
     worker_main.set_process_title(f"flask jobs: supervisor of {bound.name}")
     recorder = _recorder(bound)
+    canceller = worker_main.create_statement_canceller(bound)
     supervisor = Supervisor(
         bound.driver,
         bound.events,
@@ -140,7 +141,8 @@ def _run_supervisor(
         probes=probes,
         record=partial(_record_attempts, recorder, pools),
         fork_server=fork_server,
-        cancel_statements=worker_main.create_statement_canceller(bound).cancel_backends,
+        cancel_statements=canceller.cancel_backends,
+        find_lock_waits=canceller.find_lock_waits,
     )
     leader = LeaderTasks(bound)
     probes.metrics = lambda: metrics(

@@ -87,10 +87,12 @@ class Probes:
             return _unhealthy(f"The store has not responded for {duration(silent)}.")
         return ProbeResponse("A worker has started, and the store is available.")
 
-    def is_unresponsive(self, slot: int) -> bool:
+    def is_unresponsive(self, slot: int, ready_at: float | None) -> bool:
         """Whether no thread of this worker has recently fetched jobs, paused, or run a job within its time limit."""
+        if ready_at is None:  # the time that a worker takes to start does not count
+            return False
         times = [at for (number, _), at in self._workers.active_at.items() if number == slot]
-        return bool(times) and clock.monotonic() - max(times) > self._fetch_timeout
+        return bool(times) and clock.monotonic() - max(ready_at, *times) > self._fetch_timeout
 
     def popping(self) -> ProbeResponse:
         """Report whether every worker is fetching, paused, or running a job within its time limit."""

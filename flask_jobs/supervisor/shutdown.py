@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 
 from .. import clock
 from .._internal import log
+from ..operations.queues import UNSERVED_AFTER
 from ..scoreboard.layout import ControlFlag
 from ..worker.signals import interrupt_message, stop_message
 from ..worker.stopping import StopReason
@@ -43,6 +44,12 @@ class Shutdown:
         self._grace = grace
         self._interrupt_at = float("inf")
         self._kill_at = float("inf")
+
+    @property
+    def is_brief(self) -> bool:
+        """Whether a shutdown has begun whose grace period is no longer than an ordinary restart, or is ending."""
+        remaining = self._interrupt_at - clock.monotonic()
+        return self.is_immediate or remaining <= _INTERRUPT_SECONDS or max(remaining, self._grace) <= UNSERVED_AFTER
 
     def begin(self, reason: StopReason, *, grace: float | None) -> None:
         """Ask all workers to stop after their current jobs. If `grace` is given, interrupt the jobs when it expires."""

@@ -25,6 +25,7 @@ from ..worker.outage import sleep
 from ..worker.settings import WorkSettings
 from ..worker.signals import PAUSE_SIGNAL, REPORT_SECONDS, STOP_SIGNALS, pause_message
 from ..worker.stopping import StopReason
+from .diagnostics import FindLockWaits, WorkerDiagnostics
 from .pool import Pool
 from .probes import Probes
 from .remote_control import RemoteControl
@@ -93,6 +94,7 @@ class Supervisor:
         record: Callable[[bytes], bool] = lambda message: True,
         fork_server: ForkServer | None = None,
         cancel_statements: Callable[[Sequence[str]], None] = lambda backends: None,
+        find_lock_waits: FindLockWaits = lambda backends: {},
     ) -> None:
         worker = settings.worker
         retry_after = driver.retry_after if isinstance(driver, Renewable) else worker.retry_after
@@ -130,6 +132,7 @@ class Supervisor:
         for position, own in enumerate(pools or [settings]):
             self.pools.append(Pool(own, driver, position=position, first_slot=len(self._slots) + 1))
             self._slots += self.pools[-1].slots
+        self._diagnostics = WorkerDiagnostics(driver, self.pools, find_lock_waits)
         self._restart: PendingRestart | None = None
         self._signals = SupervisorSignals()
         self._systemd = SystemdNotifier()
@@ -157,6 +160,7 @@ class Supervisor:
         self._started_at = clock.monotonic()
         with ExitStack() as stack:
             stack.enter_context(self._signals.handling())
+            stack.enter_context(self._diagnostics.running())
             self._poller.start()
             stack.callback(self._poller.stop)
             if self._renewable is not None:
@@ -185,7 +189,7 @@ class Supervisor:
             process.report(
                 is_paused=self._remote_control.must_pause(settings, process),
                 is_draining=restart is not None and restart.is_draining(pool),
-                is_unresponsive=self._probes.is_unresponsive(process.slot),
+                is_unresponsive=self._probes.is_unresponsive(process.slot, process.ready_at),
             )
             for process in pool.processes
         ]
@@ -203,6 +207,7 @@ class Supervisor:
             is_pool=settings.is_pool,
             position=pool.position,
             is_restarting=restart is not None and self._shutdown.reason is None,
+            is_exiting_soon=self._shutdown.is_brief,
             is_closed=not workers and len(self.pools) > 1 and (pool.is_finished or self._shutdown.reason is not None),
         )
 
@@ -279,6 +284,9 @@ class Supervisor:
                 pool.autoscaler.record_attempts(message)
         # This also covers a process that became ready and died since the last check.
         if process.has_been_ready:
+            if process.ready_at is None:
+                process.ready_at = clock.monotonic()
+                pool.last_load = process.ready_at, ""
             self._on_ready()
         if exited is not None:
             self._handle_exit(pool, slot, process, exited)
@@ -300,6 +308,8 @@ class Supervisor:
             slot.process = None
         dead_worker = self._dead_worker(slot, process, exited)
         self._rescuer.rescue(dead_worker)
+        if error := process.scoreboard.load_error():
+            pool.last_load = dead_worker.died_at, error
         if backends := process.scoreboard.backends():
             self._cancellations.call(partial(self._cancel_statements, backends))
         self._hook_queue.add(*process.pending_hooks)
@@ -356,6 +366,8 @@ class Supervisor:
             return f"was ended because {process.kill_reason.value}"
         if exited.code == -signal.SIGKILL and self._oom_kills.has_increased():
             return f"{exited}, which the kernel does when memory runs out"
+        if error := process.scoreboard.load_error():
+            return f"could not load the app ({error})"
         return str(exited)
 
     def _on_ready(self) -> None:

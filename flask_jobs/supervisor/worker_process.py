@@ -37,6 +37,14 @@ StartedProcess = subprocess.Popen[bytes] | ForkedProcess
 """A child process. `poll` reaps it once it has exited."""
 
 
+@dataclass(frozen=True, slots=True)
+class ObservedProgress:
+    """A digest of a job's progress and checkpoints, and the monotonic time at which it was first seen."""
+
+    digest: int
+    at: float
+
+
 class WorkerProcess:
     """A worker process, its scoreboard, and the pipe that carries requests to call `failed()`.
 
@@ -48,6 +56,11 @@ class WorkerProcess:
         self.pid = process.pid
         self.scoreboard = scoreboard
         self.started_at = clock.monotonic()
+        self.ready_at: float | None = None
+        self.lock_waits: dict[tuple[str, str], int | None] = {}
+        """The jobs that wait for a database lock, by id and receipt, each with the blocking session if it is known."""
+        self.progress: dict[tuple[str, str], ObservedProgress] = {}
+        """The latest progress of long jobs, by id and receipt."""
         self.kill_reason: KillReason | None = None
         self.is_suspended = False
         self._process = process
@@ -200,17 +213,23 @@ class WorkerProcess:
         jobs = self.running_jobs
         return f"; it was running {names_of(jobs)}" if jobs else ""
 
+    def jobs_older_than(self, seconds: float) -> dict[int, HeldEntry]:
+        """Return the jobs that have been running for this long, by thread number."""
+        began_by = clock.monotonic() - seconds
+        views = [view for view in self.views() if view.running is not None and view.running.began <= began_by]
+        return {view.number: view.current_job for view in views if view.current_job is not None}
+
     def report(self, *, is_paused: bool, is_draining: bool, is_unresponsive: bool) -> WorkerReport:
         """Return the state of the process for the heartbeat. `is_draining` means that its pool fetches no more jobs."""
         now, views = clock.monotonic(), self.views()
-        jobs = [_running_job(job, view, now) for view in views if (job := view.current_job) is not None]
+        jobs = [self._running_job(job, view, now) for view in views if (job := view.current_job) is not None]
         is_paused = is_paused and self.scoreboard.has_flag(ControlFlag.PAUSE)  # a restart sets the flag too
         is_stopping = is_draining or self.scoreboard.has_flag(ControlFlag.STOP) or self.drain_reason is not None
         # An idle worker that the supervisor has not held back has no other reason to stop fetching.
         is_held_back = is_stopping or bool(jobs) or self.scoreboard.has_flag(ControlFlag.PAUSE)
         is_in_maintenance = not is_held_back and any(view.not_fetching_at > view.fetched_at for view in views[:1])
         counts = memory_of(self.pid), self._done
-        flags = is_stopping, is_in_maintenance and not is_unresponsive, is_unresponsive and self.has_been_ready
+        flags = is_stopping, is_in_maintenance and not is_unresponsive, is_unresponsive
         return WorkerReport(self.slot, self.pid, self.has_been_ready, tuple(jobs), is_paused, *counts, *flags)
 
     def request_hook(self, job_id: str) -> bool:
@@ -272,6 +291,22 @@ class WorkerProcess:
             self._last_views[view.number] = view, now
         return now - since
 
+    def _running_job(self, job: HeldEntry, view: ThreadView, now: float) -> RunningJob:
+        began, limit = (now, 0.0) if view.running is None else (view.running.began, max(view.running.limit, 0.0))
+        key = job.id, job.receipt
+        progress = self.progress.get(key)
+        return RunningJob(
+            job.id,
+            job.name,
+            job.queue,
+            job.attempt,
+            now - began,
+            limit,
+            progressed_ago=None if progress is None else now - progress.at,
+            waits_for_database_lock=key in self.lock_waits,
+            blocking_session=self.lock_waits.get(key),
+        )
+
     def _update_suspended(self) -> None:
         with contextlib.suppress(ChildProcessError):  # the process has exited, which `poll` handles
             change = os.waitid(os.P_PID, self.pid, os.WSTOPPED | os.WCONTINUED | os.WNOHANG)
@@ -303,11 +338,6 @@ def _start_command(command: Sequence[str], handle: SupervisorHandle, fork_server
             process_group=0,
             cwd=initial_directory(),
         )
-
-
-def _running_job(job: HeldEntry, view: ThreadView, now: float) -> RunningJob:
-    began, limit = (now, 0.0) if view.running is None else (view.running.began, max(view.running.limit, 0.0))
-    return RunningJob(job.id, job.name, job.queue, job.attempt, now - began, limit)
 
 
 def renew_leases(driver: Renewable, processes: Iterable[WorkerProcess], dead: Iterable[ThreadView]) -> None:

@@ -1,4 +1,4 @@
-"""Cancels the SQL statements of aborted jobs.
+"""Cancels the SQL statements of aborted jobs, and finds those that wait for a lock.
 
 A database server does not notice a closed connection while it executes a statement. The statement runs to its end and
 keeps its locks, unless another connection cancels it.
@@ -39,6 +39,25 @@ _IDENTIFY = {
     "mysql": f"SELECT CONNECTION_ID(), {_MYSQL_FINGERPRINT}",
     "mariadb": f"SELECT CONNECTION_ID(), {_MYSQL_FINGERPRINT}",
 }
+
+# Each statement returns the id and fingerprint of the backends that wait for a lock, and the id of the blocking one.
+_POSTGRESQL_LOCK_WAITS = (
+    (
+        f"SELECT pid, {_POSTGRESQL_FINGERPRINT}, (pg_blocking_pids(pid))[1] {_POSTGRESQL_BACKEND.format('NULL::int')} "
+        "WHERE wait_event_type = 'Lock'"
+    ),
+)
+_MYSQL_LOCK_WAITS = (
+    (
+        f"SELECT id, {_MYSQL_FINGERPRINT}, NULL FROM information_schema.processlist "
+        "WHERE state REGEXP '^(Waiting for .*|User) lock$'"
+    ),
+    # Last, because it fails without the PROCESS privilege.
+    (
+        f"SELECT trx_mysql_thread_id, {_MYSQL_FINGERPRINT}, NULL FROM information_schema.innodb_trx "
+        "WHERE trx_state = 'LOCK WAIT'"
+    ),
+)
 
 
 class HeldConnections:
@@ -111,6 +130,22 @@ class StatementCanceller:
                 if engine := dict(self._engines).get(key):
                     self._cancel_backend(engine, int(number), fingerprint)
 
+    def find_lock_waits(self, backends: Sequence[str]) -> dict[str, int | None]:
+        """Map those backends that the server reports as waiting for a lock to the blocking session's id, if known."""
+        waits: dict[str, int | None] = {}
+        for key, engine in dict(self._engines).items():
+            if not any(backend.startswith(f"{key}:") for backend in backends):
+                continue
+            try:
+                with self._open_cursor(engine) as cursor:
+                    for query in _POSTGRESQL_LOCK_WAITS if engine.dialect.name == "postgresql" else _MYSQL_LOCK_WAITS:
+                        cursor.execute(query)
+                        for number, fingerprint, blocker in cursor.fetchall():
+                            waits[f"{key}:{number}:{fingerprint}"] = blocker
+            except Exception as error:  # each driver has its own error classes
+                log.write(logger, logging.DEBUG, "Could not check whether jobs wait for a database lock: %s", error)
+        return {backend: waits[backend] for backend in backends if backend in waits}
+
     def _on_checkout(self, key: str, dialect: str, connection: Any, entry: ConnectionPoolEntry, proxy: object) -> None:
         if (held := self._threads.get(threading.get_ident())) is None:
             return
@@ -137,7 +172,8 @@ class StatementCanceller:
                 return
         self.cancel_backends(backend.split())
 
-    def _cancel_backend(self, engine: sa.Engine, number: int, fingerprint: str) -> None:
+    @contextmanager
+    def _open_cursor(self, engine: sa.Engine) -> Iterator[Any]:
         from sqlalchemy.pool import NullPool
 
         from ..drivers.database.servers.app_connections import AppConnections
@@ -146,6 +182,10 @@ class StatementCanceller:
         creator = AppConnections(engine, self._context).creator_with(lambda arguments: arguments)
         pool = NullPool(creator)  # type: ignore[arg-type]  # the protocol names the parameter differently
         with closing(pool.connect()) as connection, closing(connection.cursor()) as cursor:
+            yield cursor
+
+    def _cancel_backend(self, engine: sa.Engine, number: int, fingerprint: str) -> None:
+        with self._open_cursor(engine) as cursor:
             if engine.dialect.name == "postgresql":
                 find = f"SELECT {_POSTGRESQL_FINGERPRINT} {_POSTGRESQL_BACKEND.format(number)}"
                 cancel = f"SELECT pg_cancel_backend({number}) {_AS_LOGIN_ROLE}"

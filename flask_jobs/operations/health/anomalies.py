@@ -15,12 +15,16 @@ from ..jobs.browsing import read_causes
 from ..notes.heartbeats import LONG_RUN, SupervisorReport
 from ..notes.kinds import NoteStore
 from ..notes.stats import HOUR, MINUTE, Stats, read_stats, sum_stats
+from ..queues import DATABASE_LOCK_ADVICE
 
 MANY_FAILURES, TIMES_USUAL = 10, 5
 """A spike needs at least `MANY_FAILURES` failures in ten minutes, and `TIMES_USUAL` times the usual number."""
 
 TIMES_P95 = 10
 """A job is unusually long once it exceeds both `LONG_RUN` and this multiple of its p95 run time."""
+
+PROGRESS_WITHIN = 5 * MINUTE
+"""A job that has reported progress or stored a checkpoint within this many seconds is never unusually long."""
 
 # The minimum sample size for a job's p95.
 _MIN_RUNS = 20
@@ -115,6 +119,8 @@ def check_runs(
     live = [report for report in supervisors if not report.is_silent]
     running = [(job.seconds + report.seconds_ago, job, report.host) for report in live for job in report.jobs]
     for seconds, job, host in sorted(running, key=lambda each: -each[0]):
+        if job.progressed_ago is not None and job.progressed_ago <= PROGRESS_WITHIN:
+            continue
         usual = baseline.runs_p95.get(job.name)
         if usual is not None and seconds > max(LONG_RUN, TIMES_P95 * usual):
             why = f"its p95 run time is at most {duration(max(usual, 1.0))}"
@@ -124,7 +130,12 @@ def check_runs(
             continue
         title = f"{job.name} is unusually slow"
         problem = f"{title}: it has been running for {duration(seconds)} on {host} (job {job.id}); {why}."
-        yield Finding("long-job", problem, f"Stop it with `flask jobs stop {job.id}`.", job.id, title=title)
+        advice = f"Stop it with `flask jobs stop {job.id}`."
+        if job.waits_for_database_lock:
+            problem, advice = f"{problem} It is {job.lock_wait}.", DATABASE_LOCK_ADVICE
+        elif job.progressed_ago is not None:
+            problem += f" It has made no progress for {duration(job.progressed_ago)}."
+        yield Finding("long-job", problem, advice, job.id, title=title)
 
 
 def _failure(kind: str, cause: FailureCause, frequency: str) -> Finding:

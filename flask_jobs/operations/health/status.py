@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any
@@ -14,22 +13,21 @@ from ...app_state import BoundConnection
 from ...config import ConnectionSettings
 from ...driver import Inspectable, KeepsNotes, StoresFailedJobs
 from ...driver.stored import Sizes
-from ...errors import CapabilityMissing
 from ...execution.attempt_log import FAILED
 from .. import documents
 from ..advice import qualify_findings
 from ..findings import Finding, worst_first
-from ..locks import find_locks
 from ..notes.heartbeats import READ_REPORTS, SupervisorReport, check_heartbeats, read_heartbeats
 from ..notes.kinds import HEARTBEATS, POSTPONED_JOBS, QUEUE_SIZES, STOPPED_PARTITIONS, NoteStore, store_time
 from ..notes.postponed import READ_SAMPLES
 from ..notes.queue_sizes import QueueRates, count_failed, read_rates, recent_queue_sizes
 from ..notes.stats import HOUR, MINUTE, JobStats, Stats, prefetch_limits, read_stats, sum_stats
-from ..queues import QueueStatus, active_queues, check_queues, read_queues, served_queues
+from ..queues import QueueStatus, active_queues, check_queues, read_queues
 from ..schedules import ScheduleStatus, check_schedules, read_schedules
 from .anomalies import RECENT, read_anomalies
 from .attempts import check_attempts
 from .checks import compare_clocks
+from .latency import diagnose_queues
 from .partitions import check_partitions
 from .stalls import JobSample, check_dropped_runs, check_stalls, has_stranded_jobs
 
@@ -158,23 +156,12 @@ def check_progress(
 ) -> list[Finding]:
     """Return the alerts for the jobs of these queues that are late, stalled or failing."""
     late_after = bound.state.config.queue_is_late_after
-    queues = [_diagnose(bound, one, supervisors) if one.waiting > late_after(one.name) else one for one in queues]
+    queues = diagnose_queues(bound, queues, supervisors=supervisors, minutes=minutes, notes=notes, now=now)
     sample = JobSample(bound.require(Inspectable), queues, notes, now=now)
-    running = {job.id: now - job.seconds - report.seconds_ago for report in supervisors for job in report.jobs}
+    running = {job.id: now - job.quiet_seconds - report.seconds_ago for report in supervisors for job in report.jobs}
     return [
         *check_queues(queues, late_after=late_after, rates=rates),
         *check_stalls(sample, queues, running=running, late_after=late_after, now=now),
         *check_dropped_runs(sample, schedules, late_after=late_after, now=now),
         *check_attempts(sample, queues, minutes, now=now),
     ]
-
-
-def _diagnose(bound: BoundConnection, queue: QueueStatus, supervisors: Sequence[SupervisorReport]) -> QueueStatus:
-    """Add the causes of a late queue that are too expensive to look up for every queue."""
-    if queue.line is not None:
-        with suppress(CapabilityMissing):
-            queue = replace(queue, holders=[lock.slot.job_id for lock in find_locks(bound, queue.line.line.key)])
-    if queue.is_served and queue.name not in served_queues(supervisors):  # standalone workers send no heartbeats
-        with suppress(Exception):  # the app's callback may work only in a worker
-            queue = replace(queue, is_in_maintenance=bool(bound.state.config.maintenance()))
-    return queue

@@ -42,11 +42,13 @@ def explain(
     similar: str | None = None,
     stopped_by: str | None = None,
     running_since: float | None = None,
+    lock_wait: str = "",
 ) -> Explanation:
     """Explain the state of the job at `now`.
 
     `is_served` indicates whether a live worker serves the job's queue. `similar` is a served queue with a similar name.
     `stopped_by` is the operator who asked to stop the job. `running_since` is the start of its running attempt.
+    `lock_wait` describes that attempt's wait for a database lock.
     """
     unserved = "no live worker serves this queue" if is_served is False else ""
     if unserved and similar is not None:
@@ -54,7 +56,8 @@ def explain(
     if isinstance(job, FailedJob):
         sentence = _failed(job, now)
     else:
-        sentence = _stored(job, now, pause, unserved, running=_reserved(job, now, running_since, stopped_by))
+        running = _reserved(job, now, since=running_since, stopped_by=stopped_by, lock_wait=lock_wait)
+        sentence = _stored(job, now, pause, unserved, running=running)
     past = tuple(f"{relative(at, now)}: {text}" for at, text in describe_history(job.history))
     return Explanation(sentence, past, _error(job))
 
@@ -114,11 +117,13 @@ def _stored(job: StoredJob, now: float, pause: Pause | None, unserved: str, *, r
     assert_never(job.state)
 
 
-def _reserved(job: StoredJob, now: float, since: float | None, stopped_by: str | None) -> str:
+def _reserved(job: StoredJob, now: float, *, since: float | None, stopped_by: str | None, lock_wait: str) -> str:
     lease = f"its worker holds the lease for another {duration(job.leased_until - now)}" if job.leased_until else ""
     stopping = "" if stopped_by is None else f"it is stopping, as requested by {_one_line(stopped_by)}"
     detail = lease if since is None else f"it started {duration(now - since)} ago"
-    return _sentence(f"attempt {job.counters.attempts} is running", detail, stopping)
+    return _sentence(
+        f"attempt {job.counters.attempts} is running", detail, lock_wait and f"it is {lock_wait}", stopping
+    )
 
 
 def _abandoned(job: StoredJob, lease_ended: float, pause: Pause | None, now: float) -> str:

@@ -46,12 +46,15 @@ def report_on(bound: BoundConnection, job: AnyJob) -> JobReport:
     queue, retried_from = job.envelope.queue, job.envelope.retried_from
     served = is_served(driver.store, queue) if isinstance(driver, KeepsLocks) else None
     stop = find_stop_request(driver, job)
-    started = None
+    started, lock_wait = None, ""
     if isinstance(job, StoredJob) and job.state is State.RESERVED:
         starts = (running_since(driver, job, record) for record in (None, find_record(driver, job.envelope.id)))
         # A heartbeat or record may still describe the previous attempt.
         previous = job.history[-1].at if job.history else job.pushed_at - 1
         started = next((at for at in starts if at is not None and at >= previous), None)
+        running = (one for report in read_heartbeats(driver) if not report.is_silent for one in report.jobs)
+        attempt = job.envelope.id, job.counters.attempts
+        lock_wait = next((one.lock_wait for one in running if (one.id, one.attempt) == attempt), "")
     explanation = explain(
         job,
         now=clock.now(),
@@ -60,6 +63,7 @@ def report_on(bound: BoundConnection, job: AnyJob) -> JobReport:
         similar=similar_queue(queue, served_queues(read_heartbeats(driver))) if served is False else None,
         stopped_by=None if stop is None else stop.by,
         running_since=started,
+        lock_wait=lock_wait,
     )
     explanation = replace(explanation, sentence=qualify_advice(bound, explanation.sentence))
     # A retried job does not record when the original job was dispatched.

@@ -52,7 +52,11 @@ _EXPIRY_TOLERANCE = 1.0
 
 @dataclass(frozen=True, slots=True)
 class RunningJob:
-    """A running job. `seconds` is its run time so far. `limit` is its timeout in seconds, where 0 means no timeout."""
+    """A running job. `seconds` is its run time so far. `limit` is its timeout in seconds, where 0 means no timeout.
+
+    `progressed_ago` is the seconds since its supervisor saw new progress or a new checkpoint, if it ever has.
+    `blocking_session` is the database's id of the session whose lock the job waits for, if the server names it.
+    """
 
     id: str
     name: str
@@ -60,6 +64,20 @@ class RunningJob:
     attempt: int
     seconds: float
     limit: float = 0.0
+    progressed_ago: float | None = None
+    waits_for_database_lock: bool = False
+    blocking_session: int | None = None
+
+    @property
+    def quiet_seconds(self) -> float:
+        """The seconds since the job started or last made progress."""
+        return self.seconds if self.progressed_ago is None else self.progressed_ago
+
+    @property
+    def lock_wait(self) -> str:
+        """A phrase that describes the job's wait for a database lock. It is empty if no wait is known."""
+        blocker = f" behind session {self.blocking_session}" if self.blocking_session else ""
+        return f"waiting for a database lock{blocker}" if self.waits_for_database_lock else ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,6 +117,7 @@ class SupervisorReport:
     of `JOBS_POOLS`. `position` numbers a command's heartbeats. `is_restarting` means that a restart is pending.
     `is_closed` means that the pool has no workers and will start none, while other pools are still running.
     If the pool serves ``*``, `queues` has the current matches, and `queue_pattern` the list as it was configured.
+    `is_exiting_soon` means that the command is stopping, and will wait at most a minute for its jobs.
     """
 
     host: str
@@ -117,6 +136,7 @@ class SupervisorReport:
     is_restarting: bool = False
     is_closed: bool = False
     queue_pattern: tuple[str, ...] = ()
+    is_exiting_soon: bool = False
 
     @property
     def configured_queues(self) -> tuple[str, ...]:
@@ -176,6 +196,8 @@ class SupervisorHeartbeat(RunsPeriodically):
             report.is_paused,
             report.is_restarting,
             report.is_closed,
+            report.is_exiting_soon,
+            [job.id for job in report.jobs if job.waits_for_database_lock],
             len(report.deaths),
             states,
             long,
@@ -301,6 +323,7 @@ def _parse(note: StoredNote) -> SupervisorReport | None:
             is_pool=bool(values.get("is_pool")),
             position=int(values.get("position", 0)),
             is_restarting=bool(values.get("is_restarting")),
+            is_exiting_soon=bool(values.get("is_exiting_soon")),
             is_closed=bool(values.get("is_closed")),
             queue_pattern=tuple(map(str, values.get("queue_pattern", ()))),
         )
@@ -317,6 +340,9 @@ def _worker(values: dict[str, Any]) -> WorkerReport:
             int(job["attempt"]),
             float(job["seconds"]),
             float(job.get("limit", 0.0)),
+            None if job.get("progressed_ago") is None else float(job["progressed_ago"]),
+            bool(job.get("waits_for_database_lock")),
+            job.get("blocking_session"),
         )
         for job in values.get("jobs", ())
     )

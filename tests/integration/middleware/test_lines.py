@@ -4,6 +4,7 @@ import json
 import threading
 import time
 from collections import Counter
+from dataclasses import asdict
 from datetime import UTC, datetime
 
 import pytest
@@ -25,7 +26,8 @@ from flask_jobs.cli import jobs_cli
 from flask_jobs.driver.envelope import Ack, Room
 from flask_jobs.driver.locks import Holder
 from flask_jobs.driver.stored import Sizes
-from flask_jobs.operations.notes.heartbeats import Marks
+from flask_jobs.operations.notes.heartbeats import Marks, RunningJob, SupervisorReport, WorkerReport
+from flask_jobs.operations.notes.kinds import HEARTBEATS
 from tests.support.apps import note
 from tests.support.processes import wait_until
 
@@ -443,6 +445,23 @@ def test_a_job_in_line_can_be_found_and_cancelled(shop):
     assert state is JobState.WAITING
     assert all(cancelled)
     assert shop.noted == ["big2"]
+
+
+@pytest.mark.parametrize(
+    ("seconds", "progressed_ago", "is_late"), [(5, None, False), (900, 5, False), (900, None, True)]
+)
+def test_a_line_is_late_only_if_its_holder_is_stuck(frozen, now, seconds, progressed_ago, is_late):
+    export = register(frozen, limit_of(1))
+    first, *_ = [frozen.jobs.dispatch(export("big", number)) for number in range(3)]
+    now.shift(3_600)
+    driver = frozen.driver()
+    (reservation,) = driver.pop(["default"], "worker", Room()).reservations
+    driver.store.acquire("concurrency/export/big", Holder(first.id, reservation.receipt), seconds=60)
+    job = RunningJob(first.id, "export", "default", 1, seconds, progressed_ago=progressed_ago)
+    report = SupervisorReport("host", 1, ("default",), 3_600, workers=(WorkerReport(1, 2, jobs=(job,)),))
+    driver.write_notes([HEARTBEATS.note(report.key, json.dumps(asdict(report)))])
+
+    assert ("is backed up" in run_command(frozen, "status").output) is is_late
 
 
 def test_operators_see_the_line_and_its_latency(frozen, now):

@@ -166,3 +166,12 @@ def test_supervisor_scaled_to_zero_is_healthy(supervisor: FakeSupervisor) -> Non
 
 def test_stopping_supervisor_is_healthy(supervisor: FakeSupervisor) -> None:
     assert supervisor.run_round(is_stopping=True).probes.popping().text == "The command is stopping."
+
+
+def test_a_slow_start_does_not_make_a_worker_unresponsive(supervisor: FakeSupervisor) -> None:
+    supervisor.run_round().run_round(60)
+    ready_at = supervisor.now
+
+    assert not supervisor.probes.is_unresponsive(1, None)
+    assert not supervisor.probes.is_unresponsive(1, ready_at)
+    assert supervisor.run_round(14).probes.is_unresponsive(1, ready_at)

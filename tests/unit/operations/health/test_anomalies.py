@@ -123,3 +123,10 @@ def test_each_finding_is_opened_and_closed_once_even_if_the_leader_changes(
         ("late-queue", "mail"),
         ("silent-host", "mail"),
     ]
+
+
+@pytest.mark.parametrize(("progressed_ago", "is_found"), [(None, True), (299.0, False), (301.0, True)])
+def test_a_long_job_is_not_reported_while_it_makes_progress(progressed_ago: float | None, is_found: bool) -> None:
+    running = supervisor(jobs=(RunningJob("id", "report", "default", 1, 9_999.0, progressed_ago=progressed_ago),))
+
+    assert bool([*check_runs([running], Baseline(runs_p95={"report": 1.0}), {})]) is is_found
