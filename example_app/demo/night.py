@@ -109,7 +109,9 @@ def work(app: Flask, queues: str = "default,low") -> None:
 
 
 def _unresponsive_host() -> SupervisorReport:
-    return SupervisorReport("worker-2", 4711, QUEUES, 9_000, version=VERSION, workers=(WorkerReport(1, 4713),))
+    return SupervisorReport(
+        "worker-2", 4711, QUEUES, 9_000, version=VERSION, workers=(WorkerReport(1, 4713),), threads=1
+    )
 
 
 def _live_host() -> SupervisorReport:
@@ -119,7 +121,18 @@ def _live_host() -> SupervisorReport:
     ]
     workers = (WorkerReport(1, 812, jobs=tuple(running)), WorkerReport(2, 813), WorkerReport(3, 977))
     deaths = (WorkerDeath("was killed by SIGKILL", 1_300.0),)
-    return SupervisorReport("worker-1", 811, QUEUES, 1_500, version=VERSION, workers=workers, deaths=deaths)
+    return SupervisorReport(
+        "worker-1",
+        811,
+        QUEUES,
+        1_500,
+        version=VERSION,
+        workers=workers,
+        deaths=deaths,
+        threads=1,
+        min_workers=2,
+        most_workers=8,
+    )
 
 
 def _deploy() -> None:

@@ -43,6 +43,7 @@ from .fields import editable
 from .redaction import redact_action
 from .rendering import PAGE_ROWS, browser_zone, link
 from .responses import DashboardRequest, RequestError, wants_json
+from .waiting import describe_wait, format_state_counts, listed_state
 
 _NEEDS_KEEP_FIELDS = "Searching finished jobs by argument or tag requires the keep_fields setting."
 
@@ -58,36 +59,37 @@ def jobs(current: DashboardRequest) -> Response:
     queues = driver.queues() if search.queue is None else [search.queue]
     now = clock.now()
 
-    def page(after: str | None) -> Page:
+    from_end = search.queue is not None and request.args.get("from") == "end"
+    # JSON lists jobs by their stored state, as `flask jobs list` does.
+    tab = None if wants_json() else state
+
+    def page(stored: State | None, after: str | None) -> Page:
         # Read one extra row to detect a next page.
-        limit = SEARCHED_JOBS if search.reads_jobs else PAGE_ROWS + 1
-        rows = queued_rows(current, search, limit=limit, state=state, after=after, from_end=from_end, queues=queues)
+        limit = SEARCHED_JOBS if search.reads_jobs or (tab and stored is State.DELAYED) else PAGE_ROWS + 1
+        rows = queued_rows(
+            current, search, limit=limit, state=stored, tab=tab, after=after, from_end=from_end, queues=queues
+        )
         return first_matches(rows, limit=PAGE_ROWS)
 
-    from_end, after = search.queue is not None and request.args.get("from") == "end", request.args.get("after", "")
+    after, parts = request.args.get("after", ""), _waiting_parts() if tab is State.WAITING else {"": state}
     try:
-        found = page(after if ":" in after else normalized_id(after))
+        pages = {part: page(stored, after if ":" in after else normalized_id(after)) for part, stored in parts.items()}
     except InvalidArgument:
-        found = page(None)
-    search = search if found.rows else current.with_hint(search)
+        pages = {part: page(stored, None) for part, stored in parts.items()}
+    rows = [row for found in pages.values() for row in found.rows]
+    search = search if rows else current.with_hint(search)
     recorded = recent_queue_sizes(driver, now=now)
     sizes = [
         driver.size(queue) if levels is None else levels.sizes
         for queue, levels in measure_queues(driver, queues, recorded).items()
     ]
-    counts = {
-        "ready": sum(size.ready for size in sizes),
-        "delayed": sum(size.delayed for size in sizes),
-        "running": sum(size.reserved for size in sizes),
-    }
-    if in_partitions := sum(size.waiting for size in sizes):
-        counts["waiting"] = in_partitions
+    counts = {} if wants_json() or search.reads_jobs else format_state_counts(driver, sizes, queue=search.queue)
     document = {
-        "jobs": [row["document"] for row in found.rows],
-        "after": found.last and found.last["after"],
+        "jobs": [row["document"] for row in rows],
+        "after": next((found.last["after"] for found in pages.values() if found.last), None),
         "problem": search.problem or None,
     }
-    waiting = counts["ready"] + counts["delayed"] + in_partitions
+    waiting = sum(size.ready + size.delayed + size.waiting for size in sizes)
     total = None if search.reads_jobs else waiting
     selection = None
     if waiting and state is None and not search.problem:
@@ -95,7 +97,16 @@ def jobs(current: DashboardRequest) -> Response:
     shown = {"text": text, "search": search, "state": documents.STATES.get(state) if state else None}
     shown |= {"from_end": from_end, "has_ends": search.queue is not None and isinstance(driver, ListsInOrder)}
     failed = count_failed(driver, recorded, queue=search.queue) if isinstance(driver, StoresFailedJobs) else None
-    return current.show("jobs.html", document, **shown, counts=counts, failed=failed, found=found, selection=selection)
+    return current.show(
+        "jobs.html", document, **shown, counts=counts, failed=failed, rows=rows, pages=pages, selection=selection
+    )
+
+
+def _waiting_parts() -> dict[str, State | None]:
+    """Return the stored states that the Waiting tab reads. Each is paged separately, so neither hides the other."""
+    parts: dict[str, State | None] = {"sleeping": State.DELAYED, "line": State.WAITING}
+    chosen = request.args.get("part", "")
+    return {chosen: parts[chosen]} if chosen in parts else parts
 
 
 def _finished(current: DashboardRequest, text: str) -> Response:
@@ -122,6 +133,7 @@ def queued_rows(
     *,
     limit: int,
     state: State | None = None,
+    tab: State | None = None,
     after: str | None = None,
     from_end: bool = False,
     queues: Sequence[str] | None = None,
@@ -131,6 +143,8 @@ def queued_rows(
     commands = cache(lambda: read_commands(driver))
 
     def row(job: StoredJob) -> dict[str, Any]:
+        if tab in (State.DELAYED, State.WAITING) and (listed_state(job) is State.WAITING) != (tab is State.WAITING):
+            return {"id": job.envelope.id, "is_match": False}
         job = current.visible(job)
         error, is_running = latest_error(job), job.state is State.RESERVED
         if not search.matches(job.envelope, error, at=job.pushed_at, read_fields=read_fields):
@@ -143,6 +157,7 @@ def queued_rows(
             **describe_state(job, now, commands().stop_of(job) if is_running else None),
             "is_running": is_running,
             "error": error,
+            "wait": describe_wait(job),
         }
 
     yield from listed_jobs(

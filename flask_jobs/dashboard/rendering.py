@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import datetime as dt
 import hashlib
 import posixpath
+import re
 from collections.abc import Mapping
 from functools import cache
 from pathlib import Path
@@ -17,6 +19,7 @@ from markupsafe import Markup, escape
 from .. import clock
 from ..operations.findings import Finding
 from ..operations.formatting import duration, format_job_count, iso, plain, relative, short
+from .advice import present_advice
 from .fields import as_text
 
 ZONE_COOKIE = "flask_jobs_zone"
@@ -32,6 +35,10 @@ COLOURS = ("system", "light", "dark")
 
 # The last timestamp whose year has four digits in every time zone.
 _LAST = 253_402_214_400.0
+
+_ISO_TIME = re.compile(r"\d{4}-\d\d-\d\dT[\d:.]+Z")
+
+_CODE_OR_ID = re.compile(r"`[^`]*`|(?P<id>\b[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}\b)")
 
 
 def render(template: str, context: Mapping[str, object]) -> str:
@@ -88,6 +95,8 @@ def next_step(finding: Finding) -> tuple[str, str] | None:
             return "View failure", f"{link('failures')}#{subject}"
         case "failing-attempts":
             return "View retries", link("retries", q=subject and f"name:{subject}")
+        case "unsuccessful-job" if subject:
+            return "View jobs", link("search", q=f"name:{subject}")
         case "stalled-jobs":
             return "View retries", link("retries", q=subject and f"queue:{subject}")
         case "long-job" | "stopped-partition" | "stalled-partition" if subject:
@@ -131,9 +140,10 @@ def _environment() -> Environment:
         finalize=_visible,
         auto_reload=False,
     )
-    environment.globals.update(link=link, here=here, asset=asset, next_step=next_step)
+    environment.globals.update(link=link, here=here, asset=asset, next_step=next_step, present_advice=present_advice)
     environment.globals.update(moment=moment, exact=exact, duration=duration, short_time=short, as_text=as_text)
     environment.filters.update(code=_with_code, count="{:,}".format, short=_short_id, jobs=format_job_count)
+    environment.filters.update(short_ids=_with_short_ids, local_times=_with_local_times)
     return environment
 
 
@@ -146,6 +156,19 @@ def _with_code(text: str) -> Markup:
     """Render text between backticks as code."""
     parts = [escape(_visible(part)) for part in text.split("`")]
     return Markup("").join(Markup("<code>{}</code>").format(part) if n % 2 else part for n, part in enumerate(parts))
+
+
+def _with_short_ids(text: str) -> str:
+    """Shorten the ids in a text, except in commands, which must still work when copied."""
+    return _CODE_OR_ID.sub(lambda found: _short_id(found[0]) if found["id"] else found[0], text)
+
+
+def _with_local_times(text: str) -> str:
+    """Convert the ISO 8601 times in a text to the browser's time zone."""
+    try:
+        return _ISO_TIME.sub(lambda found: exact(dt.datetime.fromisoformat(found[0]).timestamp()), text)
+    except ValueError:  # a name may resemble a time
+        return text
 
 
 def _short_id(job_id: str) -> str:

@@ -12,7 +12,7 @@ from typing import Any
 from flask import Response, request
 
 from .. import clock
-from ..driver import Inspectable, KeepsNotes, Pausable, StoresFailedJobs, validation
+from ..driver import Driver, Inspectable, KeepsHistory, KeepsNotes, Pausable, StoresFailedJobs, validation
 from ..driver.stored import State, StoredJob
 from ..operations import documents
 from ..operations.advice import qualify_findings
@@ -36,9 +36,13 @@ from .charts import Hour
 from .job_views import describe_state
 from .redaction import redact_action
 from .responses import DashboardRequest
+from .waiting import format_state_counts
 
 _TICKS = 3
 """The number of past ticks shown per schedule."""
+
+_OUTCOMES = 100
+"""The maximum number of scheduled runs whose outcome is looked up."""
 
 _NEXT = 10
 """The number of upcoming jobs shown for a queue."""
@@ -134,6 +138,7 @@ def queue(current: DashboardRequest, queue: str) -> Response:
         {**documents.queue(status), "next": [{**row["document"], "state_text": row["state_text"]} for row in ready]},
         queue=status,
         findings=qualify_findings(current.state, worst_first(findings), current.connection),
+        counts=format_state_counts(driver, [status.size], queue=name),
         is_late=bool(_late_queues(current, [status])),
         rate=rates.get(name),
         figures=documents.stats(sum_stats(minutes.values()).total(queue=name)) if minutes else None,
@@ -162,8 +167,20 @@ def schedules(current: DashboardRequest) -> Response:
     found = read_schedules(current.bound, now=store_time(driver))
     outcomes = read_outcomes(driver, found, last=_TICKS)
     document = {"schedules": [documents.schedule(status, outcomes) for status in found]}
-    rows = [(status, [(tick, outcomes[tick]) for tick in status.last[:_TICKS]]) for status in found]
+    # Every schedule's latest run comes before any earlier run.
+    ticks = [tick for age in range(_TICKS) for status in found for tick in status.last[age : age + 1]]
+    ended = [tick for tick in ticks if outcomes[tick] == "ended"][:_OUTCOMES]
+    labels = {**outcomes, **{tick: _label_ended_run(driver, tick.job_id) for tick in ended if tick.job_id}}
+    rows = [(status, [(tick, labels[tick]) for tick in status.last[:_TICKS]]) for status in found]
     return current.show("schedules.html", document, schedules=rows)
+
+
+def _label_ended_run(driver: Driver, job_id: str) -> str:
+    """Return the job's outcome, or "ended" if the history does not have it."""
+    stored = driver.find_outcome(job_id) if isinstance(driver, KeepsHistory) else None
+    if stored is None or stored.job_id != job_id or stored.outcome is None:
+        return "ended"
+    return {"returned": "succeeded", "forgotten": "deleted"}.get(stored.outcome, stored.outcome)
 
 
 def locks(current: DashboardRequest) -> Response:

@@ -204,6 +204,8 @@ class Supervisor:
             workers=tuple(workers),
             deaths=tuple(WorkerDeath(cause, now - died_at) for died_at, cause in list(pool.deaths)),
             most_workers=None if settings.pool is None else settings.pool.max_processes,
+            min_workers=None if settings.pool is None else settings.pool.min_processes,
+            threads=settings.worker.threads,
             is_pool=settings.is_pool,
             position=pool.position,
             is_restarting=restart is not None and self._shutdown.reason is None,

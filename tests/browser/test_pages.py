@@ -6,7 +6,7 @@ from urllib.parse import urljoin
 
 import pytest
 from axe_playwright_python.sync_playwright import Axe
-from playwright.sync_api import Page, ViewportSize
+from playwright.sync_api import Page, ViewportSize, expect
 
 from flask_jobs.operations.notes.finished import finished_jobs
 
@@ -30,7 +30,7 @@ def addresses(site: Site, page: Page) -> list[str]:
     paths = ["", "failures", f"jobs/{failed}", "jobs", "queues/low", "workers"]
     paths += [f"jobs/{waiting}", f"jobs/{finished}", "jobs?state=finished", "failures?by=job", "queues", "queues/new"]
     paths += ["batches", f"batches/{batch}", "schedules", "locks", "log", "jobs?q=no-such-job"]
-    paths += ["retries", "search?q=order"]
+    paths += ["retries", "search?q=order", "search?q=order:1", "jobs?state=waiting"]
     return [urljoin(page.url, path) for path in paths]
 
 
@@ -63,6 +63,18 @@ def test_each_page_is_accessible_and_fits_on_a_phone(site: Site, open_page: Open
     assert problems == {}
     assert too_wide == {}
     assert too_narrow == {}
+
+
+def test_the_header_is_short_on_a_phone_and_shows_the_current_page(site: Site, open_page: Open) -> None:
+    page = open_page(site.address, viewport=PHONE)
+
+    page.goto(urljoin(page.url, "workers"))
+    page.wait_for_selector("[data-count]:not(:empty)")
+    page.locator(".site a").first.evaluate("name => name.textContent = 'a long name '.repeat(9)")
+
+    assert page.locator("header").evaluate("header => header.offsetHeight") <= 120
+    assert page.evaluate("document.documentElement.scrollWidth") == PHONE["width"]
+    expect(page.locator("header nav [aria-current]")).to_be_in_viewport()
 
 
 def test_audit_log_does_not_truncate_actions(site: Site, open_page: Open) -> None:

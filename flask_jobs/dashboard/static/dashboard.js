@@ -101,9 +101,16 @@ const loadCounts = async () => {
     showCounts({});
   }
 };
-loadCounts();
 // Another connection's health can change while this page does not.
 if (document.querySelector(".site [data-count]")) setInterval(() => document.hidden || loadCounts(), 30000);
+
+// On a phone the navigation scrolls sideways. The counts change its width.
+const revealCurrentPage = () => {
+  const link = document.querySelector("header nav [aria-current]");
+  if (link) link.parentElement.scrollLeft = link.offsetLeft - (link.parentElement.clientWidth - link.offsetWidth) / 2;
+};
+loadCounts().then(revealCurrentPage);
+revealCurrentPage();
 
 const expired = document.getElementById("expired");
 let etag = "";

@@ -118,6 +118,7 @@ class SupervisorReport:
     `is_closed` means that the pool has no workers and will start none, while other pools are still running.
     If the pool serves ``*``, `queues` has the current matches, and `queue_pattern` the list as it was configured.
     `is_exiting_soon` means that the command is stopping, and will wait at most a minute for its jobs.
+    `threads` per process, and an autoscaling pool's `min_workers`, are None if they were not reported.
     """
 
     host: str
@@ -137,6 +138,8 @@ class SupervisorReport:
     is_closed: bool = False
     queue_pattern: tuple[str, ...] = ()
     is_exiting_soon: bool = False
+    threads: int | None = None
+    min_workers: int | None = None
 
     @property
     def configured_queues(self) -> tuple[str, ...]:
@@ -319,6 +322,8 @@ def _parse(note: StoredNote) -> SupervisorReport | None:
                 WorkerDeath(death["cause"], float(death["seconds_ago"])) for death in values.get("deaths", ())
             ),
             most_workers=None if (most := values.get("most_workers")) is None else int(most),
+            min_workers=None if (fewest := values.get("min_workers")) is None else int(fewest),
+            threads=None if (threads := values.get("threads")) is None else int(threads),
             seconds_ago=max(note.age, 0.0),
             is_pool=bool(values.get("is_pool")),
             position=int(values.get("position", 0)),

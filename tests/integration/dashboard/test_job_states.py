@@ -224,7 +224,7 @@ def test_a_selected_retry_can_be_run_or_cancelled_without_leaving_the_page(
 
 
 def test_a_state_has_the_same_badge_on_every_page(ops: InProcessShop, browser: Browser, waiting: str) -> None:
-    for path in ("jobs", "jobs?state=delayed", "search?q=fulfil", f"jobs/{waiting}"):
+    for path in ("jobs", "jobs?state=waiting", "search?q=fulfil", f"jobs/{waiting}"):
         assert '<span class="state waiting">Waiting</span>' in browser.open(path).html
 
 

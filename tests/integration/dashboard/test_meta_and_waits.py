@@ -15,6 +15,7 @@ from .conftest import Browser
 DISPATCHED, UPDATED = "margaret", "second-stage"
 
 LISTS = ["", "jobs", "jobs?state=delayed", "jobs?state=finished", "retries", "failures", "queues/orders", "log"]
+LISTS += ["jobs?state=waiting"]
 
 
 def create_job(shop: InProcessShop, state: str) -> str:
@@ -73,7 +74,7 @@ def test_the_job_page_and_the_list_say_what_a_job_waits_for(open_shop: Callable[
     browser = sign_in(shop, role)
     with shop.context(), time_machine.travel(1_800_000_000, tick=False):
         job_id = create_job(shop, "waiting")
-        page, listed = browser.open(f"jobs/{job_id}"), browser.open("jobs")
+        page, listed = browser.open(f"jobs/{job_id}"), browser.open("jobs?state=waiting")
 
     assert "waiting for 'paid' until" in page.text
-    assert "Waiting" in listed.text
+    assert "Waiting for 'paid' until" in listed.text
