@@ -32,8 +32,8 @@ SCALE_DOWN_AFTER = 60
 # Seconds between backlog checks while all threads are busy.
 _POLL_INTERVAL = 1.0
 
-# The interval between heartbeat reads, and the initial delay, in seconds. They apply if processes are limited across
-# hosts. The delay gives supervisors that started together time to send their heartbeats.
+# The interval between heartbeat reads, and the initial delay, in seconds. The delay applies if processes are limited
+# across hosts, and gives supervisors that started together time to send their heartbeats.
 _READ_HEARTBEATS_EVERY, _READ_HEARTBEATS_AFTER = 5.0, 3.0
 
 UNKNOWN_SECONDS = 1.0
@@ -66,6 +66,8 @@ class Autoscaler:
         self._driver = driver
         self._slots = slots
         self._key = key
+        self._peers = Peers(key, rules.max_processes)
+        self._peers_expire_at = -math.inf
         self._run_times = MeanRunTimes()
         self._poller = CallThread("pool", blocks_signals=True)
         self._is_polling = False
@@ -135,17 +137,19 @@ class Autoscaler:
         return BusyThread(elapsed, self._run_times.of_name(job.name), queue=job.queue, name=job.name)
 
     def _poll(self, busy_threads: Sequence[BusyThread] | None, held: Sequence[HeldEntry], *, must_wait: bool) -> None:
-        """Read the peers' heartbeats. If `busy_threads` is given, also update the desired process count."""
+        """Read the peers' heartbeats when due. If `busy_threads` is given, also update the desired process count."""
         began = clock.monotonic()
         try:
             with suppress(ConnectionLost, StoreRefused):  # keep the pool size; the workers log the error
-                peers = self._read_peers()
+                if began >= min(self._peers_expire_at, self._next_heartbeats):
+                    self._peers = self._read_peers()
+                    self._peers_expire_at = began + _READ_HEARTBEATS_EVERY
                 if busy_threads is not None:
-                    self._desired = self._decide(peers, busy_threads, held, must_wait=must_wait)
+                    self._desired = self._decide(self._peers, busy_threads, held, must_wait=must_wait)
         finally:
             # After an idle period, allow two polls in quick succession: the first often sees only the start of a burst.
             self._next_poll = max(self._next_poll, began - _POLL_INTERVAL) + _POLL_INTERVAL
-            if self._rules.total is not None:
+            if self._rules.total is not None and began >= self._next_heartbeats:
                 self._next_heartbeats = began + _READ_HEARTBEATS_EVERY
             self._is_polling = False
 

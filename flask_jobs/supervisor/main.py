@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import logging
 import socket
+import threading
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, closing, nullcontext, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from typing import Protocol, runtime_checkable
 
 from .. import clock
 from .._internal import log
@@ -24,7 +26,8 @@ from ..execution import sentry
 from ..execution.attempt_log import AttemptLog, read_attempts
 from ..operations.health.checks import check_clock, check_jobs, check_pool_grace, check_time_limits, collect_warnings
 from ..operations.health.metrics import expected_series, metrics, pool_name
-from ..operations.notes.heartbeats import QueueHeartbeat, SupervisorHeartbeat, SupervisorReport
+from ..operations.notes.heartbeats import SupervisorHeartbeat, SupervisorReport
+from ..operations.notes.queue_marks import QueueHeartbeat
 from ..operations.notes.stats import Stats
 from ..worker import main as worker_main
 from ..worker import stopping
@@ -48,6 +51,20 @@ _CHECK_RESTART_EVERY = 2.0
 
 # Seconds between checks for restart requests made by earlier releases of `flask jobs restart`.
 _CHECK_OLD_RESTART_EVERY = 10.0
+
+# How many queues of a pool are marked although its heartbeat lists them. `flask jobs explain` of earlier releases reads
+# only the marks.
+_ALWAYS_MARKED = 5
+
+# The threads that may wait briefly for a database connection. Those that renew leases or recover jobs never do.
+_MAINTENANCE_THREADS = frozenset(
+    {"leader", "pool", "queue-heartbeat", "recorder", "restart-watcher", "scheduler", "supervisor-heartbeat"}
+)
+
+
+@runtime_checkable
+class _SharesConnections(Protocol):
+    def share_connections(self, may_wait: Callable[[], bool]) -> None: ...
 
 
 def run(
@@ -128,6 +145,8 @@ def _run_supervisor(
 ) -> int:
     """Supervise worker processes until shutdown, and return the exit code."""
     worker_main.set_process_title(f"flask jobs: supervisor of {bound.name}")
+    if isinstance(bound.driver, _SharesConnections):
+        bound.driver.share_connections(lambda: threading.current_thread().name in _MAINTENANCE_THREADS)
     recorder = _recorder(bound)
     canceller = worker_main.create_statement_canceller(bound)
     supervisor = Supervisor(
@@ -154,9 +173,12 @@ def _run_supervisor(
     with ExitStack() as stack:
         for pool in supervisor.pools:
             report = partial(supervisor.report, pool, host=socket.gethostname(), version=bound.state.config.version)
-            stack.enter_context(_queue_heartbeat(bound, pool.settings, partial(_is_serving, report)))
+            queues: Callable[[], Sequence[str]] = pool.settings.worker.find_queues
             if isinstance(bound.driver, KeepsNotes):
-                stack.enter_context(SupervisorHeartbeat(bound.driver, partial(_expand_queues, report, pool)))
+                heartbeat = SupervisorHeartbeat(bound.driver, partial(_expand_queues, report, pool))
+                stack.enter_context(heartbeat)
+                queues = partial(_queues_to_mark, pool, heartbeat)
+            stack.enter_context(_queue_heartbeat(bound, queues, partial(_is_serving, report)))
         with (
             nullcontext() if settings.reload else worker_main.create_scheduler(bound),  # see `worker.main.run`
             leader.join_election(),
@@ -180,6 +202,11 @@ def _expand_queues(report: Callable[[], SupervisorReport], pool: Pool) -> Superv
         return report()
     queues = worker.find_queues()  # first, because the report would age while the store is slow
     return replace(report(), queues=queues, queue_pattern=worker.queues)
+
+
+def _queues_to_mark(pool: Pool, heartbeat: SupervisorHeartbeat) -> list[str]:
+    first = pool.settings.worker.find_queues()[:_ALWAYS_MARKED]
+    return list(dict.fromkeys((*first, *heartbeat.unlisted_queues)))
 
 
 def _is_serving(report: Callable[[], SupervisorReport]) -> bool:
@@ -207,7 +234,7 @@ def _run_standalone_worker(bound: BoundConnection, settings: WorkSettings) -> in
         # Broker drivers receive messages in a thread. A closed driver reconnects on its next use.
         closing(bound.driver) if bound.settings.driver in ("rabbitmq", "sqs") else nullcontext(),
         handle_pause_signals(reporter.report_pause) as is_paused,
-        _queue_heartbeat(bound, settings, lambda: restart() is None),
+        _queue_heartbeat(bound, settings.worker.find_queues, lambda: restart() is None),
         worker_main.create_scheduler(bound),
         LeaderTasks(bound).join_election(),
         recorder or nullcontext(),
@@ -228,12 +255,12 @@ def _run_standalone_worker(bound: BoundConnection, settings: WorkSettings) -> in
 
 
 def _queue_heartbeat(
-    bound: BoundConnection, settings: WorkSettings, is_serving: Callable[[], bool]
+    bound: BoundConnection, queues: Callable[[], Sequence[str]], is_serving: Callable[[], bool]
 ) -> AbstractContextManager[object]:
     """Return a heartbeat that marks the queues as having a worker, if the driver supports it."""
     if not isinstance(bound.driver, KeepsLocks):
         return nullcontext()
-    return QueueHeartbeat(bound.driver.store, settings.worker.find_queues, is_serving)
+    return QueueHeartbeat(bound.driver.store, queues, is_serving)
 
 
 def _recorder(bound: BoundConnection) -> Recorder | None:

@@ -1,21 +1,19 @@
-"""Heartbeats, in which each supervisor reports on its workers, and expiring marks on the queues being served."""
+"""Heartbeats, in which each supervisor reports on its workers."""
 
 from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import asdict, dataclass, replace
+from itertools import takewhile
 from typing import Any
 
 from ... import clock
 from ..._internal.threads import PeriodicThread, RunsPeriodically
 from ...driver import Driver, KeepsNotes
-from ...driver.locks import Store, Tally
 from ...driver.notes import LONGEST_NOTE
 from ...driver.stored import StoredNote
-from ...errors import ConnectionLost, StoreRefused
 from ..findings import Finding
 from ..formatting import duration
 from .kinds import HEARTBEATS, NoteStore
@@ -38,16 +36,7 @@ _REPORT_INTERVAL, _POLL_INTERVAL = 10.0, 1.0
 
 
 READ_REPORTS = 1_000
-"""The maximum number of heartbeats read."""
-
-MARK_SECONDS = 60.0
-"""The maximum time, in seconds, that a queue still counts as served after its last worker is killed."""
-
-# Seconds between marks.
-_MARK_INTERVAL = MARK_SECONDS / 4
-
-# Tolerance for a counter's expiry, which a store may recompute. Successive counters are `MARK_SECONDS` apart.
-_EXPIRY_TOLERANCE = 1.0
+"""The number of heartbeats read in one round trip."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -173,11 +162,15 @@ class SupervisorReport:
 
 
 class SupervisorHeartbeat(RunsPeriodically):
-    """Writes a heartbeat every ten seconds and whenever the workers change. Deletes the heartbeat on exit."""
+    """Writes a heartbeat every ten seconds and whenever the workers change. Deletes the heartbeat on exit.
+
+    `unlisted_queues` are the queues that the last write left out, because they did not fit or the write failed.
+    """
 
     def __init__(self, driver: KeepsNotes, report: Callable[[], SupervisorReport]) -> None:
         self._driver = driver
         self._report = report
+        self.unlisted_queues: Sequence[str] = ()
         self._key = ""
         self._written: object = None
         self._written_at = float("-inf")
@@ -210,17 +203,35 @@ class SupervisorHeartbeat(RunsPeriodically):
             return
         # A failed write is retried at the normal interval, because the outage may be a long one.
         self._written, self._written_at = changing, now
-        if NoteStore(self._driver).write_if_possible(HEARTBEATS, {report.key: _text(report)}):
-            self._key = report.key
+        self._write(report)
+
+    def _write(self, report: SupervisorReport) -> None:
+        text, listed = _text(report), 0
+        try:
+            if NoteStore(self._driver).write_if_possible(HEARTBEATS, {report.key: text}):
+                self._key = report.key
+                listed = len(json.loads(text)["queues"])
+        finally:
+            self.unlisted_queues = report.queues[listed:]
 
     def _delete(self) -> None:
         if self._key:
             self._driver.delete_notes(HEARTBEATS.name, [self._key])
 
 
+def _read_notes(store: NoteStore) -> Sequence[StoredNote]:
+    first = store.newest(HEARTBEATS, limit=READ_REPORTS)
+    if len(first) < READ_REPORTS:
+        return first
+    older = list(store.scan(HEARTBEATS, page_size=READ_REPORTS, before=(first[-1].at, first[-1].key)))
+    # A heartbeat that was rewritten between two pages has moved to the front.
+    rewritten = takewhile(lambda note: note.at >= first[0].at, store.scan(HEARTBEATS, page_size=READ_REPORTS))
+    return list({note.key: note for note in (*first, *older, *rewritten)}.values())
+
+
 def read_heartbeats(source: Driver | NoteStore) -> list[SupervisorReport]:
     """Return the latest heartbeat of every supervisor, sorted by host."""
-    notes = NoteStore.of(source).newest(HEARTBEATS, limit=READ_REPORTS)
+    notes = _read_notes(NoteStore.of(source))
     reports = [report for note in notes if (report := _parse(note)) is not None]
     return sorted(reports, key=lambda report: (report.host, report.pid, report.position))
 
@@ -355,94 +366,3 @@ def _worker(values: dict[str, Any]) -> WorkerReport:
     memory, done = (None if values.get(key) is None else int(values[key]) for key in ("memory", "done"))
     flags = (bool(values.get(key)) for key in ("is_stopping", "is_in_maintenance", "is_unresponsive"))
     return WorkerReport(int(values["number"]), int(values["pid"]), is_ready, jobs, is_paused, memory, done, *flags)
-
-
-class Marks:
-    """Marks queues as served by one command. Each mark increments a shared counter, so it can be removed separately.
-
-    Workers of earlier releases increment the same counters but never decrement them.
-    """
-
-    def __init__(self, store: Store) -> None:
-        self._store = store
-        # Maps each key to the counter's expiry and the amount that this command has added.
-        self._added: dict[str, tuple[float, int]] = {}
-
-    def add(self, queue: str) -> None:
-        """Mark the queue as served by a live worker."""
-        first, second = _keys(queue)
-        # A counter's expiry cannot be extended, so a second counter starts halfway through the first.
-        if self._add(first).left < MARK_SECONDS / 2:
-            self._add(second)
-
-    def remove(self) -> None:
-        """Remove this command's marks."""
-        while self._added:
-            key, (ends, added) = self._added.popitem()
-            if abs(self._store.tally(key, 0, seconds=MARK_SECONDS).ends - ends) > _EXPIRY_TOLERANCE:
-                continue  # our counter has expired; the current one belongs to other commands
-            if self._store.tally(key, -added, seconds=MARK_SECONDS).count < 0:
-                self._store.clear(key)  # the counter expired between the two calls
-
-    def _add(self, key: str) -> Tally:
-        tally = self._store.tally(key, seconds=MARK_SECONDS)
-        ends, added = self._added.get(key, (0.0, 0))
-        self._added[key] = tally.ends, added + 1 if abs(tally.ends - ends) <= _EXPIRY_TOLERANCE else 1
-        return tally
-
-
-def is_served(store: Store, queue: str) -> bool:
-    """Whether a live worker serves the queue, or its last worker was killed within the past minute."""
-    return queue in served(store, [queue])
-
-
-def served(store: Store, queues: Collection[str]) -> set[str]:
-    """Return the queues that a live worker serves, or whose last worker was killed within the last minute."""
-    counts = store.counts([key for queue in queues for key in _keys(queue)])
-    return {queue for queue in queues if any(counts[key] > 0 for key in _keys(queue))}
-
-
-class QueueHeartbeat(RunsPeriodically):
-    """Marks queues as served while `is_serving()` is true. Uses a thread, because the store may be slow."""
-
-    def __init__(
-        self, store: Store, queues: Callable[[], Sequence[str]], is_serving: Callable[[], bool] = lambda: True
-    ) -> None:
-        self._is_serving = is_serving
-        self._marks = Marks(store)
-        self._queues = queues
-        self._marked: set[str] = set()
-        self._mark_at = float("-inf")
-        self._thread = PeriodicThread(
-            self._update,
-            every=1.0,
-            name="queue-heartbeat",
-            problem="Could not mark queues as served",
-            at_once=True,
-            at_end=self._unmark,
-        )
-
-    def _update(self) -> None:
-        if not self._is_serving():
-            self._mark_at = float("-inf")
-            self._unmark()
-            return
-        if clock.monotonic() >= self._mark_at:
-            self._mark_at = clock.monotonic() + _MARK_INTERVAL
-            self._marked.clear()
-        self._mark()
-
-    def _mark(self) -> None:
-        unmarked = [queue for queue in self._queues() if queue not in self._marked]
-        self._marked.update(unmarked)  # a failed mark is retried at the normal interval
-        with suppress(ConnectionLost, StoreRefused):  # the workers log outages
-            for queue in unmarked:
-                self._marks.add(queue)
-
-    def _unmark(self) -> None:
-        with suppress(ConnectionLost, StoreRefused):
-            self._marks.remove()
-
-
-def _keys(queue: str) -> tuple[str, str]:
-    return f"workers/serve/1/{queue}", f"workers/serve/2/{queue}"

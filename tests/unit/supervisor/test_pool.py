@@ -358,3 +358,21 @@ def test_hosts_keep_their_pool_size_during_a_store_outage(monkeypatch: pytest.Mo
     cluster.start("web-1")
 
     assert {cluster.run_second() for _ in range(100)} == {5}
+
+
+@pytest.mark.parametrize("total", [None, 6])
+def test_busy_pool_reads_heartbeats_every_five_seconds(monkeypatch: pytest.MonkeyPatch, total: int | None) -> None:
+    cluster = Cluster(monkeypatch, PoolRules(1, 5, total=total))
+    reads: list[Driver] = []
+
+    def read(driver: Driver) -> list[SupervisorReport]:
+        reads.append(driver)
+        return cluster.read(driver)
+
+    monkeypatch.setattr(pool_module, "read_heartbeats", read)
+    cluster.start("web-0")
+
+    for _ in range(30):
+        cluster.run_second()
+
+    assert 5 <= len(reads) <= 6

@@ -19,10 +19,17 @@ POOL_SIZE, MAX_CONNECTIONS = 5, 15
 MAX_CONNECTION_AGE = 300.0
 """Maximum connection age in seconds. After a failover, the address may point to a different server."""
 
+SPARE_CONNECTION_IDLE = 5.0
+"""Seconds after which a `SharedConnectionCache` closes an unused connection."""
+
+# The longest wait for a shared connection, in seconds. Nobody waits for one that has been in use for longer.
+_MAX_WAIT = 0.25
+
 IsUsable = Callable[[], bool]
 """Checks whether a connection is still usable."""
 
 _IS_USABLE = "flask_jobs.is_usable"
+_RETURNED_AT = "flask_jobs.returned_at"
 
 
 class ConnectionOrigin:
@@ -118,6 +125,71 @@ class ConnectionCache:
             return self._cached.pop()
         except IndexError:
             return None
+
+
+class SharedConnectionCache(ConnectionCache):
+    """Serves many mostly idle threads from one connection, and closes additional ones when they are no longer used.
+
+    If the connection is in use, a thread for which `may_wait()` is true waits briefly for it. Any other thread gets an
+    additional connection immediately.
+    """
+
+    def __init__(self, engine: sa.Engine, may_wait: Callable[[], bool]) -> None:
+        super().__init__(engine)
+        self._may_wait = may_wait
+        self._returned = threading.Condition()
+        # Maps each thread that is using a connection to the time of its checkout.
+        self._users: dict[int, float] = {}
+        # Idle connections stay here, not in the pool. This also closes those of the occasional schema check.
+        sa.event.listen(engine, "checkin", lambda _connection, entry: entry.close())
+
+    def check_out(self) -> PoolProxiedConnection:
+        """Return a connection that appears to be usable."""
+        thread = threading.get_ident()
+        with self._returned:
+            if thread not in self._users and self._may_wait():
+                self._returned.wait_for(lambda: not self._has_recent_user(), _MAX_WAIT)
+            self._users[thread] = clock.monotonic()
+        try:
+            return super().check_out()
+        except BaseException:
+            self._end_use()
+            raise
+
+    def check_in(self, connection: PoolProxiedConnection) -> None:
+        """Cache the connection for the next call, and close the spare ones."""
+        try:
+            if connection.is_valid and _IS_USABLE in connection.info and not self._has_waiters():
+                connection.info[_RETURNED_AT] = clock.monotonic()
+                self._cached.append((connection, connection.info[_IS_USABLE], self._engine.pool))
+            else:
+                connection.close()
+        finally:
+            self._end_use()
+        while (spare := self._take_spare()) is not None:
+            spare.close()
+
+    def _has_recent_user(self) -> bool:
+        return any(clock.monotonic() - since < _MAX_WAIT for since in self._users.values())
+
+    def _end_use(self) -> None:
+        with self._returned:
+            self._users.pop(threading.get_ident(), None)
+            self._returned.notify_all()
+
+    def _take_cached(self) -> tuple[PoolProxiedConnection, IsUsable, Pool] | None:
+        with self._returned:
+            return super()._take_cached()
+
+    def _take_spare(self) -> PoolProxiedConnection | None:
+        with self._returned:
+            if not self._cached:
+                return None
+            oldest = self._cached[0][0]
+            if clock.monotonic() - oldest.info[_RETURNED_AT] < SPARE_CONNECTION_IDLE:
+                return None
+            del self._cached[0]
+            return oldest
 
 
 def _reject_unusable(_connection: DBAPIConnection, entry: ConnectionPoolEntry, _proxy: PoolProxiedConnection) -> None:

@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import json
+from dataclasses import asdict
 from typing import Any
 
 import pytest
@@ -42,6 +43,25 @@ def test_report_round_trips_and_is_removed_when_its_supervisor_exits() -> None:
     assert read.seconds_ago < 10
     assert (read.host, read.version, read.workers) == (written.host, "4f2c1e", written.workers)
     assert gone == []
+
+
+def test_every_heartbeat_of_a_large_fleet_is_read() -> None:
+    driver = MemoryDriver()
+    for host in ("web-1", "web-2", "web-3"):
+        reports = [report(host, pid) for pid in range(700)]
+        driver.write_notes([Note("roster", one.key, json.dumps(asdict(one)), 600.0) for one in reports])
+
+    assert len(read_heartbeats(driver)) == 2_100
+
+
+def test_queues_that_do_not_fit_into_the_heartbeat_are_left_to_be_marked() -> None:
+    driver, queues = MemoryDriver(), tuple(f"tenant-{number}" for number in range(6_000))
+
+    with SupervisorHeartbeat(driver, lambda: SupervisorReport("a", 7, queues, 0.0, queue_pattern=("*",))) as heartbeat:
+        unlisted = wait_until(lambda: heartbeat.unlisted_queues)
+        (read,) = read_heartbeats(driver)
+
+    assert (*read.queues, *unlisted) == queues
 
 
 def test_oversized_report_omits_the_jobs() -> None:

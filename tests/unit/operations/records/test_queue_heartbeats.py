@@ -1,7 +1,7 @@
 from __future__ import annotations
 
 from flask_jobs.drivers.memory.store import MemoryStore
-from flask_jobs.operations.notes.heartbeats import MARK_SECONDS, Marks, QueueHeartbeat, is_served
+from flask_jobs.operations.notes.queue_marks import MARK_SECONDS, Marks, QueueHeartbeat, is_served
 from tests.support.processes import wait_until
 
 
