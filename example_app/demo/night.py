@@ -21,7 +21,8 @@ from flask_jobs.driver import KeepsLocks, KeepsNotes
 from flask_jobs.driver.envelope import Room
 from flask_jobs.driver.notes import Note
 from flask_jobs.operations.notes.deploys import DeployLog
-from flask_jobs.operations.notes.heartbeats import Marks, RunningJob, SupervisorReport, WorkerDeath, WorkerReport
+from flask_jobs.operations.notes.heartbeats import RunningJob, SupervisorReport, WorkerDeath, WorkerReport
+from flask_jobs.operations.notes.queue_marks import Marks
 
 from ..extensions import db, jobs
 from ..models import Customer, Order, OrderLine, OrderStatus

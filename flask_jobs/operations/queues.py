@@ -15,9 +15,10 @@ from ..driver.stored import Sizes, State, StoredJob, StoredLine
 from .findings import Finding
 from .formatting import duration
 from .notes.audit_log import Action, latest_pauses
-from .notes.heartbeats import RunningJob, SupervisorReport, WorkerReport, served
+from .notes.heartbeats import RunningJob, SupervisorReport, WorkerReport
 from .notes.kinds import store_time
 from .notes.load_errors import LoadError
+from .notes.queue_marks import served
 from .notes.queue_sizes import QueueRates, measure_queues
 from .notes.stats import OTHERS, Stats
 

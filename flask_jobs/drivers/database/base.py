@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from functools import cached_property
 
@@ -19,7 +19,7 @@ from .notifier import QueueNotifier
 from .partitions import Partitions
 from .rate_limits import RateLimits
 from .schema_checks import SchemaChecks
-from .servers.connection_cache import ConnectionCache
+from .servers.connection_cache import ConnectionCache, SharedConnectionCache
 from .servers.dialect import Parameters, SingleStatement, Statement, StatementResult
 from .servers.errors import ReadOnly
 from .servers.sqlite import begin_within
@@ -55,6 +55,12 @@ class DatabaseBase(SchemaChecks, KeepsHistory):
         self._connection_cache.return_idle()
         if self._owns_engine:
             self.engine.dispose()
+
+    def share_connections(self, may_wait: Callable[[], bool]) -> None:
+        """Keep few connections open; see `SharedConnectionCache`. Call it before other threads use the driver."""
+        if self._owns_engine and not self.dialect.has_one_writer:
+            self.close_idle()
+            self._connection_cache = SharedConnectionCache(self.engine, may_wait)
 
     @cached_property
     def bookings(self) -> RateLimits:

@@ -20,7 +20,8 @@ from ..advice import qualify_advice
 from ..notes.audit_log import Action, actions_on
 from ..notes.control_commands import read_commands
 from ..notes.finished import ended_at, find_finished
-from ..notes.heartbeats import is_served, read_heartbeats
+from ..notes.heartbeats import read_heartbeats
+from ..notes.queue_marks import is_served
 from ..queues import read_pauses, served_queues, similar_queue
 from .browsing import AnyJob, failed_jobs, stored_jobs
 from .explain import Explanation, explain
@@ -45,6 +46,8 @@ def report_on(bound: BoundConnection, job: AnyJob) -> JobReport:
     driver = bound.driver
     queue, retried_from = job.envelope.queue, job.envelope.retried_from
     served = is_served(driver.store, queue) if isinstance(driver, KeepsLocks) else None
+    if served is False:
+        served = queue in served_queues(read_heartbeats(driver))
     stop = find_stop_request(driver, job)
     started, lock_wait = None, ""
     if isinstance(job, StoredJob) and job.state is State.RESERVED:

@@ -238,12 +238,13 @@ def misspelt_queues(bound: BoundConnection, queues: Collection[str]) -> dict[str
     known = {bound.settings.queue, *driver.queues(), *served_queues(read_heartbeats(driver))}
     known |= {read_or_default(cls, "queue") for cls in bound.state.registry.jobs().values()} - {None}
     failed = driver if isinstance(driver, StoresFailedJobs) else None
+    if failed is not None and not known.issuperset(queues):
+        known |= {job.envelope.queue for job in failed.failed(limit=_FAILED_JOBS)}
     found = {}
     for queue in queues:
-        if queue in known or (failed is not None and failed.count_failed(queue=queue)):
+        if queue in known or (suggestion := similar_queue(queue, known)) is None:
             continue
-        of_failed = () if failed is None else (job.envelope.queue for job in failed.failed(limit=_FAILED_JOBS))
-        if (suggestion := similar_queue(queue, known.union(of_failed))) is not None:
+        if failed is None or not failed.count_failed(queue=queue):
             found[queue] = suggestion
     return found
 

@@ -43,8 +43,8 @@ DEPLOYS = NoteKind("deploys", 90 * _DAY, keep=1_000)  # deploys
 FAILED_RUNS = NoteKind("failed-runs", 400 * _DAY, keep=1_000)  # schedules
 FINISHED_JOBS = NoteKind("finished", _HOUR)  # finished; the setting `keep_finished` overrides the retention
 FINISHED_BODIES = NoteKind("finished-bodies", _HOUR)  # likewise
-HEARTBEATS = NoteKind("roster", _HOUR)  # heartbeats
 LOAD_ERRORS = NoteKind("load-errors", _DAY, keep=100)  # load_errors
+HEARTBEATS = NoteKind("roster", _HOUR, keep=1_000_000)  # heartbeats; trimming would hide silent hosts
 OPEN_FINDINGS = NoteKind("findings", 30 * _DAY)  # supervisor.leader
 POSTPONED_JOBS = NoteKind("postponed", _HOUR)  # postponed, which sets the retention of each note
 QUEUE_SIZES = NoteKind("levels", 6 * _HOUR)  # queue_sizes

@@ -26,8 +26,9 @@ from flask_jobs.cli import jobs_cli
 from flask_jobs.driver.envelope import Ack, Room
 from flask_jobs.driver.locks import Holder
 from flask_jobs.driver.stored import Sizes
-from flask_jobs.operations.notes.heartbeats import Marks, RunningJob, SupervisorReport, WorkerReport
+from flask_jobs.operations.notes.heartbeats import RunningJob, SupervisorReport, WorkerReport
 from flask_jobs.operations.notes.kinds import HEARTBEATS
+from flask_jobs.operations.notes.queue_marks import Marks
 from tests.support.apps import note
 from tests.support.processes import wait_until
 

@@ -371,6 +371,7 @@ def test_busy_pool_reads_heartbeats_every_five_seconds(monkeypatch: pytest.Monke
 
     monkeypatch.setattr(pool_module, "read_heartbeats", read)
     cluster.start("web-0")
+    cluster.hosts["web-0"].push(100)
 
     for _ in range(30):
         cluster.run_second()
