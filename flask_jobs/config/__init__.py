@@ -209,7 +209,7 @@ def read(source: Mapping[str, Any], driver_keys: DriverKeys) -> Config:
         store=_store(source.get("JOBS_STORE"), connections),
         releases_spend=_flag(source.get("JOBS_RELEASES_SPEND_ATTEMPTS", False), "JOBS_RELEASES_SPEND_ATTEMPTS"),
         maintenance=_maintenance(source.get("JOBS_MAINTENANCE", False)),
-        named=frozenset({default, *source.get("JOBS_CONNECTIONS", {})}),
+        named=frozenset({default, *source.get("JOBS_CONNECTIONS", {}), *_pool_connections(source.get("JOBS_POOLS"))}),
         timezone=_timezone(source.get("JOBS_TIMEZONE", UTC)),
         late_after=_late_after(source.get("JOBS_LATE_AFTER", LATE_AFTER)),
         version=_version(source.get("JOBS_VERSION")),
@@ -219,6 +219,12 @@ def read(source: Mapping[str, Any], driver_keys: DriverKeys) -> Config:
         pools=source.get("JOBS_POOLS", {}),
         guessed=tuple(_find_guessed(source, default)),
     )
+
+
+def _pool_connections(pools: object) -> list[str]:
+    """Return the connections that pools name. Only `work` and `check` reject an invalid pool."""
+    configured = pools.values() if isinstance(pools, Mapping) else ()
+    return [str(pool["connection"]) for pool in configured if isinstance(pool, Mapping) and "connection" in pool]
 
 
 def _middleware(value: object) -> tuple[Middleware, ...]:

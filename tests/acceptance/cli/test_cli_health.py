@@ -138,3 +138,15 @@ def test_expired_and_skipped_jobs_are_counted_apart_from_successes(office: Offic
     listed = office.read("jobs?state=finished")
     assert [listed.count(label) for label in ("Succeeded", "Expired", "Skipped")] == [0, 2, 1]
     assert 'outcome="expired"' not in office.get("metrics").text
+
+
+def test_status_covers_a_connection_that_only_a_pool_names(tmp_path: Path) -> None:
+    app = Flask("office", instance_path=str(tmp_path))
+    connections = {"reports": {"driver": "database", "url": f"sqlite:///{tmp_path}/reports.sqlite"}}
+    app.config.update(SECRET_KEY="secret", JOBS_DEFAULT="reports", JOBS_CONNECTIONS=connections)
+    app.config["JOBS_POOLS"] = {"main": {"connection": "database"}}
+    jobs = Jobs(app)
+    with app.app_context(), closing(jobs):
+        output = app.test_cli_runner().invoke(jobs_cli, ["status"]).stdout
+
+    assert re.findall(r"^Connection (.*)", output, re.MULTILINE) == ["reports", "database"]
