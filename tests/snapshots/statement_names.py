@@ -203,6 +203,7 @@ STATEMENTS: Mapping[str, str] = {
     "_QueueStatements.paused": "paused: reads the paused queues.",
     "_QueueStatements.is_paused": "resume: asks whether a queue is paused.",
     "_QueueStatements.resume": "pause, resume: removes the pause of a queue.",
+    "_QueueStatements.expired_pauses": "pause: finds pauses that have expired.",
     "_QueueStatements.pause": "pause: stores the pause of a queue.",
     # notes
     "_NoteStatements.write": "write_notes: stores a note in place of the one with its kind and key.",

@@ -205,6 +205,8 @@ class AdminQueries(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promota
         queue_name(queue)
         duration = None if seconds is None else validation.seconds(seconds, what="seconds")
         with self.writing() as transaction:
+            for (expired,) in transaction.rows(self._queue_statements.expired_pauses, {"limit": PORTION}):
+                transaction.run(self._queue_statements.resume, {"queue": expired})
             transaction.run(self._queue_statements.resume, {"queue": queue})
             transaction.run(self._queue_statements.pause, {"queue": queue, "seconds": duration})
 
@@ -270,6 +272,7 @@ class _QueueStatements:
         self.remove = compile_(sa.delete(jobs).where(_ROW))
         self.paused = compile_(sa.select(paused.c.queue, paused.c.until).where(is_active))
         self.is_paused = compile_(sa.select(paused.c.queue).where(paused.c.queue == _QUEUE, is_active))
+        self.expired_pauses = compile_(compile_.select_expired(paused))
         self.resume = compile_(sa.delete(paused).where(paused.c.queue == _QUEUE))
         until = compile_.now + parameter("seconds", sa.Double)
         self.pause = compile_(compile_.dialect.insert_new(paused, {"queue": _QUEUE, "until": until}))

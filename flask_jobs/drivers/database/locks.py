@@ -25,7 +25,7 @@ _OF_KEY = locks.c.key == _KEY
 _ROW = (_OF_KEY, locks.c.place == _PLACE)
 
 # The number of acquisitions between sweeps of abandoned slots, and the maximum slots deleted per sweep.
-_SWEEP_THRESHOLD, _SWEEP_LIMIT = 50, 20
+_SWEEP_THRESHOLD, _SWEEP_LIMIT = 50, 100
 
 # Maximum attempts when other processes keep taking the free slot first.
 _MAX_ATTEMPTS = 100

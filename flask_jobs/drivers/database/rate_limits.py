@@ -117,8 +117,8 @@ class RateLimits:
         """Delete one chunk of expired reservations and quotas."""
         for owner, name, key in transaction.rows(self._old_bookings, {"limit": _SWEEP_LIMIT}):
             transaction.run(self._remove_booking, {"owner": owner, "limiter": name, "quota_key": key})
-        for (key,) in transaction.rows(self._old_limits, {"limit": 1 + _SWEEP_LIMIT // 10}):
-            if not self._remove_old(transaction, key, before=None):
+        for (key,) in transaction.rows(self._old_limits, {"limit": _SWEEP_LIMIT}):
+            if self._remove_old(transaction, key, before=None) < _SWEEP_LIMIT:
                 transaction.run(self._remove_limit, {"quota_key": key})
 
     def read_time(self, transaction: OwnTransaction) -> float:
@@ -182,13 +182,13 @@ class RateLimits:
                 # Delete a chunk of old slices whenever a new slice is added, so that they cannot accumulate.
                 self._remove_old(transaction, place.quota.key, before=reopens(place.quota, place.quota.slice_at(now)))
 
-    def _remove_old(self, transaction: OwnTransaction, key: str, *, before: int | None) -> bool:
-        """Delete one chunk of slices older than `before` (any age if None). Return whether any were deleted."""
+    def _remove_old(self, transaction: OwnTransaction, key: str, *, before: int | None) -> int:
+        """Delete one chunk of slices older than `before` (any age if None). Return how many were deleted."""
         row = {"quota_key": key, "end": 1 << 62 if before is None else before, "limit": _SWEEP_LIMIT}
         old = transaction.rows(self._old_slices, row)
         if old:
             transaction.run(self._remove_slices, {"quota_key": key, "end": old[-1][0] + 1})
-        return bool(old)
+        return len(old)
 
     def _booked_by(self, transaction: Transaction, *owners: str) -> list[_Booking]:
         return [_Booking(*row) for row in rows_in_chunks(transaction, self._find_bookings, "owner", owners)]

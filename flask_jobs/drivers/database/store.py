@@ -20,11 +20,11 @@ from .schema import tallies
 from .servers.errors import retry_on_conflict
 from .statements import rows_in_chunks
 
-# The number of rate limit reservations or counter updates between sweeps of expired rows.
+# The number of booked quotas or counter updates between sweeps of expired rows.
 _SWEEP_THRESHOLD = 50
 
-# Maximum counters deleted per sweep.
-_SWEEP_LIMIT = 20
+# Maximum counters deleted per sweep. It exceeds what can be added between sweeps, so that a backlog shrinks.
+_SWEEP_LIMIT = 2 * _SWEEP_THRESHOLD
 
 _MAX_ATTEMPTS = 100
 
@@ -36,13 +36,14 @@ class DatabaseStore(Locks):
         super().__init__(database)
         self._counts = _CountStatements(database.compile)
         self._bookings = database.bookings
-        self._book_calls = itertools.count()
+        self._booked_quotas = itertools.count()
         self._tally_calls = itertools.count()
 
     def book(self, quotas: Sequence[Quota], *, owner: str, name: str, ahead: bool = True) -> Granted | Turn:
         """Charge the quotas if they all allow a job to start now. Otherwise return the next available start time."""
-        if next(self._book_calls) % _SWEEP_THRESHOLD == 0:
-            self._sweep_bookings()
+        for _ in quotas:  # each may add a key
+            if next(self._booked_quotas) % _SWEEP_THRESHOLD == 0:
+                self._sweep_bookings()
         result = self._book([_with_stored_key(quota) for quota in quotas], owner, stored_key(name), ahead)
         if isinstance(result, Turn):
             return result

@@ -12,6 +12,7 @@ for _ = 1, next_number() do
     in_use[#in_use + 1] = queue
   else
     call('SREM', key_prefix .. 'queues', queue)
+    call('HDEL', key_prefix .. 'turns', queue)
   end
 end
 for _, queue in ipairs(call('HKEYS', key_prefix .. 'paused')) do
