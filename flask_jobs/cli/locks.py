@@ -9,7 +9,8 @@ from ..app_state import current_state
 from ..driver.stored import StoredJob, StoredLine
 from ..operations import documents
 from ..operations.formatting import duration, relative
-from ..operations.locks import find_locks, free_locks, lock_connection, read_lines, read_locks, read_turns
+from ..operations.locks import find_locks, free_locks, lock_connection, read_lock_overview
+from ..operations.rate_limits import LimiterBacklog
 from ..serializer.metadata import named
 from . import output, parameters
 from .group import jobs_cli, without_command
@@ -28,24 +29,30 @@ def locks(*, limit: int, connection: str | None, as_json: bool) -> None:
     Without --connection it shows those of JOBS_STORE. The subcommand releases a lock.
     """
     target = _target(connection)
-    held = read_locks(target, limit=limit)
-    waiting = read_turns(target, limit=limit)
-    lines = read_lines(target, limit=limit)
+    found = read_lock_overview(target, limit=limit)
     if as_json:
-        document = {"connection": target.name, "locks": [*map(documents.slot, held)]}
-        show_json({**document, "waiting": [*map(documents.slot, waiting)], "lines": [*map(documents.line, lines)]})
+        document = {
+            "connection": target.name,
+            "locks": [*map(documents.slot, found.locks)],
+            "waiting": [*map(documents.slot, found.waiting)],
+            "lines": [*map(documents.line, found.lines)],
+            "limiters": [backlog.document() for backlog in found.limiters],
+            "truncated": found.truncated,
+        }
+        show_json(document)
         return
     now = clock.now()
     rows = [
-        ("lock", lock.key, lock.slot.job_id, _name(lock.job), f"ends {relative(lock.slot.until, now)}") for lock in held
+        ("lock", lock.key, lock.slot.job_id, _name(lock.job), f"ends {relative(lock.slot.until, now)}")
+        for lock in found.locks
     ]
-    rows += [_line_row(line, now) for line in lines]
-    rows += [
-        ("limit", turn.key, turn.slot.job_id, _name(turn.job), f"its turn ends {relative(turn.slot.until, now)}")
-        for turn in waiting
-    ]
+    rows += [_line_row(line, now) for line in found.lines]
+    rows += [_limiter_row(backlog, now) for backlog in found.limiters]
     empty = "No locks are held, and no jobs are waiting for a rate limit."
     show_page(("Kind", "Key", "ID", "Job", "State"), rows, empty=empty)
+    for kind in ("locks", "lines"):
+        if kind in found.truncated:
+            output.say(f"There are more {kind} than the {limit:,} listed. Raise --limit to see them.")
 
 
 @locks.command()
@@ -78,6 +85,11 @@ def _target(connection: str | None) -> CommandTarget:
 
 def _name(job: StoredJob | None) -> str | None:
     return None if job is None else named(job.envelope)
+
+
+def _limiter_row(backlog: LimiterBacklog, now: float) -> tuple[str, str, str, str | None, str]:
+    state = f"{backlog.jobs:,} waiting, the last turn ends {relative(backlog.last_turn_ends, now)}"
+    return "limit", backlog.limiter, backlog.last_job_id, None, state
 
 
 def _line_row(line: StoredLine, now: float) -> tuple[str, str, str, str | None, str]:

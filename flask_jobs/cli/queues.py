@@ -11,9 +11,10 @@ from ..driver import Clearable, Inspectable
 from ..driver.stored import State
 from ..driver.validation import normalized_id
 from ..operations.jobs.actions import IN_PARTITION, cancel_jobs, pause_queue, promote_jobs, resume_queue
-from ..operations.jobs.bulk import cancel_selected
+from ..operations.jobs.bulk import cancel_selected, promote_delayed
 from ..operations.jobs.search import queue_typo_hint
-from ..operations.jobs.selection import select_waiting
+from ..operations.jobs.selection import Selection, select_waiting
+from ..operations.notes.kinds import store_time
 from . import lookup, output, parameters
 from .group import jobs_cli
 from .output import Interruption, confirm_deletion, exit_with, force_option, format_job_count, print_error, say
@@ -116,10 +117,45 @@ def cancel(*, ids: Sequence[str], force: bool, target: CommandTarget, as_json: b
 
 
 @jobs_cli.command("run-now")
-@click.argument("ids", nargs=-1, required=True, metavar="ID...")
+@click.argument("ids", nargs=-1, metavar="[ID]...")
+@click.option("--all", "runs_all", is_flag=True, help="Run all delayed jobs that match the filters.")
+@click.option("--queue", type=parameters.queue, help="With --all: only jobs in this queue.")
+@click.option("--name", help="With --all: only jobs with this name.")
+@click.option("--search", metavar="QUERY", help="With --all: only jobs that match this search query.")
 @with_target
-def run_now(*, ids: Sequence[str], target: CommandTarget, as_json: bool) -> None:
-    """Run delayed jobs now, including those waiting for a retry."""
+def run_now(
+    *,
+    ids: Sequence[str],
+    runs_all: bool,
+    queue: str | None,
+    name: str | None,
+    search: str | None,
+    target: CommandTarget,
+    as_json: bool,
+) -> None:
+    """Run delayed jobs now, including those waiting for a retry. Rate limits and locks still apply."""
+    if runs_all == bool(ids):
+        raise click.UsageError("Pass either job ids or --all.")
+    if runs_all:
+        target.warn_of_misspelling(queue)
+        selection = Selection(store_time(target.require(Inspectable)), search or "", queue, name)
+        _run_all_now(target, selection, as_json=as_json)
+    elif (queue, name, search) == (None, None, None):
+        _run_ids_now(target, ids, as_json=as_json)
+    else:
+        raise click.UsageError("--queue, --name and --search require --all, and cannot be combined with job ids.")
+
+
+def _run_all_now(target: CommandTarget, selection: Selection, *, as_json: bool) -> None:
+    with Interruption() as interruption:
+        should_continue = interruption.with_progress("queued to run now")
+        done = promote_delayed(target, selection, should_continue=should_continue, by=target.operator).done
+    document = {"promoted": done, "interrupted": interruption.requested}
+    target.report(document, f"{format_job_count(done)} queued to run now.", as_json=as_json)
+    exit_with(output.INTERRUPTED if interruption.requested else output.OK)
+
+
+def _run_ids_now(target: CommandTarget, ids: Sequence[str], *, as_json: bool) -> None:
     whole_ids = lookup.expand_ids(target, ids, lookup.stored_ids)
     report = promote_jobs(target, whole_ids, by=target.operator)
     waiting = [job_id for job_id in report.kept if report.reasons[job_id] == IN_PARTITION]

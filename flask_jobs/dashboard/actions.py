@@ -25,7 +25,7 @@ from ..operations.jobs.actions import (
     retry_jobs,
     stop_jobs,
 )
-from ..operations.jobs.bulk import cancel_selected, forget_selected, promote_selected, retry_selected
+from ..operations.jobs.bulk import cancel_selected, forget_selected, promote_delayed, promote_selected, retry_selected
 from ..operations.jobs.edit import EditedText, retry_edited
 from ..operations.jobs.fields import FieldText, load_model
 from ..operations.jobs.selection import Selection
@@ -152,7 +152,18 @@ def stop(current: DashboardRequest) -> Response:
 
 
 def promote(current: DashboardRequest) -> Response:
-    """Run delayed jobs now."""
+    """Run delayed jobs now: those with the submitted ids, or all that match the submitted search query."""
+    selection: Selection | None
+    if "all" in request.form and "selection" not in request.form:
+        text = _submitted_query() or ""
+        selection = Selection(store_time(current.driver), text, current.search(text).queue, zone=str(browser_zone()))
+    else:
+        selection = _selection()
+    if selection is not None:
+        if _needs_confirmation():
+            return _confirmation_page(current, selection, what="delayed", action="promote", verb="Run", back="jobs")
+        rest = promote_delayed(current.bound, selection, by=current.access.who)
+        return _chunk_response(current, rest, "queued to run now", "promote", "jobs")
     if not (ids := _ids()):
         return _nothing_selected(current, _origin())
     result = promote_jobs(current.bound, ids, by=current.access.who)

@@ -23,7 +23,7 @@ from ..operations.health.partitions import check_queue_partitions
 from ..operations.health.status import STATUS_NOTES, check_progress, read_status
 from ..operations.jobs.browsing import listed_jobs
 from ..operations.jobs.selection import Selection
-from ..operations.locks import read_lines, read_locks, read_turns
+from ..operations.locks import read_lock_overview
 from ..operations.notes.audit_log import read_actions
 from ..operations.notes.deploys import READ_DEPLOYS, read_deploys
 from ..operations.notes.heartbeats import SupervisorReport, read_heartbeats
@@ -185,15 +185,17 @@ def _label_ended_run(driver: Driver, job_id: str) -> str:
 
 def locks(current: DashboardRequest) -> Response:
     """Show the locks and rate limits that block jobs."""
-    held = read_locks(current.bound, limit=_LOCKS)
-    waiting = read_turns(current.bound, limit=_LOCKS)
-    lines = read_lines(current.bound, limit=_LOCKS)
+    found = read_lock_overview(current.bound, limit=_LOCKS)
     document = {
-        "lines": [current.redact(documents.line(line)) for line in lines],
-        "locks": [current.redact(documents.slot(lock)) for lock in held],
-        "waiting": [current.redact(documents.slot(turn)) for turn in waiting],
+        "lines": [current.redact(documents.line(line)) for line in found.lines],
+        "locks": [current.redact(documents.slot(lock)) for lock in found.locks],
+        "waiting": [current.redact(documents.slot(turn)) for turn in found.waiting],
+        "limiters": [backlog.document() for backlog in found.limiters],
+        "truncated": found.truncated,
     }
-    return current.show("locks.html", document, locks=held, turns=waiting, lines=lines)
+    return current.show(
+        "locks.html", document, locks=found.locks, lines=found.lines, limiters=found.limiters, truncated=found.truncated
+    )
 
 
 def log(current: DashboardRequest) -> Response:

@@ -7,7 +7,8 @@ running it, and why. Other releases of the library parse them too, so their text
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
 from datetime import datetime
 from enum import Enum
 
@@ -30,6 +31,13 @@ _LOCK = re.compile(
 )
 _CIRCUIT = re.compile(rf"the circuit (?:{_TRUNCATED_KEY}|.* is open until (?P<until>\d\S*Z)?)", re.DOTALL)
 
+_RATE = re.compile(r"(?P<amount>\d+) (?P<window>per [a-z]+|in [\d.e+]+ s)")
+_BOOKED = re.compile(
+    rf"the limit '(?P<limiter>[^']+)' of (?P<blocker>{_RATE.pattern})(?: for .*)? is exhausted; "
+    r"the job is rescheduled for \S+(?: \(all limits: (?P<all>[^()]+)\))?",
+    re.DOTALL,
+)
+
 
 class HoldCause(Enum):
     """What keeps a job from running. The value describes it without quoting any key, which may contain arguments."""
@@ -44,12 +52,50 @@ class HoldCause(Enum):
     MIDDLEWARE = "middleware keeps releasing it"
 
 
-def rate_limit_reason(limiter: str, limit: str, turn: Turn, *, is_booked: bool) -> str:
-    """Return the release reason for an exhausted rate limit. `is_booked` means that the job has reserved `turn`."""
+@dataclass(frozen=True, slots=True)
+class BookedLimits:
+    """The limits under which a job booked its turn. `amounts` lists them by window, lowest first."""
+
+    limiter: str
+    amounts: Mapping[str, list[int]]
+
+    def is_raised_by(self, limits: Iterable[str]) -> bool:
+        """Whether one of the booked limits is higher in `limits`, or is no longer among them."""
+        current = _amounts_by_window(limits)
+        for window, before in self.amounts.items():
+            now = current.get(window, [])
+            if len(now) < len(before) or any(new > old for new, old in zip(now, before, strict=False)):
+                return True
+        return False
+
+
+def rate_limit_reason(limiter: str, limit: str, turn: Turn, *, is_booked: bool, limits: Sequence[str] = ()) -> str:
+    """Return the release reason for an exhausted rate limit. `is_booked` means that the job has reserved `turn`.
+
+    `limits` are all the limits that apply to the job. Raising any of them may allow an earlier turn.
+    """
     exhausted = f"the limit {limiter!r} of {limit} is exhausted"
-    if is_booked:
-        return f"{exhausted}; the job is rescheduled for {utc_text(turn.at)}"
-    return f"{exhausted} until {utc_text(turn.at)}"
+    if not is_booked:
+        return f"{exhausted} until {utc_text(turn.at)}"
+    reason = f"{exhausted}; the job is rescheduled for {utc_text(turn.at)}"
+    rates = [found[0] for found in map(_RATE.match, limits) if found]
+    return f"{reason} (all limits: {', '.join(rates)})" if len(rates) > 1 else reason
+
+
+def booked_limits(history: Sequence[Entry]) -> BookedLimits | None:
+    """Return the limits of the turn that the job's latest attempt booked, or None if the history records none."""
+    if not history or history[-1].event is not Event.RELEASED:
+        return None
+    if (found := _BOOKED.fullmatch(history[-1].reason)) is None:
+        return None
+    return BookedLimits(found["limiter"], _amounts_by_window((found["all"] or found["blocker"]).split(", ")))
+
+
+def _amounts_by_window(limits: Iterable[str]) -> dict[str, list[int]]:
+    amounts: dict[str, list[int]] = {}
+    for found in filter(None, map(_RATE.match, limits)):
+        amounts.setdefault(found["window"], []).append(int(found["amount"]))
+    return {window: sorted(each) for window, each in amounts.items()}
 
 
 def lock_reason(key: str, limit: int, taken: Taken) -> str:

@@ -179,12 +179,14 @@ class Hold:
 class BookedTurn:
     """The time slot reserved for a rate-limited job. It expires at `until` (store's clock).
 
-    `key` is the quota's key, in stored form.
+    `key` is the quota's key, in stored form. `limiter` is the name passed to `book`, in stored form, or empty if the
+    store does not report it.
     """
 
     key: str
     job_id: str
     until: float
+    limiter: str = field(default="", compare=False)
 
 
 class InspectableStore(Store):
@@ -201,3 +203,7 @@ class InspectableStore(Store):
     @abstractmethod
     def turns(self, *, limit: int = 50) -> list[BookedTurn]:
         """Return the unexpired rate limit reservations, earliest expiry first."""
+
+    def all_turns(self) -> list[BookedTurn]:
+        """Return all that `turns` can list. Unlike other operations, this need not be atomic or of bounded cost."""
+        return self.turns(limit=2**31 - 1)

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, NoReturn
 
 from ..control import LockBackend, PauseKind, Run, current_job
-from ..driver.holds import rate_limit_reason
+from ..driver.holds import booked_limits, rate_limit_reason
 from ..driver.locks import Granted, Turn
 from ..errors import InvalidArgument
 from ..job import Duration
@@ -51,14 +51,16 @@ class RateLimited(ReleasingMiddleware):
         run = current_job.run
         limits = () if run.has_yielded() else run.services.limits(self.limiter, job)
         if not limits:
+            if self._was_raised(run, limits):
+                run.services.lock_backend(self._store).store.give_back(run.reservation.envelope.id)
             call_next()
             return
         backend = run.services.lock_backend(self._store)
         result = self._book(run, backend, limits)
         if isinstance(result, Turn):
-            limit = str(limits[result.blocker])
-            reason = rate_limit_reason(self.limiter, limit, result, is_booked=self._books_ahead())
-            self._release_or_drop(result.wait + _CLOCK_MARGIN, reason)
+            if not self._was_raised(run, limits):
+                self._block(result, limits)
+            result = self._book_again(run, backend, limits)
         places = result.places
         run.cleanups.append(lambda: self._has_used_turn(run) or backend.store.give_back(None, places))
         try:
@@ -70,6 +72,24 @@ class RateLimited(ReleasingMiddleware):
                     f"Each check of the job's wait counts against the rate limit {self.limiter!r}. Pass "
                     "count_checks=False to RateLimited, or count_checks=True if the check calls the limited service.",
                 )
+
+    def _was_raised(self, run: Run, limits: Sequence[Limit]) -> bool:
+        """Whether the job booked its turn under lower limits than these."""
+        booked = booked_limits(run.reservation.history)
+        return booked is not None and booked.limiter == self.limiter and booked.is_raised_by(map(str, limits))
+
+    def _book_again(self, run: Run, backend: LockBackend, limits: Sequence[Limit]) -> Granted:
+        """Exchange the job's turn for the earliest one available. Waiting for that turn never uses an attempt."""
+        backend.store.give_back(run.reservation.envelope.id)
+        result = self._book(run, backend, limits)
+        if isinstance(result, Turn):
+            self.spend_attempt(False)._block(result, limits)
+        return result
+
+    def _block(self, turn: Turn, limits: Sequence[Limit]) -> NoReturn:
+        texts = [str(limit) for limit in limits]
+        reason = rate_limit_reason(self.limiter, texts[turn.blocker], turn, is_booked=self._books_ahead(), limits=texts)
+        self._release_or_drop(turn.wait + _CLOCK_MARGIN, reason)
 
     def _has_used_turn(self, run: Run) -> bool:
         return run.has_started and not (run.pause is PauseKind.CHECK and self._counts_checks is False)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from itertools import islice
+from itertools import islice, takewhile
 from typing import Generic, TypeVar
 
 from .._internal.redaction import HIDDEN
@@ -19,6 +19,7 @@ from ..middleware.lock_holders import is_mirror, mirror_id
 from ..middleware.locks import NEXT, ConcurrencyLimit
 from ..middleware.rate_limited import RateLimited
 from .notes.audit_log import Action, record_action
+from .rate_limits import LimiterBacklog, group_by_limiter
 
 SUPERVISOR = "supervisor"
 """The placeholder job id that the leading supervisor uses to hold the leader election lock."""
@@ -43,6 +44,20 @@ class SlotStatus(Generic[S]):
 LockStatus = SlotStatus[Hold]
 
 
+@dataclass(frozen=True, slots=True)
+class LockOverview:
+    """The locks that jobs hold, and the jobs that wait for a lock or a rate limit.
+
+    `lines` are oldest first, and `waiting` earliest first. `truncated` names the lists that have more entries.
+    """
+
+    locks: list[LockStatus]
+    lines: list[StoredLine]
+    limiters: list[LimiterBacklog]
+    waiting: list[SlotStatus[BookedTurn]]
+    truncated: list[str]
+
+
 def lock_connection(state: AppState) -> str:
     """Return the default connection for the app's locks. A middleware may specify a different connection."""
     store = state.config.store
@@ -56,21 +71,20 @@ def inspectable_store(bound: BoundConnection) -> InspectableStore:
     raise CapabilityMissing(f"The connection {bound.name!r} cannot show locks and limits.")
 
 
-def read_locks(bound: BoundConnection, *, limit: int = 50) -> list[LockStatus]:
-    """Return the locks that jobs hold."""
-    holds = filter(_is_listed, _all_holds(inspectable_store(bound)))
-    return _with_jobs(bound, list(islice(holds, limit)))
-
-
-def read_turns(bound: BoundConnection, *, limit: int = 50) -> list[SlotStatus[BookedTurn]]:
-    """Return the jobs that are waiting for a rate limit, earliest first."""
-    return _with_jobs(bound, inspectable_store(bound).turns(limit=limit))
-
-
-def read_lines(bound: BoundConnection, *, limit: int = 50) -> list[StoredLine]:
-    """Return the lines in which jobs are waiting for a lock, oldest first."""
-    lines = bound.driver.lines(limit=limit) if isinstance(bound.driver, RunsLines) else []
-    return sorted(lines, key=lambda line: line.since)[:limit]
+def read_lock_overview(bound: BoundConnection, *, limit: int) -> LockOverview:
+    """Return every limiter that has a backlog, and up to `limit` entries of each other list."""
+    store = inspectable_store(bound)
+    holds = list(islice(filter(_is_listed, _all_holds(store)), limit + 1))
+    lines = bound.driver.lines(limit=limit + 1) if isinstance(bound.driver, RunsLines) else []
+    turns = store.all_turns()
+    sizes = {"locks": len(holds), "lines": len(lines), "waiting": len(turns)}
+    return LockOverview(
+        locks=_with_jobs(bound, holds[:limit]),
+        lines=sorted(lines, key=lambda line: line.since)[:limit],
+        limiters=group_by_limiter(turns),
+        waiting=_with_jobs(bound, turns[:limit]),
+        truncated=[name for name, size in sizes.items() if size > limit],
+    )
 
 
 def find_locks(bound: BoundConnection, key: str) -> list[LockStatus]:
@@ -79,9 +93,7 @@ def find_locks(bound: BoundConnection, key: str) -> list[LockStatus]:
         return list(_find_redacted(bound, key))
     slots: list[LockStatus] = []
     for stored in dict.fromkeys((key, stored_key(key))) if key else ():
-        # The store lists all slots of a lock consecutively.
-        page = inspectable_store(bound).holds(after=(stored, -1), limit=_PAGE)
-        holds = [hold for hold in page if hold.key == stored]
+        holds = list(_holds_of(inspectable_store(bound), stored))
         jobs = [_find(bound, hold.job_id) for hold in holds]
         slots += [
             SlotStatus(_redact_key(bound.state, key, job), hold, job) for hold, job in zip(holds, jobs, strict=True)
@@ -107,8 +119,13 @@ def free_locks(
     return freed
 
 
-def _all_holds(store: InspectableStore) -> Iterator[Hold]:
-    after = ("", -1)
+def _holds_of(store: InspectableStore, key: str) -> Iterator[Hold]:
+    # The store lists all slots of a lock consecutively.
+    return takewhile(lambda hold: hold.key == key, _all_holds(store, first_key=key))
+
+
+def _all_holds(store: InspectableStore, *, first_key: str = "") -> Iterator[Hold]:
+    after = (first_key, -1)
     while page := store.holds(after=after, limit=_PAGE):
         yield from page
         after = page[-1].key, page[-1].place

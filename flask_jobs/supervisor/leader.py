@@ -14,6 +14,7 @@ from .._internal.threads import PeriodicThread, RunsPeriodically
 from ..app_state import BoundConnection
 from ..driver import PORTION, Inspectable, KeepsLocks, KeepsNotes, KeepsRecords, KeepsSchedules
 from ..driver.locks import Held, Holder
+from ..driver.operator_capabilities import Promotable
 from ..errors import SchemaMissing
 from ..events import ConnectionEvents
 from ..operations.findings import Finding
@@ -25,6 +26,7 @@ from ..operations.notes.deploys import DeployLog
 from ..operations.notes.kinds import OPEN_FINDINGS
 from ..operations.notes.queue_sizes import QueueSizeRecorder
 from ..operations.notes.stats import roll_up
+from ..operations.rate_limits import RaisedLimitWatch
 from ..scheduling.scheduler import expire_removed
 
 ROUND_EVERY = 10.0
@@ -131,6 +133,8 @@ class LeaderTasks:
             tasks.append(clock.cached_for(partial(expire_removed, driver, declared), every=_EXPIRE_SCHEDULES_EVERY))
         if isinstance(driver, KeepsRecords):
             tasks.append(clock.cached_for(partial(_sweep_records, driver), every=_SWEEP_RECORDS_EVERY))
+        if isinstance(driver, Inspectable) and isinstance(driver, Promotable):
+            tasks.append(RaisedLimitWatch(bound))
         return LeaderElection(driver, tasks, last=self._aggregate)
 
     def _aggregate(self) -> None:

@@ -62,8 +62,8 @@ class RateLimits:
         booking = {"name": _NAME, "key": _QUOTA, "number": _NUMBER, **column_parameters(bookings, "reopens", "until")}
         self._add_booking = compile_(sa.insert(bookings).values(owner=_OWNER, **booking))
         self._remove_booking = compile_(sa.delete(bookings).where(*_BOOKING))
-        turns = sa.select(bookings.c.key, bookings.c.owner, bookings.c.until).where(bookings.c.until > compile_.now)
-        self._turns = compile_(limited(turns.order_by(bookings.c.until)))
+        turns = sa.select(bookings.c.key, bookings.c.owner, bookings.c.until, bookings.c.name)
+        self._turns = compile_(limited(turns.where(bookings.c.until > compile_.now).order_by(bookings.c.until)))
         self._old_bookings = compile_(compile_.select_expired(bookings))
         self._old_limits = compile_(compile_.select_expired(limits))
         old_slices = sa.select(slices.c.number).where(slices.c.key == _QUOTA, slices.c.number < _END)
@@ -111,7 +111,7 @@ class RateLimits:
     def turns(self, transaction: OwnTransaction, limit: int) -> list[BookedTurn]:
         """Return the start times that jobs have reserved and that have not expired, earliest expiry first."""
         rows = transaction.rows(self._turns, {"limit": limit, "now": clock.now()})
-        return [BookedTurn(key, owner, float(until)) for key, owner, until in rows]
+        return [BookedTurn(key, owner, float(until), name) for key, owner, until, name in rows]
 
     def sweep(self, transaction: OwnTransaction) -> None:
         """Delete one chunk of expired reservations and quotas."""

@@ -149,9 +149,11 @@ class MemoryStore(locks.InspectableStore):
         with self._lock:
             now = self._now()
             booked = [
-                locks.BookedTurn(stored_key(place.quota.key), owner, place.quota.begin(place.number + 1))
+                locks.BookedTurn(
+                    stored_key(place.quota.key), owner, place.quota.begin(place.number + 1), stored_key(name)
+                )
                 for owner, of_owner in self._bookings.items()
-                for places in of_owner.values()
+                for name, places in of_owner.items()
                 for place in places
             ]
             return sorted((turn for turn in booked if turn.until > now), key=lambda turn: turn.until)[:limit]

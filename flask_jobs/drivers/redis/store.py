@@ -14,6 +14,9 @@ from .values import decoded
 # How many locks one script reads.
 _LOCK_CHUNK_SIZE = 100
 
+# How many jobs' rate limit reservations one script reads.
+_TURN_CHUNK_SIZE = 1_000
+
 
 class RedisStore(locks.InspectableStore):
     """Stores locks, rate limits and counters under the connection's key prefix."""
@@ -76,9 +79,13 @@ class RedisStore(locks.InspectableStore):
 
     def turns(self, *, limit: int = 50) -> list[locks.BookedTurn]:
         """Return the unexpired rate limit reservations, ordered by expiry."""
-        found = self._scripts.run("turns", limit)
-        rows = zip(found[::3], found[1::3], found[2::3], strict=True)
-        turns = [locks.BookedTurn(decoded(key), decoded(job_id), float(until)) for key, job_id, until in rows]
+        turns: list[locks.BookedTurn] = []
+        for skipped in range(0, limit, _TURN_CHUNK_SIZE):
+            jobs, *found = self._scripts.run("turns", min(limit - skipped, _TURN_CHUNK_SIZE), skipped)
+            for key, job_id, until, name in zip(found[::4], found[1::4], found[2::4], found[3::4], strict=True):
+                turns.append(locks.BookedTurn(decoded(key), decoded(job_id), float(until), decoded(name)))
+            if jobs < _TURN_CHUNK_SIZE:
+                break
         return sorted(turns, key=lambda turn: turn.until)[:limit]
 
     def tally(self, key: str, add: int = 1, *, seconds: float) -> locks.Tally:

@@ -6,7 +6,7 @@ action neither loses nor duplicates a job.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from functools import partial
 from itertools import compress
@@ -22,7 +22,7 @@ from ...errors import InvalidArgument
 from ..notes.audit_log import Action, record_action
 from ..notes.kinds import store_time
 from .actions import forget_jobs, retry_jobs
-from .browsing import PAGE, failed_jobs, stored_jobs, with_cause
+from .browsing import PAGE, failed_jobs, listed_jobs, stored_jobs, with_cause
 from .retries import error_text, latest_error, scan_retries
 from .search import ReadFields
 from .selection import Selection, selected_queues
@@ -158,14 +158,52 @@ def promote_selected(
     bound: BoundConnection, selection: Selection, *, by: str, should_continue: ShouldContinue | None = None
 ) -> Selection:
     """Make the selected retries due now, and return the remaining selection. Jobs that fail again are left alone."""
-    driver, promotable = bound.require(Inspectable), bound.require(Promotable, "run delayed jobs at once")
-    scan = partial(scan_retries, bound, replace(selection.search, queue=selection.queue), limit=_MIN_SCANNED)
+    search = replace(selection.search, queue=selection.queue)
+
+    def scan(after: str | None) -> Iterable[dict[str, Any]]:
+        for row in scan_retries(
+            bound, search, limit=_MIN_SCANNED, name=selection.name, cause=selection.cause, after=after
+        ):
+            yield {**row, "is_match": row["is_match"] and row["retry"].failed_at <= selection.asked_at}
+
+    action = Action(by, "run-now", selection.in_words("retrying"))
+    return _run(bound.require(Inspectable), selection, _promotion_step(bound, scan), should_continue, action)
+
+
+def promote_delayed(
+    bound: BoundConnection, selection: Selection, *, by: str, should_continue: ShouldContinue | None = None
+) -> Selection:
+    """Make the selected delayed jobs due now, and return the remaining selection. Jobs delayed since are left alone."""
+    driver, search, read_fields = bound.require(Inspectable), selection.search, bound.state.serializer.open_fields
+
+    def row(job: StoredJob) -> dict[str, Any]:
+        delayed_at = job.history[-1].at if job.history else job.pushed_at
+        is_match = (
+            delayed_at <= selection.asked_at
+            and selection.name in (None, job.name)
+            and search.matches(job.envelope, latest_error(job), at=job.pushed_at, read_fields=read_fields)
+        )
+        return {"id": job.envelope.id, "is_match": is_match}
+
+    def scan(after: str | None) -> Iterable[dict[str, Any]]:
+        queue = selection.queue or search.queue
+        return listed_jobs(driver, queue=queue, state=State.DELAYED, after=after, limit=_MIN_SCANNED, convert=row)
+
+    action = Action(by, "run-now", selection.in_words("delayed"))
+    return _run(driver, selection, _promotion_step(bound, scan), should_continue, action)
+
+
+def _promotion_step(
+    bound: BoundConnection, scan: Callable[[str | None], Iterable[dict[str, Any]]]
+) -> Callable[[Selection], Selection]:
+    """Return a step that promotes the matching jobs among those that `scan` reads after the cursor."""
+    promotable = bound.require(Promotable, "run delayed jobs at once")
 
     def step(current: Selection) -> Selection:
         after, ids, read = current.after, list[str](), 0
-        for row in scan(name=current.name, cause=current.cause, after=after or None):
+        for row in scan(after or None):
             read += 1
-            if row["is_match"] and row["retry"].failed_at <= current.asked_at:
+            if row["is_match"]:
                 ids.append(row["id"])
             else:
                 after = row["after"]  # a promoted job moves, so it cannot serve as the cursor
@@ -174,7 +212,7 @@ def promote_selected(
             current = replace(current, done=current.done + 1)
         return replace(current, after=after, is_over=read < _MIN_SCANNED)
 
-    return _run(driver, selection, step, should_continue, Action(by, "run-now", selection.in_words("retrying")))
+    return step
 
 
 def _run(

@@ -75,3 +75,12 @@ def test_a_job_that_fails_again_during_the_action_keeps_its_backoff(ops: InProce
 
     assert promote_selected(bound, replace(selection, asked_at=selection.asked_at - 300), by="ada").done == 0
     assert promote_selected(bound, selection, by="ada").done == 3
+
+
+@pytest.mark.parametrize(("query", "left"), [("", 0), ("crm.push", 1)])
+def test_a_list_of_delayed_jobs_can_be_run_now(ops: InProcessShop, browser: Browser, query: str, left: int) -> None:
+    question = browser.press(browser.open(f"jobs?state=delayed&q={query}"), "Run all now")
+
+    assert "Rate limits and locks still apply." in question.text
+    assert f"{4 - left} jobs queued to run now." in browser.press(question, "Run all").text
+    assert ops.driver().size("default").delayed == left
