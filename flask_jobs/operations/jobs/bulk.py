@@ -16,6 +16,7 @@ from ... import clock
 from ..._internal.ids import new_id
 from ...app_state import BoundConnection
 from ...driver import PORTION, Clearable, Driver, Inspectable, StoresFailedJobs
+from ...driver.history import current_wait
 from ...driver.operator_capabilities import ListsAllJobs, ListsInOrder, Promotable, SpreadsRetries
 from ...driver.stored import State, StoredJob
 from ...errors import InvalidArgument
@@ -180,6 +181,7 @@ def promote_delayed(
         delayed_at = job.history[-1].at if job.history else job.pushed_at
         is_match = (
             delayed_at <= selection.asked_at
+            and not current_wait(job.history)  # these are listed as waiting
             and selection.name in (None, job.name)
             and search.matches(job.envelope, latest_error(job), at=job.pushed_at, read_fields=read_fields)
         )
