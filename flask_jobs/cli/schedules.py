@@ -40,6 +40,7 @@ def schedules(*, target: CommandTarget, as_json: bool) -> None:
         show_json({**document, "schedules": [documents.schedule(status, outcomes) for status in found]})
         return
     show_lines(f"! {finding}" for finding in findings)
+    outcomes = operations.with_stored_outcomes(target.driver, outcomes)
     for status in found:
         show_lines(_lines(status, outcomes))
     if not found:
@@ -96,6 +97,7 @@ def explain_schedule(target: CommandTarget, name: str, *, as_json: bool) -> bool
         show_json({"connection": target.name, **documents.schedule(found, outcomes, last=KEPT_TICKS)})
         return True
     show_lines(f"! {finding}" for finding in check_schedules([found]))
+    outcomes = operations.with_stored_outcomes(target.driver, outcomes)
     show_lines(_lines(found, outcomes, last=0))
     for tick in found.last:
         show_lines([f"- {found.local(tick.at)}: {outcomes[tick]} {tick.job_id or ''}".rstrip()])

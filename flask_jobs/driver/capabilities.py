@@ -14,6 +14,7 @@ from .notes import Note, ScheduleStep
 from .pushes import BatchPush, ChainPush, Package, Push, Pushed
 from .stored import (
     FailedJob,
+    OutcomeSummary,
     State,
     StoredBatch,
     StoredChain,
@@ -232,6 +233,10 @@ class KeepsHistory(Inspectable):
 
         The store may no longer know some of the jobs. Without `ended`, it may omit those that have left it.
         """
+
+    @abstractmethod
+    def summarize_outcomes(self, since: float) -> list[OutcomeSummary]:
+        """Summarize the outcomes from the timestamp `since` on, in any order. A group may come in several parts."""
 
     @abstractmethod
     def history_start(self) -> float | None:

@@ -144,6 +144,18 @@ class StoredOutcome:
 
 
 @dataclass(frozen=True, slots=True)
+class OutcomeSummary:
+    """The number of jobs with the same name, queue and outcome, and when the first and last of them ended."""
+
+    name: str
+    queue: str
+    outcome: Ending
+    count: int
+    first_at: float
+    last_at: float
+
+
+@dataclass(frozen=True, slots=True)
 class FailureCause:
     """A group of failed jobs with the same cause. `key` is the result of `causes.cause_of`.
 

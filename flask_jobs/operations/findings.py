@@ -5,6 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 
+UNSUCCESSFUL = "unsuccessful-job"
+"""The kind of the general finding about a job name, which applies if no other finding explains the problem."""
+
 # The kinds of findings that mean jobs are lost, failing or not running. Root causes rank above their symptoms.
 _URGENT = {
     "store": "The store needs attention",
@@ -15,6 +18,7 @@ _URGENT = {
     "stalled-partition": "A partition is held up",
     "new-failure": "New failure since the last deploy",
     "rising-failure": "Failures are spiking",
+    UNSUCCESSFUL: "A job is not succeeding",
     "dying-workers": "Workers keep crashing",
     "silent-host": "A host is not reporting",
     "schedule": "A schedule is not running",
@@ -41,6 +45,7 @@ class Finding:
 
     `kind` is the stable name of the rule that found the problem. `subject` is a job name, job id, queue or option.
     `title` is a short headline that defaults to the title for `kind`. `affected` counts the jobs or attempts, if known.
+    `job_name` is set if the finding explains why jobs of that name do not succeed.
     """
 
     kind: str
@@ -50,6 +55,7 @@ class Finding:
     connection: str | None = None
     title: str = ""
     affected: int = 0
+    job_name: str | None = None
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "title", self.title or _TITLES.get(self.kind, "Configuration problem"))

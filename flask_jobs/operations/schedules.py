@@ -11,7 +11,7 @@ from .. import clock
 from .._internal.cron import Timing, oversized_steps
 from .._internal.ids import new_id
 from ..app_state import AppState, BoundConnection
-from ..driver import Driver, Inspectable, KeepsSchedules, StoresFailedJobs
+from ..driver import Driver, Inspectable, KeepsHistory, KeepsSchedules, StoresFailedJobs
 from ..driver.operator_capabilities import ReportsJobStates
 from ..driver.pushes import Push, Pushed
 from ..driver.stored import State, StoredNote
@@ -185,6 +185,17 @@ def read_outcomes(driver: Driver, statuses: Iterable[ScheduleStatus], *, last: i
     ticks = [tick for status in statuses for tick in status.last[:last]]
     states = _read_states(driver, {tick.job_id for tick in ticks if tick.job_id and tick.result not in _WITHOUT_JOB})
     return {tick: _WITHOUT_JOB.get(tick.result) or states.get(tick.job_id or "", "ended") for tick in ticks}
+
+
+def with_stored_outcomes(driver: Driver, outcomes: Mapping[Tick, str]) -> Mapping[Tick, str]:
+    """Replace "ended" with the outcome in the history, where there is one. This takes one lookup per tick."""
+    described = dict(outcomes)
+    for tick, outcome in outcomes.items():
+        if outcome == "ended" and tick.job_id and isinstance(driver, KeepsHistory):
+            stored = driver.find_outcome(tick.job_id)
+            if stored is not None and stored.job_id == tick.job_id and stored.outcome:
+                described[tick] = "succeeded" if stored.outcome == "returned" else stored.outcome
+    return described
 
 
 def record_failed_runs(driver: Driver, failed_ids: Collection[str]) -> None:

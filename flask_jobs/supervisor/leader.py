@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import replace
 from functools import partial
+from typing import NamedTuple
 
 from .. import clock
 from .._internal.ids import new_id
@@ -14,10 +15,11 @@ from .._internal.threads import PeriodicThread, RunsPeriodically
 from ..app_state import BoundConnection
 from ..driver import PORTION, Inspectable, KeepsLocks, KeepsNotes, KeepsRecords, KeepsSchedules
 from ..driver.locks import Held, Holder
+from ..driver.notes import LONGEST_NOTE
 from ..driver.operator_capabilities import Promotable
 from ..errors import SchemaMissing
 from ..events import ConnectionEvents
-from ..operations.findings import Finding
+from ..operations.findings import UNSUCCESSFUL, Finding
 from ..operations.health.checks import check_server
 from ..operations.health.status import StoreStatus, read_findings
 from ..operations.jobs.browsing import group_new_failures
@@ -32,6 +34,9 @@ from ..scheduling.scheduler import expire_removed
 ROUND_EVERY = 10.0
 """Seconds between maintenance rounds. Alerts must fire within 15 seconds, and their data may be 3 seconds late."""
 
+CLOSE_AFTER = 120.0
+"""Seconds for which a finding must be absent before its alert is resolved."""
+
 
 # The name of the leader lock, and the seconds until a different supervisor can take it over.
 _LOCK, _LOCK_SECONDS = "supervisor/duty", 20.0
@@ -43,6 +48,9 @@ _KEY = "open"
 _BACKOFF_FACTOR = 10.0
 
 _MAX_FINDINGS = 100
+
+# Leaves room to add a timestamp to each alert.
+_MAX_NOTE = LONGEST_NOTE - 20 * _MAX_FINDINGS
 
 
 # Seconds between schema checks. Redis is cheap enough to check in every round.
@@ -168,30 +176,68 @@ class FindingWatch:
     def __call__(self) -> None:
         if (began := clock.monotonic()) < self._due:
             return
-        found = {_name(finding): finding for finding in self._read()[:_MAX_FINDINGS]}
+        found = {_name(finding): finding for finding in self._read()}
         self._due = began + _BACKOFF_FACTOR * (clock.monotonic() - began)
         before = self._load_open()
-        if found.keys() == before.keys():
+        alerts = _keep_unresolved(before, found, now=clock.now())
+        opened = _add_alerts(alerts, found)
+        if alerts == before:
             return
-        self._save_open(found)
-        for name, finding in found.items():
-            if name not in before:
-                self._events.finding_opened(finding.kind, finding.subject, finding.problem, finding.advice)
-        for name, (kind, subject, problem) in before.items():
-            if name not in found:
-                self._events.finding_closed(kind, subject, problem)
+        self._driver.write_notes([OPEN_FINDINGS.note(_KEY, json.dumps(alerts))])
+        for finding in opened:
+            self._events.finding_opened(finding.kind, finding.subject, finding.problem, finding.advice)
+        for name, alert in before.items():
+            if name not in alerts:
+                self._events.finding_closed(alert.kind, alert.subject, alert.problem)
 
-    def _load_open(self) -> Mapping[str, tuple[str, str | None, str]]:
+    def _load_open(self) -> Mapping[str, _OpenAlert]:
         note = self._driver.find_note(OPEN_FINDINGS.name, _KEY)
         try:
             rows = {} if note is None else json.loads(note.text)
-            return {name: (kind, subject, problem) for name, (kind, subject, problem, *_) in rows.items()}
-        except (ValueError, TypeError, AttributeError):  # written by another release
+            return {name: _OpenAlert(*row[:5]) for name, row in rows.items()}
+        except (ValueError, TypeError, KeyError, AttributeError):  # written by another release
             return {}
 
-    def _save_open(self, found: Mapping[str, Finding]) -> None:
-        rows = {name: [finding.kind, finding.subject, finding.problem[:200]] for name, finding in found.items()}
-        self._driver.write_notes([OPEN_FINDINGS.note(_KEY, json.dumps(rows))])
+
+class _OpenAlert(NamedTuple):
+    """A finding that has been signalled. `missing_since` is set while the checks no longer find it."""
+
+    kind: str
+    subject: str | None
+    problem: str
+    job_name: str | None = None
+    missing_since: float | None = None
+
+    def continues_as(self, finding: Finding) -> bool:
+        """Whether the two are the general and a specific description of the same job's problem."""
+        return UNSUCCESSFUL in (self.kind, finding.kind) and self.job_name == finding.job_name is not None
+
+
+def _keep_unresolved(
+    alerts: Mapping[str, _OpenAlert], found: Mapping[str, Finding], *, now: float
+) -> dict[str, _OpenAlert]:
+    kept = {}
+    for name, alert in alerts.items():
+        if name in found or any(map(alert.continues_as, found.values())):
+            kept[name] = alert._replace(missing_since=None)
+        elif now - (since := min(now, alert.missing_since or now)) < CLOSE_AFTER:
+            kept[name] = alert._replace(missing_since=since)
+    return kept
+
+
+def _add_alerts(alerts: dict[str, _OpenAlert], found: Mapping[str, Finding]) -> list[Finding]:
+    """Add and return the new findings for which there is room. The others wait, and never displace an open alert."""
+    opened = []
+    for name, finding in found.items():
+        is_about_cause = finding.kind.endswith("-failure")  # news even if the job already has an alert
+        if name in alerts or (not is_about_cause and any(one.continues_as(finding) for one in alerts.values())):
+            continue
+        alert = _OpenAlert(finding.kind, finding.subject, finding.problem[:200], finding.job_name)
+        if len(alerts) >= _MAX_FINDINGS or len(json.dumps({**alerts, name: alert})) > _MAX_NOTE:
+            break
+        alerts[name] = alert
+        opened.append(finding)
+    return opened
 
 
 def _name(finding: Finding) -> str:

@@ -45,6 +45,7 @@ STATEMENTS: Mapping[str, str] = {
     "_HistoryStatements.nearest": "find_outcome: reads the outcomes of a job, or of an earlier part of its workflow.",
     "_HistoryStatements.first_page": "find_by_digest: reads the highest job ids under a digest.",
     "_HistoryStatements.next_page": "find_by_digest: reads the job ids below the previous page.",
+    "_HistoryStatements.summaries": "summarize_outcomes: counts the newest outcomes by name, queue and outcome.",
     "_HistoryStatements.start": "history_start: reads the time of the oldest outcome.",
     "Chains._shorten": "cancel_planned: ends a chain before the cancelled link.",
     "PlannedJobs._drop_links": "cancel_planned: deletes a link and those after it.",

@@ -105,7 +105,8 @@ def test_stored_deploy_is_readable(driver: MemoryDriver) -> None:
     assert read_deploys(driver) == [Deploy("v1", NOW - 120)]
 
 
-def test_stored_open_finding_can_be_closed(driver: MemoryDriver) -> None:
+def test_stored_open_finding_can_be_closed(driver: MemoryDriver, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("flask_jobs.supervisor.leader.CLOSE_AFTER", 0.0)
     app, closed = Flask(__name__), []
 
     with finding_closed.connected_to(lambda sender, **finding: closed.append(finding)):

@@ -27,7 +27,7 @@ from ...driver.envelope import (
 )
 from ...driver.operator_capabilities import JobState, MeasuresQueues, Promotable, RemembersEnds, ReportsJobStates
 from ...driver.pushes import Push, Pushed
-from ...driver.stored import Levels, Sizes, State, StoredJob, StoredOutcome
+from ...driver.stored import Levels, OutcomeSummary, Sizes, State, StoredJob, StoredOutcome
 from ...driver.validation import queue_name, seconds
 from ..transitions import RECLAIMED_AT_ONCE, End, check_names, in_turn, storable, taken_in
 from .failed import FailedJobs
@@ -116,6 +116,11 @@ class MemoryAdminQueries(Workflows, ReportsJobStates, MeasuresQueues, RemembersE
             found = dict(self.outcome_log().under(digest))
             found |= {job.id: None for job in live if self.keep_history and digest in digests_in(job.body)}
         return iter(sorted(found.items(), reverse=True))
+
+    def summarize_outcomes(self, since: float) -> list[OutcomeSummary]:
+        """Return one summary for each outcome from `since` on."""
+        with self.lock:
+            return [*self.outcome_log().summarize(since)]
 
     def history_start(self) -> float | None:
         """Return when the oldest outcome was stored."""

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from ..._internal.ids import split_part_id
 from ...driver.digests import digests_in
 from ...driver.envelope import Envelope
-from ...driver.stored import StoredOutcome
+from ...driver.stored import OutcomeSummary, StoredOutcome
 
 
 class _Entry(NamedTuple):
@@ -51,6 +51,14 @@ class OutcomeLog:
         workflow_id = split_part_id(job_id)[0]
         earlier = [id_ for id_, entry in self._entries.items() if workflow_id <= id_ < job_id and entry.outcome]
         return self._entries[max(earlier)].outcome if earlier else None
+
+    def summarize(self, since: float) -> Iterator[OutcomeSummary]:
+        """Yield one summary for each outcome from `since` on, newest first."""
+        for at, _, stored in reversed(self._entries.values()):
+            if at < since:
+                return
+            if stored is not None and stored.outcome is not None:
+                yield OutcomeSummary(stored.name or "", stored.queue or "", stored.outcome, 1, at, at)
 
     def under(self, digest: str) -> Iterator[tuple[str, StoredOutcome | None]]:
         """Yield the id and outcome of each job with this digest."""

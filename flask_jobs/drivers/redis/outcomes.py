@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from typing import Literal
+from typing import Literal, cast
 
 from ..._internal.ids import split_part_id
 from ...driver import PORTION, KeepsHistory
-from ...driver.envelope import Envelope
-from ...driver.stored import StoredOutcome
+from ...driver.envelope import Ending, Envelope
+from ...driver.stored import OutcomeSummary, StoredOutcome
 from ..transitions import chunked
 from .client import Server
 from .outcome_lines import entry_text, parse_outcome, summary_text
@@ -56,6 +56,17 @@ class RedisHistory(KeepsHistory):
         for job_id, stored in self._search_log("digest", digest):
             found[job_id] = found.get(job_id) or stored
         return ((job_id, found[job_id]) for job_id in sorted(found, reverse=True))
+
+    def summarize_outcomes(self, since: float) -> list[OutcomeSummary]:
+        """Summarize the log back to `since`, in short steps."""
+        summaries = []
+        segment: Argument = ""
+        while self.keep_history and segment != 0:
+            segment, *groups = self._scripts.run("summarize_history", repr(since), segment)
+            for name, queue, outcome, count, first, last in groups:
+                group = decoded(name), decoded(queue), cast("Ending", decoded(outcome))
+                summaries.append(OutcomeSummary(*group, count, float(first), float(last)))
+        return summaries
 
     def history_start(self) -> float | None:
         """Return roughly when the oldest outcome was stored, or None if there is none."""

@@ -147,4 +147,4 @@ def _failure(kind: str, cause: FailureCause, frequency: str) -> Finding:
     )
     title = f"New failure in {cause.name}" if kind == "new-failure" else f"Failure spike in {cause.name}"
     problem = f"{title}: it has failed {frequency} with {error}."
-    return Finding(kind, problem, advice, cause.key, title=title, affected=cause.count)
+    return Finding(kind, problem, advice, cause.key, title=title, affected=cause.count, job_name=cause.name)

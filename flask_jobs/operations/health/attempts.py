@@ -70,4 +70,4 @@ def _describe(name: str, latest: _LatestAttempts, errors: Sequence[str]) -> Find
     title = f"{name} keeps failing"
     problem = f"{title}: {latest.errors:,} of its last {latest.errors + latest.done:,} attempts failed{cause}."
     advice = "Check the services it depends on. `flask jobs retries` lists the jobs that are waiting to retry."
-    return Finding("failing-attempts", problem, advice, name, title=title, affected=latest.errors)
+    return Finding("failing-attempts", problem, advice, name, title=title, affected=latest.errors, job_name=name)

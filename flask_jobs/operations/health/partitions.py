@@ -64,4 +64,4 @@ def _describe(stopped: Sequence[StoppedPartition], now: float) -> Finding:
         title = f"{len(stopped):,} stopped partitions in queue {first.queue}"
         problem += f" In total, {total:,} jobs are blocked in {len(stopped):,} partitions."
     advice = f"Retry it with `flask jobs retry {first.job_id}`, or delete it with `flask jobs forget`."
-    return Finding("stopped-partition", problem, advice, first.job_id, title=title, affected=total)
+    return Finding("stopped-partition", problem, advice, first.job_id, title=title, affected=total, job_name=first.name)

@@ -130,7 +130,7 @@ def check_dropped_runs(
             title = f"Schedule {tick.schedule} did not run"
             problem = f"{title}: job {job.envelope.id} has been failing for {duration(now - since)}, and is unique."
             advice = f"New runs are dropped until that job ends. Fix the error, {_RUN_NOW}"
-            yield Finding("schedule", problem, advice, tick.schedule, title=title)
+            yield Finding("schedule", problem, advice, tick.schedule, title=title, job_name=job.name)
 
 
 def has_stranded_jobs(driver: Inspectable, late_after: Callable[[str], float], report: SupervisorReport) -> bool:
@@ -194,7 +194,9 @@ def _describe(stall: _Stall, count: int, now: float) -> Finding:
             f"{job.name} (job {job.envelope.id}), which {state}."
         )
         advice += " Fix, stop or cancel that job to let the others run."
-        return Finding("stalled-partition", problem, advice, job.envelope.id, title=title, affected=stall.behind)
+        return Finding(
+            "stalled-partition", problem, advice, job.envelope.id, title=title, affected=stall.behind, job_name=job.name
+        )
     why, advice = stall.hold.value, _ADVICE.get(stall.hold, advice)
     if len(holders := {*filter(None, map(lock_holder, job.history[-3:]))}) > 1 and not job.envelope.line:
         why = "other jobs keep taking its lock first"
@@ -204,4 +206,4 @@ def _describe(stall: _Stall, count: int, now: float) -> Finding:
     problem = f"{job.name} (job {job.envelope.id}) has been unable to run for {waited}, because {why}."
     problem += f" The same goes for at least {format_job_count(count - 1, 'other')}." if count > 1 else ""
     title = f"Jobs in queue {queue} are not running"
-    return Finding("stalled-jobs", problem, advice, queue, title=title, affected=count)
+    return Finding("stalled-jobs", problem, advice, queue, title=title, affected=count, job_name=job.name)

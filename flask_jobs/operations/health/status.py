@@ -16,9 +16,18 @@ from ...driver.stored import Sizes
 from ...execution.attempt_log import FAILED
 from .. import documents
 from ..advice import qualify_findings
-from ..findings import Finding, worst_first
+from ..findings import UNSUCCESSFUL, Finding, worst_first
 from ..notes.heartbeats import READ_REPORTS, SupervisorReport, check_heartbeats, read_heartbeats
-from ..notes.kinds import HEARTBEATS, POSTPONED_JOBS, QUEUE_SIZES, STOPPED_PARTITIONS, NoteStore, store_time
+from ..notes.kinds import (
+    HEARTBEATS,
+    LAST_OUTCOMES,
+    POSTPONED_JOBS,
+    QUEUE_SIZES,
+    STOPPED_PARTITIONS,
+    NoteStore,
+    store_time,
+)
+from ..notes.last_outcomes import LastOutcomes
 from ..notes.postponed import READ_SAMPLES
 from ..notes.queue_sizes import QueueRates, count_failed, read_rates, recent_queue_sizes
 from ..notes.stats import HOUR, MINUTE, JobStats, Stats, prefetch_limits, read_stats, sum_stats
@@ -30,9 +39,15 @@ from .checks import compare_clocks
 from .latency import diagnose_queues
 from .partitions import check_partitions
 from .stalls import JobSample, check_dropped_runs, check_stalls, has_stranded_jobs
+from .successes import check_successes
 
 # The notes that `read_findings` and `read_status` prefetch.
-FINDING_NOTES = {HEARTBEATS: READ_REPORTS, POSTPONED_JOBS: READ_SAMPLES, **prefetch_limits(MINUTE, 11)}
+FINDING_NOTES = {
+    HEARTBEATS: READ_REPORTS,
+    LAST_OUTCOMES: 1,
+    POSTPONED_JOBS: READ_SAMPLES,
+    **prefetch_limits(MINUTE, 11),
+}
 STATUS_NOTES = {**FINDING_NOTES, QUEUE_SIZES: 10, STOPPED_PARTITIONS: 1, **prefetch_limits(MINUTE, 61)}
 
 
@@ -58,7 +73,7 @@ class StoreStatus:
 
         Job names that already have an alert are omitted. The result is empty if no failed jobs remain in the store.
         """
-        alerted = {one.title.rpartition(" ")[2] for one in self.findings if one.kind.endswith("-failure")}
+        alerted = {one.job_name for one in self.findings if one.kind.endswith("-failure") or one.kind == UNSUCCESSFUL}
         counts = Counter[str]()
         for _, name, stats in sum_stats(self.minutes.values()) if self.failed else ():
             counts[name] += stats.outcomes[FAILED]
@@ -125,7 +140,9 @@ def read_findings(
         for one in schedules
         if one.schedule is not None and one.last and not one.is_paused
     }
-    check, has_late_jobs = partial(check_progress, bound, queues), partial(has_stranded_jobs, driver, late_after)
+    sample = JobSample(driver, queues, notes, now=now)
+    check = partial(check_progress, bound, queues, sample=sample)
+    has_late_jobs = partial(has_stranded_jobs, driver, late_after)
     findings = worst_first(
         [
             *check(supervisors=supervisors, minutes=minutes, notes=notes, rates=rates, now=now, schedules=schedules),
@@ -137,6 +154,14 @@ def read_findings(
             *compare_clocks(bound.name, store=now, host=host_time),
         ]
     )
+    outcomes = LastOutcomes(notes, now=now)
+    is_idle = not (recent or any(queue.size.delayed for queue in queues))
+    if last_hour or not is_idle or any(last.is_suspect for last in outcomes.by_name.values()):
+        outcomes.catch_up(driver, minutes)
+        unsuccessful = check_successes(bound, outcomes, sample=sample, queues=queues, others=findings, now=now)
+        findings = worst_first([*findings, *unsuccessful])
+        if is_leader:
+            outcomes.save()
     findings = qualify_findings(bound.state, findings, bound.name)
     return StoreStatus(
         findings, queues, failed=None, rates=rates, supervisors=supervisors, minutes=minutes, levels=levels or {}
@@ -153,12 +178,13 @@ def check_progress(
     rates: Mapping[str, QueueRates],
     now: float,
     schedules: Sequence[ScheduleStatus] = (),
+    sample: JobSample | None = None,
 ) -> list[Finding]:
     """Return the alerts for the jobs of these queues that are late, stalled or failing."""
     late_after = bound.state.config.queue_is_late_after
     queues = diagnose_queues(bound, queues, supervisors=supervisors, minutes=minutes, notes=notes, now=now)
-    sample = JobSample(bound.require(Inspectable), queues, notes, now=now)
     running = {job.id: now - job.quiet_seconds - report.seconds_ago for report in supervisors for job in report.jobs}
+    sample = sample or JobSample(bound.require(Inspectable), queues, notes, now=now)
     return [
         *check_queues(queues, late_after=late_after, rates=rates),
         *check_stalls(sample, queues, running=running, late_after=late_after, now=now),

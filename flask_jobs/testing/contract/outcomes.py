@@ -81,6 +81,16 @@ class HistoryContract(Contract):
         assert {(one.name, one.queue, one.attempts) for one in stored} == {("shop.send-invoice", "default", 1)}
         assert held[0].now - 1 <= existing(with_history.history_start()) <= stored[0].at + 1
 
+    def test_outcomes_are_summarized_from_a_given_time(self, with_history: _FullHistory) -> None:
+        held = prefetch(with_history, 3)
+        with_history.settle([Ack(held[0]), Ack(held[1]), Ack(held[2], True, has_expired=True)])
+
+        found = with_history.summarize_outcomes(held[0].now - 1)
+        assert sorted(one.outcome for one in found for _ in range(one.count)) == ["expired", "succeeded", "succeeded"]
+        assert {(one.name, one.queue) for one in found} == {("shop.send-invoice", "default")}
+        assert all(held[0].now - 1 <= one.first_at <= one.last_at for one in found)
+        assert with_history.summarize_outcomes(max(one.last_at for one in found) + 1) == []
+
     def test_a_release_and_a_stale_ack_record_no_outcome(self, with_history: _FullHistory) -> None:
         with_history.push([job := _job()])
         with_history.settle([release(held := pop_one(with_history), NOW)])

@@ -14,11 +14,12 @@ from ....config.urls import mask_password
 from ....driver import PORTION
 from ....driver.digests import MAX_DIGESTS
 from ....driver.envelope import Envelope
-from ....driver.stored import StoredOutcome
+from ....driver.stored import OutcomeSummary, StoredOutcome
 from ....errors import SchemaMissing, StoreRefused
 from ..base import DatabaseBase
-from ..compiler import Compiler, limited, parameter
+from ..compiler import Compiler, constant, limited, parameter
 from ..schema import failed, jobs, outcomes, refs
+from ..servers.dialect import Select
 from ..servers.errors import retry_on_conflict
 from ..workflows import Workflows
 from .pruning import HistoryPruner, select_first, select_start
@@ -60,6 +61,13 @@ class HistoryOperations(DatabaseBase):
                 f"{mask_password(self.engine.url)}. Run `flask jobs init-db`, and grant the user access to them."
             )
         return self._read_entries(digest, ended=ended) if self.keep_history else iter(())
+
+    def summarize_outcomes(self, since: float) -> list[OutcomeSummary]:
+        """Summarize the outcomes from `since` on, in one statement that reads no older rows."""
+        if not self._can_read_history():
+            return []
+        rows = self.read_autocommit(self._history_statements.summaries, {"since": since})
+        return [OutcomeSummary(*row) for row in rows]
 
     def history_start(self) -> float | None:
         """Return when the oldest outcome was stored, or None if there is none."""
@@ -134,6 +142,7 @@ class _HistoryStatements:
         names = ("seq", "id", "outcome", "at", "name", "queue", "attempts", "retried_as")
         self.nearest = compile_(sa.select(*(outcomes.c[name] for name in names)).where(outcomes.c.id == nearest_id))
         self.start = compile_(sa.select(select_start()))
+        self.summaries = compile_(_select_summaries())
         entries = sa.select(refs.c.job_id).where(refs.c.digest == parameter("digest", sa.String))
         page = limited(entries.order_by(refs.c.job_id.desc()))
         # A job with an outcome is live if its id was reused.
@@ -141,6 +150,18 @@ class _HistoryStatements:
         pages = {True: page, False: page.where(is_live)}
         self.first_page = {ended: compile_(each) for ended, each in pages.items()}
         self.next_page = {ended: compile_(each.where(refs.c.job_id < job_id)) for ended, each in pages.items()}
+
+
+def _select_summaries() -> Select:
+    # `at` has no index, but it grows with the primary key.
+    other = outcomes.alias("other")
+    older = sa.select(other.c.seq).where(other.c.seq > constant(0), other.c.at < parameter("since", sa.Double))
+    start = sa.func.coalesce(select_first(older.order_by(other.c.seq.desc())), constant(0))
+    # Without an upper bound, PostgreSQL expects a third of the rows to match, and scans the table.
+    end = select_first(sa.select(other.c.seq).where(other.c.seq > constant(0)).order_by(other.c.seq.desc()))
+    group = outcomes.c.name, outcomes.c.queue, outcomes.c.outcome
+    totals = sa.func.count(), sa.func.min(outcomes.c.at), sa.func.max(outcomes.c.at)
+    return sa.select(*group, *totals).where(outcomes.c.seq > start, outcomes.c.seq <= end).group_by(*group)
 
 
 def _has_job(table: sa.Table) -> sa.ColumnElement[bool]:

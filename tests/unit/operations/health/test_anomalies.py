@@ -101,6 +101,7 @@ def test_each_finding_is_opened_and_closed_once_even_if_the_leader_changes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(leader, "_BACKOFF_FACTOR", 0.0)
+    monkeypatch.setattr(leader, "CLOSE_AFTER", 0.0)
     app, received, driver = SimpleNamespace(), list[tuple[str, Any]](), MemoryDriver()
     late, silent = (Finding(kind, f"{kind}!", "Act.", "mail") for kind in ("late-queue", "silent-host"))
 

@@ -1,0 +1,127 @@
+"""When each job name last succeeded, failed and expired.
+
+The history is bounded, so the leader keeps these times in one note. Readers add whatever is newer than the note.
+Adding the same outcome twice changes nothing, so reads may overlap.
+"""
+
+from __future__ import annotations
+
+import json
+from collections import defaultdict
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import astuple, dataclass, replace
+
+from ...driver import Driver, KeepsHistory, StoresFailedJobs
+from ...driver.notes import LONGEST_NOTE
+from ...driver.stored import OutcomeSummary
+from ...execution.attempt_log import DONE, FAILED
+from .kinds import HOUR_STATS, LAST_OUTCOMES, NoteStore
+from .stats import HOUR, MINUTE, Stats, read_stats
+
+# An outcome may be committed this many seconds after its timestamp.
+_OVERLAP = 5.0
+
+# Callers pass statistics by minute for at least this many seconds.
+_MINUTES_COVER = 10 * MINUTE
+
+# How far back to read if there is no note, in seconds.
+_FIRST_READ = 25 * HOUR
+
+
+@dataclass(slots=True)
+class NameOutcomes:
+    """The latest outcomes of one job name. The times are the store's, or 0 if unknown.
+
+    At least `expired` jobs have expired since the last success. `is_reported` means that there has been a finding since
+    then. `pending_id` is a queued job that has been unsuccessful from `pending_since` on.
+    """
+
+    succeeded_at: float = 0.0
+    failed_at: float = 0.0
+    expired: int = 0
+    first_expired_at: float = 0.0
+    last_expired_at: float = 0.0
+    expired_queue: str = ""
+    is_reported: bool = False
+    pending_id: str = ""
+    pending_since: float = 0.0
+
+    @property
+    def is_suspect(self) -> bool:
+        """Whether something has gone wrong since the last success."""
+        return self.is_reported or bool(self.pending_id) or self.expired > 0 or self.failed_at > self.succeeded_at
+
+    def add_success(self, at: float) -> None:
+        """Record a success, which clears whatever preceded it."""
+        if at > self.succeeded_at:
+            self.succeeded_at, self.is_reported, self.pending_id = at, False, ""
+            if at >= self.first_expired_at:
+                self.expired, self.first_expired_at = int(self.last_expired_at > at), self.last_expired_at
+
+    def add_expired(self, jobs: OutcomeSummary) -> None:
+        """Record expired jobs, some of which may be known already or precede the last success."""
+        known_until = max(self.succeeded_at, self.last_expired_at)
+        if jobs.last_at <= known_until:
+            return
+        count, first_at = (jobs.count, jobs.first_at) if jobs.first_at > self.succeeded_at else (1, jobs.last_at)
+        if not self.expired:
+            self.first_expired_at = first_at
+        self.expired = self.expired + count if first_at > known_until else max(self.expired + 1, count)
+        self.last_expired_at, self.expired_queue = jobs.last_at, jobs.queue
+
+
+class LastOutcomes:
+    """The latest outcomes of a connection's jobs. Successes before `known_since` may be missing."""
+
+    def __init__(self, notes: NoteStore, *, now: float) -> None:
+        self.by_name: defaultdict[str, NameOutcomes] = defaultdict(NameOutcomes)
+        self.known_since = self._read_until = now - _FIRST_READ
+        self._notes = notes
+        self._now = now
+        for note in notes.newest(LAST_OUTCOMES, limit=1):
+            with suppress(ValueError, KeyError, TypeError, AttributeError):  # written by a different release
+                document = json.loads(note.text)
+                self.by_name.update({name: NameOutcomes(*row[:9]) for name, row in document["names"].items()})
+                self.known_since, self._read_until = float(document["since"]), min(now, document["until"])
+        self._stored = {name: replace(last) for name, last in self.by_name.items()}
+
+    def catch_up(self, driver: Driver, minutes: Mapping[float, Stats]) -> None:
+        """Add what has happened since the note was written. `minutes` are the recent statistics."""
+        since = max(self._read_until - _OVERLAP, self._now - HOUR_STATS.retention)
+        for job in driver.failed(limit=20) if isinstance(driver, StoresFailedJobs) else ():
+            if job.failed_at >= since:
+                self._add_failure(job.name, job.failed_at)
+        summaries = driver.summarize_outcomes(since) if isinstance(driver, KeepsHistory) else []
+        for summary in sorted(summaries, key=lambda summary: summary.last_at):
+            if summary.outcome in ("succeeded", "returned"):
+                self.by_name[summary.name].add_success(summary.last_at)
+            elif summary.outcome == "expired":
+                self.by_name[summary.name].add_expired(summary)
+        self._add_stats(minutes, MINUTE)
+        if since < self._now - _MINUTES_COVER:
+            self._add_stats(read_stats(self._notes, since=since, span=HOUR), HOUR)
+
+    def save(self) -> None:
+        """Write the note after `catch_up`. If it is too long, the healthiest and least active names are left out."""
+        if self.by_name == self._stored and self._now - self._read_until < _MINUTES_COVER / 2:
+            return
+        names = sorted(self.by_name.items(), key=lambda item: (not item[1].is_suspect, -item[1].succeeded_at))
+        rows = [(name, astuple(last) if last.is_suspect else (last.succeeded_at,)) for name, last in names]
+        times = {"since": self.known_since, "until": self._now}
+        while len(text := json.dumps({**times, "names": dict(rows)})) > LONGEST_NOTE:
+            del rows[len(rows) * 9 // 10 :]
+        self._notes.write_if_possible(LAST_OUTCOMES, {"names": text})
+
+    def _add_failure(self, name: str, at: float) -> None:
+        self.by_name[name].failed_at = max(self.by_name[name].failed_at, at)
+
+    def _add_stats(self, periods: Mapping[float, Stats], span: float) -> None:
+        """Add the successes of workers that write no history, and the failures beyond the newest page."""
+        for begins, period in periods.items():
+            for _, name, stats in period:
+                if stats.outcomes[DONE] and self.by_name[name].succeeded_at < begins:
+                    # The order within a period is unknown, so assume that the success came last.
+                    self.by_name[name].add_success(begins + span - 0.001)
+                if stats.outcomes[FAILED]:
+                    self._add_failure(name, begins)

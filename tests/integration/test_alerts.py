@@ -1,0 +1,164 @@
+"""On a moved clock, a healthy app raises no alert, and one fault raises one alert and one resolution."""
+
+from __future__ import annotations
+
+import random
+import time
+
+import pytest
+
+from flask_jobs import ReleaseJob, finding_closed, finding_opened
+from flask_jobs._internal.ids import new_id
+from flask_jobs.app_state import BoundConnection
+from flask_jobs.cli import jobs_cli
+from flask_jobs.drivers.memory.driver import MemoryDriver
+from flask_jobs.execution.attempt_log import EndedAttempt
+from flask_jobs.operations.findings import Finding
+from flask_jobs.operations.health.status import read_findings
+from flask_jobs.operations.notes.stats import HOUR, MINUTE, Stats, raw_note
+from flask_jobs.supervisor import leader
+
+STEP = 10 * MINUTE
+
+
+class ReleaseOnError:
+    def handle(self, job, call_next) -> None:
+        try:
+            call_next()
+        except ConnectionError as error:
+            raise ReleaseJob(delay=900) from error
+
+
+class Simulation:
+    """An app with ordinary mishaps, whose leader changes in every round."""
+
+    def __init__(self, shop) -> None:
+        self.shop, self.now, self.fault, self.signals = shop, time.time(), None, []
+        self.random = random.Random(7)
+        self.bound = BoundConnection(shop.state, shop.state.connections.settings("database"), shop.driver())
+        self.mail = self.define("mail", 0.02, max_attempts=1)
+        self.sync = self.define("sync", 0.1, max_attempts=50, backoff=1_800)
+        self.backup = self.define("backup", 0, max_attempts=1)
+        self.code = self.define("code", 0, expires=30)
+        self.push = self.define("push", 0.02, max_attempts=500, middleware=[ReleaseOnError()])
+
+    def define(self, name, error_rate, **options):
+        @self.shop.jobs.task(name, **options)
+        def task() -> None:
+            if self.fault == name or self.random.random() < error_rate:
+                raise ConnectionError("token=secret")
+
+        return task
+
+    def findings(self):
+        return read_findings(self.bound, [], is_leader=True, last_hour=True).findings
+
+    def watch(self, read) -> None:
+        leader.FindingWatch(self.bound.driver, self.bound.events.of_connection, read)()
+
+    def run(self, hours: int, *, load: int) -> None:
+        jobs = self.shop.jobs
+        for step in range(int(hours * HOUR / STEP)):
+            jobs.dispatch(self.code())
+            self.now += 40 if self.fault == "code" or self.random.random() < 0.02 else 1
+            jobs.dispatch_many([self.sync(), self.push(), *(self.mail() for _ in range(self.random.randint(1, load)))])
+            self.bound.driver.cancel(jobs.dispatch(self.backup()).id)
+            if step * STEP % (24 * HOUR) == 0:
+                jobs.dispatch(self.backup())
+            self.shop.work()
+            self.watch(self.findings)
+            self.now += STEP
+
+    def fail_backup(self) -> str:
+        self.fault = "backup"
+        job_id = self.shop.jobs.dispatch(self.backup()).id
+        self.shop.work()
+        self.now += 3 * HOUR
+        return job_id
+
+
+@pytest.fixture
+def simulation(open_shop, monkeypatch):
+    shop, driver = open_shop(), MemoryDriver()  # a database has its own clock
+    monkeypatch.setattr(shop.state.connections, "_create_driver", lambda *_: driver)
+    with (
+        shop.context(),
+        finding_opened.connected_to(lambda _, subject, **facts: simulated.signals.append(("opened", subject))),
+        finding_closed.connected_to(lambda _, subject, **facts: simulated.signals.append(("closed", subject))),
+    ):
+        simulated = Simulation(shop)
+        shop.driver().max_history = 200
+        monkeypatch.setattr(time, "time", lambda: simulated.now)
+        yield simulated
+
+
+@pytest.mark.parametrize("fault", [None, "backup", "mail", "sync", "code", "push"])
+@pytest.mark.parametrize(("hours", "load"), [((1, 2, 1), 2), pytest.param((96, 26, 46), 20, marks=pytest.mark.slow)])
+def test_only_a_fault_raises_an_alert_and_it_is_resolved_once(simulation, fault, hours, load) -> None:
+    simulation.run(hours[0], load=load)
+    assert simulation.signals == []
+
+    simulation.fault = fault
+    simulation.run(hours[1], load=load)
+    assert simulation.signals == ([("opened", fault)] if fault else [])
+
+    simulation.fault = None
+    simulation.run(hours[2], load=load)
+    assert simulation.signals == ([("opened", fault), ("closed", fault)] if fault else [])
+
+
+def test_forgetting_the_failed_job_ends_its_finding(simulation) -> None:
+    job_id = simulation.fail_backup()
+    (finding,) = simulation.findings()
+    simulation.bound.driver.forget(job_id)
+
+    assert finding.problem == "backup is not succeeding: it failed permanently with ConnectionError."
+    assert simulation.findings() == []
+
+
+def test_a_job_that_retries_too_often_for_its_history_is_reported(simulation) -> None:
+    simulation.shop.jobs.dispatch(simulation.define("poll", 1, max_attempts=500, backoff=60)())
+    for _ in range(45):
+        simulation.shop.work()
+        simulation.watch(simulation.findings)
+        simulation.now += 2 * MINUTE
+
+    assert simulation.signals == [("opened", "poll")]
+
+
+def test_a_success_that_only_the_statistics_know_ends_the_finding(simulation) -> None:
+    simulation.fail_backup()
+    assert simulation.findings()
+    stats, now = Stats(), simulation.now
+    stats.add([EndedAttempt("id", "backup", "default", "done", 1, now, now, 1)])
+    simulation.bound.driver.write_notes([raw_note(new_id(), now // MINUTE * MINUTE, stats)])
+
+    assert simulation.findings() == []
+
+
+def test_an_alert_survives_missed_samples_and_a_flood_of_worse_findings(simulation) -> None:
+    late = Finding("late-queue", "Late.", subject="mail")
+    flood = [*(Finding("silent-host", "Silent.", subject=str(number)) for number in range(150)), late]
+    for findings in ([late], [], [late], [], flood, flood, flood, flood):
+        simulation.watch(findings.copy)
+        simulation.now += MINUTE
+
+    assert [event for event, subject in simulation.signals if subject == "mail"] == ["opened"]
+
+
+def test_an_alert_stays_open_while_its_job_has_not_succeeded(simulation) -> None:
+    simulation.watch(lambda: [Finding("rising-failure", "Spike.", subject="cause", job_name="backup")])
+    for _ in range(2):
+        simulation.fail_backup()
+        simulation.watch(simulation.findings)
+
+    assert simulation.signals == [("opened", "cause")]
+
+
+def test_schedules_lists_the_stored_outcome_of_a_run(jobs_shop) -> None:
+    jobs_shop.jobs.schedule("@yearly")(jobs_shop.jobs.task("report")(lambda: None))
+    runner = jobs_shop.app.test_cli_runner()
+    runner.invoke(jobs_cli, ["schedules", "run", "report"])
+    jobs_shop.work()
+
+    assert " succeeded" in runner.invoke(jobs_cli, ["schedules"]).stdout
