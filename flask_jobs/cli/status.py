@@ -123,8 +123,8 @@ def _show(state: AppState, connection: str, status: StoreStatus) -> None:
     show_table(columns, rows)
     if status.failed is not None:
         say(_failed(status.failed, qualify_command(state, connection, "flask jobs failed")))
-    if status.last_hour is not None and status.last_hour.outcomes:
-        say(_last_hour(status.last_hour))
+    if status.last_hour is not None and (status.last_hour.outcomes or status.discarded):
+        say(_last_hour(status.last_hour, status.discarded))
 
 
 def _failed(count: int, command: str) -> str:
@@ -132,13 +132,14 @@ def _failed(count: int, command: str) -> str:
     return f"{count:,} failed job{'s' * (count > 1)}: see `{command}`." if count else "No failed jobs."
 
 
-def _last_hour(stats: JobStats) -> str:
+def _last_hour(stats: JobStats, discarded: int) -> str:
     """Summarize the last hour: ``Last hour: 38,204 done, 412 failed, wait p95 1.2 s, run p95 340 ms.``"""
     parts = [f"{stats.outcomes[outcome]:,} {outcome}" for outcome in (DONE, FAILED)]
     others = {
         "retried": stats.outcomes[RETRIED],
         "expired": stats.expired,
         "skipped": stats.outcomes[SKIPPED] - stats.expired,
+        "discarded": discarded,
     }
     parts += [f"{count:,} {outcome}" for outcome, count in others.items() if count]
     for name, seconds in (("wait", stats.waits.quantile(0.95)), ("run", stats.runs.quantile(0.95))):

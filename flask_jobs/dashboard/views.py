@@ -12,7 +12,7 @@ from typing import Any
 from flask import Response, request
 
 from .. import clock
-from ..driver import Driver, Inspectable, KeepsHistory, KeepsNotes, Pausable, StoresFailedJobs, validation
+from ..driver import Inspectable, KeepsNotes, Pausable, StoresFailedJobs, validation
 from ..driver.stored import State, StoredJob
 from ..operations import documents
 from ..operations.advice import qualify_findings
@@ -31,7 +31,7 @@ from ..operations.notes.kinds import DEPLOYS, NoteStore, store_time
 from ..operations.notes.queue_sizes import last_counted, read_rates
 from ..operations.notes.stats import HOUR, read_stats, sum_stats
 from ..operations.queues import QueueStatus, active_queues, read_queue, read_queues
-from ..operations.schedules import read_outcomes, read_schedules
+from ..operations.schedules import read_outcomes, read_schedules, with_stored_outcomes
 from .charts import Hour
 from .job_views import describe_state
 from .redaction import redact_action
@@ -62,7 +62,14 @@ def overview(current: DashboardRequest) -> Response:
     status = read_status(current.bound, store_findings, notes=notes)
     current.last_known.keep(status.queues)
     now, supervisors, minutes = clock.now(), status.supervisors, status.minutes
-    is_empty = not (minutes or status.findings or status.failed or supervisors or any(map(_has_jobs, status.queues)))
+    is_empty = not (
+        minutes
+        or status.findings
+        or status.failed
+        or status.discarded
+        or supervisors
+        or any(map(_has_jobs, status.queues))
+    )
     return current.show(
         "overview.html",
         status.document(current.settings),
@@ -170,17 +177,9 @@ def schedules(current: DashboardRequest) -> Response:
     # Every schedule's latest run comes before any earlier run.
     ticks = [tick for age in range(_TICKS) for status in found for tick in status.last[age : age + 1]]
     ended = [tick for tick in ticks if outcomes[tick] == "ended"][:_OUTCOMES]
-    labels = {**outcomes, **{tick: _label_ended_run(driver, tick.job_id) for tick in ended if tick.job_id}}
+    labels = {**outcomes, **with_stored_outcomes(driver, dict.fromkeys(ended, "ended"))}
     rows = [(status, [(tick, labels[tick]) for tick in status.last[:_TICKS]]) for status in found]
     return current.show("schedules.html", document, schedules=rows)
-
-
-def _label_ended_run(driver: Driver, job_id: str) -> str:
-    """Return the job's outcome, or "ended" if the history does not have it."""
-    stored = driver.find_outcome(job_id) if isinstance(driver, KeepsHistory) else None
-    if stored is None or stored.job_id != job_id or stored.outcome is None:
-        return "ended"
-    return {"returned": "succeeded", "forgotten": "deleted"}.get(stored.outcome, stored.outcome)
 
 
 def locks(current: DashboardRequest) -> Response:

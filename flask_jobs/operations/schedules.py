@@ -194,7 +194,7 @@ def with_stored_outcomes(driver: Driver, outcomes: Mapping[Tick, str]) -> Mappin
         if outcome == "ended" and tick.job_id and isinstance(driver, KeepsHistory):
             stored = driver.find_outcome(tick.job_id)
             if stored is not None and stored.job_id == tick.job_id and stored.outcome:
-                described[tick] = "succeeded" if stored.outcome == "returned" else stored.outcome
+                described[tick] = {"returned": "succeeded", "forgotten": "deleted"}.get(stored.outcome, stored.outcome)
     return described
 
 

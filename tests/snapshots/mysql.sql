@@ -367,6 +367,28 @@ WHERE flask_jobs_refs.digest = :digest
 ORDER BY flask_jobs_refs.job_id DESC
 LIMIT 0, :limit;
 
+-- summarize_outcomes: counts the newest outcomes by name, queue and outcome.
+-- [_HistoryStatements.summaries]
+--   :since  the earliest `at`, or a number below all
+SELECT flask_jobs_outcomes.name, flask_jobs_outcomes.queue, flask_jobs_outcomes.outcome, count(*) AS count_1,
+    min(flask_jobs_outcomes.at) AS min_1, max(flask_jobs_outcomes.at) AS max_1
+FROM flask_jobs_outcomes
+WHERE flask_jobs_outcomes.seq > coalesce((
+    SELECT other.seq
+    FROM flask_jobs_outcomes AS other
+    WHERE other.seq > 0
+        AND other.at < :since
+    ORDER BY other.seq DESC
+    LIMIT 0, 1
+), 0)
+    AND flask_jobs_outcomes.seq <= (
+        SELECT other.seq
+        FROM flask_jobs_outcomes AS other
+        WHERE other.seq > 0
+        ORDER BY other.seq DESC
+        LIMIT 0, 1
+    ) GROUP BY flask_jobs_outcomes.name, flask_jobs_outcomes.queue, flask_jobs_outcomes.outcome;
+
 -- history_start: reads the time of the oldest outcome.
 -- [_HistoryStatements.start]
 SELECT (
@@ -2929,6 +2951,16 @@ WHERE flask_jobs_paused.queue = :queue
     AND (flask_jobs_paused.until IS NULL OR flask_jobs_paused.until > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01',
         UTC_TIMESTAMP(6)) / 1e6));
 
+-- pause: finds pauses that have expired.
+-- [_QueueStatements.expired_pauses]
+--   :limit  how many rows at most
+SELECT flask_jobs_paused.queue
+FROM flask_jobs_paused
+WHERE flask_jobs_paused.until < (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
+ORDER BY flask_jobs_paused.until
+LIMIT 0, :limit
+FOR UPDATE SKIP LOCKED;
+
 -- pause: stores the pause of a queue.
 -- [_QueueStatements.pause]
 --   :queue    name of the queue
@@ -3204,7 +3236,7 @@ WHERE flask_jobs_slices.`key` = :quota_key
 -- turns: reads which jobs have booked turns that are not over.
 -- [RateLimits._turns]
 --   :limit  how many rows at most
-SELECT flask_jobs_bookings.`key`, flask_jobs_bookings.owner, flask_jobs_bookings.until
+SELECT flask_jobs_bookings.`key`, flask_jobs_bookings.owner, flask_jobs_bookings.until, flask_jobs_bookings.name
 FROM flask_jobs_bookings
 WHERE flask_jobs_bookings.until > (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6)
 ORDER BY flask_jobs_bookings.until

@@ -56,6 +56,7 @@ class StoreStatus:
     """A snapshot of a connection. `failed` and `last_hour` are None if the driver does not track them.
 
     `rates` covers recently active queues. `minutes` and `levels` are the underlying statistics and queue sizes.
+    `discarded` counts the jobs that were lost in the last hour for lack of a commit.
     """
 
     findings: Sequence[Finding]
@@ -66,6 +67,7 @@ class StoreStatus:
     supervisors: Sequence[SupervisorReport] = ()
     minutes: Mapping[float, Stats] = field(default_factory=dict)
     levels: Mapping[float, Mapping[str, Sizes]] = field(default_factory=dict)
+    discarded: int = 0
 
     @property
     def latest_failures(self) -> Mapping[str, int]:
@@ -91,6 +93,7 @@ class StoreStatus:
             ],
             "failed": self.failed,
             "last_hour": None if self.last_hour is None else documents.stats(self.last_hour),
+            **({"discarded": self.discarded} if self.discarded else {}),
         }
 
 
@@ -157,14 +160,23 @@ def read_findings(
     outcomes = LastOutcomes(notes, now=now)
     is_idle = not (recent or any(queue.size.delayed for queue in queues))
     if last_hour or not is_idle or any(last.is_suspect for last in outcomes.by_name.values()):
-        outcomes.catch_up(driver, minutes)
-        unsuccessful = check_successes(bound, outcomes, sample=sample, queues=queues, others=findings, now=now)
+        outcomes.catch_up(driver, minutes, is_leader=is_leader)
+        unsuccessful = check_successes(
+            bound, outcomes, sample=sample, queues=queues, others=findings, now=now, is_leader=is_leader
+        )
         findings = worst_first([*findings, *unsuccessful])
         if is_leader:
             outcomes.save()
     findings = qualify_findings(bound.state, findings, bound.name)
     return StoreStatus(
-        findings, queues, failed=None, rates=rates, supervisors=supervisors, minutes=minutes, levels=levels or {}
+        findings,
+        queues,
+        failed=None,
+        rates=rates,
+        supervisors=supervisors,
+        minutes=minutes,
+        levels=levels or {},
+        discarded=outcomes.count_discarded(driver) if last_hour else 0,
     )
 
 

@@ -48,6 +48,7 @@ def check_successes(
     queues: Sequence[QueueStatus],
     others: Sequence[Finding],
     now: float,
+    is_leader: bool,
 ) -> list[Finding]:
     """Return an alert for each registered job name that is overdue for a success, and mark it in `outcomes`.
 
@@ -59,7 +60,10 @@ def check_successes(
     suspects = {name for name, last in outcomes.by_name.items() if last.is_suspect}
     failing = {one.job_name for one in others if one.kind in ("failing-attempts", "new-failure", "rising-failure")}
     registered, findings = registry.jobs(), []
+    explained = {one.job_name for one in others}
     for name in sorted({*suspects, *pending}):
+        if name in explained and not is_leader:  # only the leader has to remember it
+            continue
         last = outcomes.by_name[name]
         after = max(last.succeeded_at, outcomes.known_since)
         setbacks = [*_find_failed(bound.driver, name, after)] if last.failed_at > after else []
@@ -78,7 +82,7 @@ def check_successes(
         last.is_reported = last.is_reported or is_overdue or name in failing
         if last.is_reported or setbacks[-1].is_truncated:
             last.pending_id, last.pending_since = setbacks[-1].pending_id, setbacks[-1].since
-        if last.is_reported and not any(one.job_name == name for one in others):
+        if last.is_reported and name not in explained:
             findings.append(_describe(name, first, last, now=now))
     return findings
 

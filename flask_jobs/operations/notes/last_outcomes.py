@@ -22,6 +22,9 @@ from .stats import HOUR, MINUTE, Stats, read_stats
 # An outcome may be committed this many seconds after its timestamp.
 _OVERLAP = 5.0
 
+# Readers add nothing to a note that the leader has written within this many seconds.
+_CURRENT_FOR = 15.0
+
 # Callers pass statistics by minute for at least this many seconds.
 _MINUTES_COVER = 10 * MINUTE
 
@@ -79,15 +82,19 @@ class LastOutcomes:
         self.known_since = self._read_until = now - _FIRST_READ
         self._notes = notes
         self._now = now
+        self._discarded_at = 0.0
         for note in notes.newest(LAST_OUTCOMES, limit=1):
             with suppress(ValueError, KeyError, TypeError, AttributeError):  # written by a different release
                 document = json.loads(note.text)
                 self.by_name.update({name: NameOutcomes(*row[:9]) for name, row in document["names"].items()})
                 self.known_since, self._read_until = float(document["since"]), min(now, document["until"])
+                self._discarded_at = float(document.get("discarded", 0))
         self._stored = {name: replace(last) for name, last in self.by_name.items()}
 
-    def catch_up(self, driver: Driver, minutes: Mapping[float, Stats]) -> None:
+    def catch_up(self, driver: Driver, minutes: Mapping[float, Stats], *, is_leader: bool) -> None:
         """Add what has happened since the note was written. `minutes` are the recent statistics."""
+        if not is_leader and self._now - self._read_until < _CURRENT_FOR:
+            return
         since = max(self._read_until - _OVERLAP, self._now - HOUR_STATS.retention)
         for job in driver.failed(limit=20) if isinstance(driver, StoresFailedJobs) else ():
             if job.failed_at >= since:
@@ -98,9 +105,18 @@ class LastOutcomes:
                 self.by_name[summary.name].add_success(summary.last_at)
             elif summary.outcome == "expired":
                 self.by_name[summary.name].add_expired(summary)
+            elif summary.outcome == "discarded":
+                self._discarded_at = summary.last_at
         self._add_stats(minutes, MINUTE)
         if since < self._now - _MINUTES_COVER:
             self._add_stats(read_stats(self._notes, since=since, span=HOUR), HOUR)
+
+    def count_discarded(self, driver: Driver) -> int:
+        """Count the jobs that were discarded in the last hour. This reads the history only if there are any."""
+        since = self._now - HOUR
+        if self._discarded_at < since or not isinstance(driver, KeepsHistory):
+            return 0
+        return sum(jobs.count for jobs in driver.summarize_outcomes(since) if jobs.outcome == "discarded")
 
     def save(self) -> None:
         """Write the note after `catch_up`. If it is too long, the healthiest and least active names are left out."""
@@ -108,7 +124,7 @@ class LastOutcomes:
             return
         names = sorted(self.by_name.items(), key=lambda item: (not item[1].is_suspect, -item[1].succeeded_at))
         rows = [(name, astuple(last) if last.is_suspect else (last.succeeded_at,)) for name, last in names]
-        times = {"since": self.known_since, "until": self._now}
+        times = {"since": self.known_since, "until": self._now, "discarded": self._discarded_at}
         while len(text := json.dumps({**times, "names": dict(rows)})) > LONGEST_NOTE:
             del rows[len(rows) * 9 // 10 :]
         self._notes.write_if_possible(LAST_OUTCOMES, {"names": text})

@@ -16,6 +16,7 @@ from flask_jobs.app_state import BoundConnection
 from flask_jobs.driver.causes import cause_of
 from flask_jobs.driver.envelope import After, Entry, Event, Release, Room
 from flask_jobs.execution.attempt_log import FAILED, EndedAttempt
+from flask_jobs.operations.health.status import read_findings
 from flask_jobs.operations.jobs.actions import pause_queue
 from flask_jobs.operations.jobs.bulk import once
 from flask_jobs.operations.notes.queue_sizes import QueueSizeRecorder
@@ -110,7 +111,7 @@ def test_pages_stay_within_the_query_budget_with_many_queues_and_jobs(harness: H
 @pytest.mark.parametrize("address", ["", "metrics"], ids=["overview", "metrics"])
 def test_pages_stay_within_the_query_budget_with_new_failures_and_a_pause(harness: Harness, address: str) -> None:
     pause_queue(
-        BoundConnection(
+        bound := BoundConnection(
             harness.app.extensions["flask_jobs"],
             harness.app.extensions["flask_jobs"].connections.settings("many"),
             harness.driver,
@@ -123,6 +124,7 @@ def test_pages_stay_within_the_query_budget_with_new_failures_and_a_pause(harnes
     for first in (address, "failures"):  # the first requests also check that the tables exist
         browser.open(first)
     harness.fail(10)
+    read_findings(bound, [], is_leader=True)
 
     with count_queries() as queries:
         page = browser.open(address)

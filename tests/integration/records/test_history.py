@@ -9,7 +9,7 @@ from flask import g
 from sqlalchemy.orm import make_transient_to_detached
 
 from flask_jobs import CapabilityMissing, CheckpointError, InvalidArgument, Job, current_job
-from tests.integration.records.conftest import DAY, EVERYWHERE, QUEUED, SQL, add, drain, on, warnings_in
+from tests.integration.records.conftest import DAY, EVERYWHERE, QUEUED, SQL, add, command, drain, on, warnings_in
 from tests.support.apps import Note, Order, Ship, noted
 
 pytestmark = pytest.mark.usefixtures("travel")
@@ -179,6 +179,7 @@ def test_only_a_missing_commit_reads_as_discarded(shop, jobs, order):
 
     assert [(job.id, job.outcome) for job in jobs.find_jobs(order)] == [(lost.id, "discarded"), (done.id, "succeeded")]
     assert jobs.find_job(rolled_back.id) is None
+    assert "1 discarded" in command(shop, "status")
 
 
 @on(*QUEUED)
