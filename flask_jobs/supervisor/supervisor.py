@@ -205,7 +205,7 @@ class Supervisor:
             deaths=tuple(WorkerDeath(cause, now - died_at) for died_at, cause in list(pool.deaths)),
             most_workers=None if settings.pool is None else settings.pool.max_processes,
             min_workers=None if settings.pool is None else settings.pool.min_processes,
-            threads=settings.worker.threads,
+            threads=settings.threads,
             is_pool=settings.is_pool,
             position=pool.position,
             is_restarting=restart is not None and self._shutdown.reason is None,
