@@ -86,8 +86,8 @@ class Session:
     is_configured: bool | None = None
     is_drained: bool = True
     idle_limit: float = math.inf
-    _opened_at: float = field(default_factory=clock.monotonic)
-    _used_at: float = field(default_factory=clock.monotonic)
+    _opened_at: float = field(default_factory=lambda: clock.monotonic())
+    _used_at: float = field(default_factory=lambda: clock.monotonic())
 
     @property
     def milliseconds(self) -> float:
