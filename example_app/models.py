@@ -9,7 +9,7 @@ import datetime as dt
 from enum import Enum
 
 import sqlalchemy as sa
-from sqlalchemy.orm import Mapped, mapped_column, relationship
+from sqlalchemy.orm import Mapped, column_property, mapped_column, relationship
 from sqlalchemy.schema import CreateTable
 
 from .extensions import db, jobs
@@ -37,6 +37,9 @@ class OrderStatus(Enum):
     RETURNED = "returned"
 
 
+_TIME_ZONES = {"DE": "Europe/Berlin", "FR": "Europe/Paris", "GB": "Europe/London", "SE": "Europe/Stockholm"}
+
+
 @jobs.model("customer")
 class Customer(db.Model):
     """A customer, identified by e-mail address."""
@@ -47,6 +50,7 @@ class Customer(db.Model):
     name: Mapped[str] = mapped_column(sa.String(200))
     email: Mapped[str] = mapped_column(sa.String(200), unique=True)
     country: Mapped[str] = mapped_column(sa.String(2))
+    timezone: Mapped[str | None] = column_property(sa.case(_TIME_ZONES, value=country))  # None means JOBS_TIMEZONE
     card: Mapped[str] = mapped_column(sa.String(40), default="works")  # the card's id at the payment provider
     orders: Mapped[list[Order]] = relationship(back_populates="customer")
 

@@ -38,6 +38,7 @@ from .registry.options import options_of_dispatch
 from .registry.registry import Registry
 
 if TYPE_CHECKING:
+    from sqlalchemy import Select, SQLColumnExpression
     from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
     from .app_state import AppState, BoundConnection
@@ -154,50 +155,82 @@ class Jobs:
     @overload
     def schedule(
         self,
-        cron: str | None = None,
+        cron: str | SQLColumnExpression[Any] | None = None,
         *,
-        every: Duration | None = None,
-        timezone: str | tzinfo | None = None,
+        every: Duration | SQLColumnExpression[Any] | None = None,
+        timezone: str | tzinfo | SQLColumnExpression[Any] | None = None,
         missed: Literal["latest", "all", "none"] = "latest",
         grace: Duration | None = None,
         name: str | None = None,
+        queue: str | None = None,
+        expires: Duration | None = None,
+        for_each: type[Any] | Select[Any] | None = None,
     ) -> Callable[[S], S]: ...
 
     @overload
     def schedule(
         self,
-        cron: str | None = None,
+        cron: str | SQLColumnExpression[Any] | None = None,
         *,
         job: Job | type[Job] | Task[..., Any],
-        every: Duration | None = None,
-        timezone: str | tzinfo | None = None,
+        every: Duration | SQLColumnExpression[Any] | None = None,
+        timezone: str | tzinfo | SQLColumnExpression[Any] | None = None,
         missed: Literal["latest", "all", "none"] = "latest",
         grace: Duration | None = None,
         name: str | None = None,
+        queue: str | None = None,
+        expires: Duration | None = None,
+        for_each: type[Any] | Select[Any] | None = None,
     ) -> None: ...
 
     def schedule(
         self,
-        cron: str | None = None,
+        cron: str | SQLColumnExpression[Any] | None = None,
         *,
         job: Job | type[Job] | Task[..., Any] | None = None,
-        every: Duration | None = None,
-        timezone: str | tzinfo | None = None,
+        every: Duration | SQLColumnExpression[Any] | None = None,
+        timezone: str | tzinfo | SQLColumnExpression[Any] | None = None,
         missed: Literal["latest", "all", "none"] = "latest",
         grace: Duration | None = None,
         name: str | None = None,
+        queue: str | None = None,
+        expires: Duration | None = None,
+        for_each: type[Any] | Select[Any] | None = None,
     ) -> Callable[[S], S] | None:
         """Dispatch a job periodically, on a cron expression or at an interval (`every`).
 
         Use it as a decorator above ``@jobs.register`` or ``@jobs.task``, or call it with a `job`. Each scheduled time
         (tick) dispatches one job. `missed` selects which ticks fire late if no worker was running, and `grace` limits
-        how late. `timezone` defaults to JOBS_TIMEZONE, and `name` to the job's name.
+        how late. `timezone` defaults to JOBS_TIMEZONE, and `name` to the job's name. `queue` and `expires` override
+        the job's options.
+
+        With `for_each`, a model or a `select()` of one, each row gets its own job, with the row as its argument.
+        `cron`, `every` and `timezone` can then be columns.
 
         Declare schedules at import time or in the app factory. Declaring one in a view or a job issues a warning.
         """
-        add = self.registry.schedules.declare(
-            cron, every=every, timezone=timezone, missed=missed, grace=grace, name=name
+        build = self.registry.schedules.declare(
+            cron,
+            every=every,
+            timezone=timezone,
+            missed=missed,
+            grace=grace,
+            name=name,
+            queue=queue,
+            expires=expires,
+            takes_row=for_each is not None,
         )
+
+        def add(target: object) -> bool:
+            schedule = build(target)
+            if for_each is not None:
+                from .app_state.row_queries import RowQuery
+                from .app_state.row_schedules import RowSchedule
+
+                query = RowQuery(for_each, {"cron": cron, "every": every, "timezone": timezone})
+                schedule = RowSchedule(schedule, query, lambda: self.state).register(self.registry)
+            return self.registry.schedules.add(schedule)
+
         if job is not None:
             if add(job):
                 _warn_unless_starting()
@@ -209,6 +242,24 @@ class Jobs:
             return target
 
         return decorate
+
+    def next_runs(
+        self,
+        cron: str | None = None,
+        *,
+        every: Duration | str | None = None,
+        timezone: str | tzinfo | None = None,
+        after: datetime | None = None,
+        count: int = 3,
+    ) -> list[datetime]:
+        """Return the next runs of a row with this timing, in its time zone. An empty timing has none.
+
+        Use it to validate a form: it raises `InvalidArgument` for whatever a schedule with `for_each` would reject.
+        """
+        from .scheduling.row_timings import list_runs, read_timing
+
+        timing = read_timing(cron, every, timezone, default_zone=self.state.config.timezone)
+        return list_runs(timing, after=after, count=count)
 
     def listen(
         self,
@@ -645,7 +696,7 @@ def _warn_unless_starting() -> None:
     if has_request_context() or running.get(None) is not None:
         warnings.warn(
             "jobs.schedule() was called in a view or a job. Schedules are not stored, so other processes never see "
-            "this one. Declare it at import time, or keep such schedules in a table: see flask_jobs.next_tick().",
+            "this one. Declare it at import time, or keep such schedules in a table: pass for_each=.",
             RuntimeWarning,
             stacklevel=3,
         )

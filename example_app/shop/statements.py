@@ -1,4 +1,4 @@
-"""Monthly statements: one mail per customer, tracked as a batch."""
+"""Monthly statements: scheduled for each customer, or sent by hand as a batch."""
 
 from __future__ import annotations
 
@@ -13,6 +13,15 @@ from ..mailer import send
 from ..models import Customer, Order
 from . import letters
 from .mailing import MailingJob
+
+
+@jobs.schedule("0 9 1 * *", timezone=Customer.timezone, for_each=Customer, queue="low")
+@jobs.task("statements.monthly")
+def send_monthly(customer: Customer) -> None:
+    """Send last month's statement at nine o'clock in the customer's time zone, if there were any orders."""
+    month = (current_job.scheduled_for.date().replace(day=1) - dt.timedelta(days=1)).replace(day=1)
+    if db.session.scalar(sa.select(sa.exists().where(Order.customer == customer, _within(month)))):
+        jobs.dispatch(SendStatement(customer, month))
 
 
 def send_all(month: dt.date) -> Batch:

@@ -47,6 +47,16 @@ def test_each_customer_who_ordered_gets_a_statement(client: FlaskClient, jobs_fa
     assert "2030-05-31  order 2, placed: € 17.80 before tax" in bodies["bo@mail.example"]
 
 
+def test_statements_go_out_at_nine_local_time_on_the_first(jobs_fake: FakeQueue, tmp_path: Path) -> None:
+    jobs_fake.travel(dt.datetime(2030, 6, 1, 6, 59, tzinfo=dt.UTC))
+    jobs_fake.reset()
+
+    jobs_fake.travel(60)
+    jobs_fake.drain()
+
+    assert set(mails(tmp_path)) == {"ada@mail.example", "bo@mail.example"}
+
+
 def test_the_statements_page_shows_batch_progress(client: FlaskClient, jobs_fake: FakeQueue) -> None:
     location = client.post("/statements", data={"month": "2030-05"}).headers["Location"]
     before = client.get(location).text

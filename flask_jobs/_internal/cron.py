@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Iterator
 from dataclasses import dataclass
 from difflib import get_close_matches
-from functools import cached_property, lru_cache
+from functools import cache, cached_property, lru_cache
 from itertools import takewhile
 
 from cronsim import CronSim, CronSimError
@@ -186,8 +186,14 @@ def time_zone(name: str) -> dt.tzinfo:
         raise InvalidArgument(f"There is no time zone {name!r}.{_similar_zone(name)}") from None
 
 
+@cache
+def zones_by_lower_case() -> dict[str, str]:
+    """Return the names of this system's time zones."""
+    return {zone.lower(): zone for zone in zoneinfo.available_timezones()}
+
+
 def _similar_zone(name: object) -> str:
-    zones = {zone.lower(): zone for zone in zoneinfo.available_timezones()}
+    zones = zones_by_lower_case()
     if not zones:
         return " This system has no time zones at all: pip install tzdata."
     normalized = str(name).lower().replace(" ", "_")

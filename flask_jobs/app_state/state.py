@@ -195,12 +195,19 @@ class AppState:
             read_every=read_every,
         )
 
-    def build_scheduled(self, connection: str, schedule: Schedule, timing: Timing, tick: int, job_id: str) -> Push:
-        """Create the scheduled job for a tick in a separate app context, and return a `Push` for it."""
+    def build_scheduled(
+        self, connection: str, schedule: Schedule, timing: Timing, tick: int, job_id: str, first: int | None = None
+    ) -> Push:
+        """Create the scheduled job for a tick in a separate app context, and return a `Push` for it.
+
+        `first` is the earliest tick that this one replaces, or None for a manual run.
+        """
         builder = self.dispatcher.builder
         with self.isolated_context():
             named = builder.connection_for(None, Options(connection=connection))
-            return builder.build_scheduled(schedule.make(), named, JobTick(schedule.name, tick, timing.zone), job_id)
+            job = schedule.make() if schedule.rows is None else schedule.make(first, tick)
+            job_tick = JobTick(schedule.name, tick, timing.zone)
+            return builder.build_scheduled(job, named, job_tick, job_id, queue=schedule.queue, expires=schedule.expires)
 
     def events(self, connection: str) -> JobEvents:
         """Return the reporter that emits signals and log lines for a connection's jobs."""

@@ -169,14 +169,17 @@ def _warn_of_ignored_options(pools: Mapping[str, Options], options: Options) -> 
 def find_unserved_queues(target: CommandTarget, pools: Sequence[Options]) -> Iterator[Finding]:
     """Yield warnings that list the connection's jobs whose queue none of these pools serves, scheduled jobs first."""
     registry, queues = target.state.registry, {pool["name"]: pool["queues"] for pool in pools}
-    scheduled = {schedule.kind for schedule in registry.schedules.by_name.values()}
-    unserved: dict[tuple[str, str], list[str]] = {}
+    schedules = registry.schedules.by_name.values()
+    scheduled = {cls for schedule in schedules for cls in (schedule.kind, schedule.job_class)}
+    uses = [("scheduled job", each.job_class, each.connection, each.queue) for each in schedules]
     # Other jobs may get a queue at dispatch, so their warnings can be false alarms.
-    for name, cls in sorted(registry.jobs().items(), key=lambda job: job[1] not in scheduled):
-        connection = read_or_default(cls, "connection") or target.state.config.default
-        queue = read_or_default(cls, "queue") or target.settings.queue
-        if connection == target.name and not find_owners(queue, queues):
-            unserved.setdefault(("scheduled job" if cls in scheduled else "job", queue), []).append(name)
+    unscheduled = (cls for cls in registry.jobs().values() if cls not in scheduled)
+    uses += [("job", cls, read_or_default(cls, "connection"), None) for cls in unscheduled]
+    unserved: dict[tuple[str, str], list[str]] = {}
+    for noun, cls, connection, chosen in dict.fromkeys(uses):
+        queue = chosen or read_or_default(cls, "queue") or target.settings.queue
+        if (connection or target.state.config.default) == target.name and not find_owners(queue, queues):
+            unserved.setdefault((noun, queue), []).append(registry.name_of(cls))
     for (noun, queue), (first, *others) in unserved.items():
         problem = f"The {noun} {first} uses queue {queue}, which no pool of connection {target.name} serves."
         if others:

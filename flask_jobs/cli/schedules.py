@@ -54,6 +54,8 @@ def run(*, name: str, target: CommandTarget, as_json: bool) -> None:
     """Dispatch a schedule's job now, without changing its next run."""
     pushed = operations.run_schedule(target, name, by=target.operator)
     message = f"{pushed.id} pushed: the job of {name}."
+    if target.state.registry.schedules.by_name[name].rows is not None:
+        message += " It dispatches a job for every row."
     if pushed.holder is not None:
         message = f"Nothing was pushed: the job {pushed.holder} holds the unique key."
     target.report({"schedule": name, "id": pushed.id, "holder": pushed.holder}, message, as_json=as_json)
@@ -114,6 +116,7 @@ def _lines(status: ScheduleStatus, outcomes: Mapping[Tick, str], *, last: int = 
     else:
         if status.due_since is not None:
             yield f"  due since {status.local(status.due_since)}"
-        yield f"  next: {', '.join(map(status.local, status.upcoming))}"
+        upcoming = "as each row says" if status.follows_rows else ", ".join(map(status.local, status.upcoming))
+        yield f"  next: {upcoming}"
     if ticks := [f"{status.local(tick.at)} {outcomes[tick]}" for tick in status.last[:last]]:
-        yield f"  last: {', '.join(ticks)}"
+        yield f"  {'last checks' if status.follows_rows else 'last'}: {', '.join(ticks)}"

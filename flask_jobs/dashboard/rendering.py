@@ -103,7 +103,7 @@ def next_step(finding: Finding) -> tuple[str, str] | None:
             return "View job", link("job", job_id=subject)
         case "silent-host" | "dying-workers" | "old-code":
             return "View workers", link("workers")
-        case "schedule" | "missed-runs":
+        case "schedule" | "schedule-row" | "missed-runs":
             return "View schedules", link("schedules")
     return None
 

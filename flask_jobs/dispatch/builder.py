@@ -114,10 +114,19 @@ class EnvelopeBuilder:
             push = self._with_line(push, job, layers, connection)
         return push if envelope.ties is None else _require_order(push)
 
-    def build_scheduled(self, job: Job, connection: NamedConnection, tick: JobTick | None, id_: str) -> Push:
+    def build_scheduled(
+        self,
+        job: Job,
+        connection: NamedConnection,
+        tick: JobTick | None,
+        id_: str,
+        *,
+        queue: str | None = None,
+        expires: When | None = None,
+    ) -> Push:
         """Build the push for a job created by a schedule tick or by a message consumer."""
-        overrides = _expiry_option(_own_expiry(job), NOW if tick is None else At(tick.at), connection)
-        envelope, _ = self._envelope(job, connection, read_option(job, "queue"), None, id_, overrides, tick)
+        overrides = _expiry_option(expires or _own_expiry(job), NOW if tick is None else At(tick.at), connection)
+        envelope, _ = self._envelope(job, connection, queue or read_option(job, "queue"), None, id_, overrides, tick)
         return Push(envelope, retry_until=deadline(job))
 
     def build_changed(self, job: Job, connection: NamedConnection, before: Envelope) -> Push:

@@ -22,6 +22,7 @@ _URGENT = {
     "dying-workers": "Workers keep crashing",
     "silent-host": "A host is not reporting",
     "schedule": "A schedule is not running",
+    "schedule-row": "A schedule skips rows",
     "clock": "Clocks are out of sync",
 }
 

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from itertools import islice, pairwise
 
 from .. import clock
 from .._internal.cron import Timing, oversized_steps
 from .._internal.ids import new_id
 from ..app_state import AppState, BoundConnection
+from ..app_state.row_problems import read_problems
 from ..driver import Driver, Inspectable, KeepsHistory, KeepsSchedules, StoresFailedJobs
 from ..driver.operator_capabilities import ReportsJobStates
 from ..driver.pushes import Push, Pushed
@@ -20,6 +21,7 @@ from ..errors import InvalidArgument, SchemaMissing
 from ..registry.schedules import Schedule
 from ..scheduling.scheduler import CONSTRUCTOR_HANGS, change_schedule, read_notes, report_tick
 from ..scheduling.state import ON_TIME, StoredSchedule, Tick, TickResult, next_state
+from ..serializer.codec import Reference
 from .findings import Finding
 from .formatting import duration
 from .notes.audit_log import Action, record_action
@@ -43,7 +45,7 @@ class ScheduleStatus:
     """A schedule that is declared in code, stored, or both.
 
     `schedule` is None if the running code does not declare it. `stored` is None if no worker has stored it yet.
-    `timing` is the effective timing, and `now` is the store's time.
+    `timing` is the effective timing, and `now` is the store's time. `row_problems` are the rows that get no job.
     """
 
     name: str
@@ -51,6 +53,12 @@ class ScheduleStatus:
     schedule: Schedule | None
     stored: StoredSchedule | None
     now: float
+    row_problems: Mapping[Reference, str] = field(default_factory=dict)
+
+    @property
+    def follows_rows(self) -> bool:
+        """Whether each row has its own timing, so that the schedule's ticks only check for due rows."""
+        return self.schedule is not None and self.schedule.rows is not None and self.schedule.rows.has_columns
 
     @property
     def is_paused(self) -> bool:
@@ -76,11 +84,16 @@ class ScheduleStatus:
     @property
     def last(self) -> Sequence[Tick]:
         """The past ticks, newest first."""
-        return () if self.stored is None else self.stored.ticks[::-1]
+        ticks = () if self.stored is None else self.stored.ticks[::-1]
+        if self.schedule is not None and self.schedule.covers_downtime:
+            return [tick for tick in ticks if tick.result is not TickResult.MISSED]
+        return ticks
 
     @property
     def words(self) -> str:
         """A human-readable description of when the schedule runs."""
+        if self.schedule is not None and self.schedule.rows is not None:
+            return self.schedule.rows.describe(self.timing.zone)
         return f"{self.timing.in_words}, {self.timing.zone}"
 
     def local(self, tick: float) -> str:
@@ -94,8 +107,9 @@ def read_schedules(bound: BoundConnection, *, now: float | None = None) -> list[
     declared = {schedule.name: schedule for schedule in bound.state.schedules(bound.name)}
     now, notes = _read_notes(bound.driver, now)
     stored = {name: found for name, note in notes.items() if (found := StoredSchedule.load(note.text)) is not None}
+    problems = {name: read_problems(bound.driver, name) for name in stored if name in declared and declared[name].rows}
     return [
-        ScheduleStatus(name, timing, declared.get(name), stored.get(name), now)
+        ScheduleStatus(name, timing, declared.get(name), stored.get(name), now, problems.get(name, {}))
         for name in sorted({*declared, *stored})
         if (timing := _timing(declared.get(name), stored.get(name), bound.state.config.timezone)) is not None
     ]
@@ -122,10 +136,14 @@ def check_schedules(statuses: Sequence[ScheduleStatus], *, has_workers: bool = F
                 problem = f"{title}: no worker knows it, because they all run older code."
                 yield Finding("schedule", problem, "Restart them with `flask jobs restart`.", name, title=title)
             continue
+        for row, reason in islice(status.row_problems.items(), 1):
+            skips = f"Schedule {name} skips rows"
+            problem = f"{skips}: one is {str(row)[:200]!r}. {reason}"
+            yield Finding("schedule-row", problem, "Correct the row. The others are not affected.", name, title=skips)
         if (found := _diagnose(status, stored)) is not None:
             problem, advice = found
             yield Finding("schedule", f"{title}: it {problem}.", advice, name, title=title)
-        elif (gap := _find_recent_gap(stored.ticks, status.now)) is not None:
+        elif not status.schedule.covers_downtime and (gap := _find_recent_gap(stored.ticks, status.now)) is not None:
             first, resumed = map(status.local, gap)
             title = f"Schedule {name} missed runs"
             problem = f"{title}: the first was due {first}, and it resumed with the run of {resumed}."
@@ -173,9 +191,9 @@ def _diagnose(status: ScheduleStatus, stored: StoredSchedule) -> tuple[str, str]
 def check_cron_steps(state: AppState) -> Iterator[Finding]:
     """Warn about cron expressions that fire more often than they appear to, such as ``*/120`` in the minute field."""
     for name, schedule in state.registry.schedules.by_name.items():
-        for term, field, period in oversized_steps(schedule.cron or ""):
+        for term, part, period in oversized_steps(schedule.cron or ""):
             problem = (
-                f"In the schedule {name}, {term!r} matches once every {period}: its step exceeds the {field} field."
+                f"In the schedule {name}, {term!r} matches once every {period}: its step exceeds the {part} field."
             )
             yield Finding("cron-step", problem, "For a longer interval, use every=timedelta(...).", name)
 

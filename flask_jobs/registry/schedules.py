@@ -3,22 +3,37 @@
 from __future__ import annotations
 
 import datetime as dt
+import sys
 import zoneinfo
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any, Protocol, TypeVar
 
 from .._internal.cron import UTC, Cron, Interval, Timing, cron_text, time_zone
 from .._internal.introspection import path_of, signature_of
-from ..driver.validation import did_you_mean, job_name, seconds
+from ..driver.envelope import When
+from ..driver.validation import did_you_mean, job_name, queue_name, seconds
 from ..errors import ConfigurationError, InvalidArgument, NotRegistered
 from ..job import Job, Task, fields_of
-from .options import read_or_default
+from .options import expiry, read_or_default
 
 S = TypeVar("S", bound="type[Job] | Task[..., Any]")
 
 LATEST, ALL, NONE = "latest", "all", "none"
 """The catch-up policies for missed ticks."""
+
+
+class ScheduledRows(Protocol):
+    """The rows of a schedule with `for_each`. Implemented by `app_state.row_schedules.RowSchedule`."""
+
+    declared: Schedule
+
+    @property
+    def has_columns(self) -> bool: ...
+    @property
+    def covers_downtime(self) -> bool: ...
+    def describe(self, default_zone: str) -> str: ...
+    def dispatch_between(self, since: int, until: int) -> None: ...
 
 
 @dataclass(frozen=True)
@@ -27,11 +42,13 @@ class Schedule:
 
     `make` creates each job. `connection` is the job's connection, or None for the default. `timezone` defaults to
     JOBS_TIMEZONE. `missed` selects the ticks to catch up on after downtime. `grace` is how many seconds after its tick
-    a job is still useful; None means until the next tick.
+    a job is still useful; None means until the next tick. `queue` and `expires` override the job's options.
+
+    With `rows`, this schedule's job dispatches the jobs of the rows, and `make` takes the first and last tick to cover.
     """
 
     name: str
-    make: Callable[[], Job] = field(compare=False)
+    make: Callable[..., Job] = field(compare=False)
     kind: type[Job] = field(compare=False)
     fields: tuple[tuple[str, object], ...]
     connection: str | None
@@ -40,6 +57,19 @@ class Schedule:
     timezone: str | None
     missed: str
     grace: float | None
+    queue: str | None = None
+    expires: When | None = None
+    rows: ScheduledRows | None = field(default=None, compare=False)
+
+    @property
+    def job_class(self) -> type[Job]:
+        """The job that the app has scheduled."""
+        return self.kind if self.rows is None else self.rows.declared.kind
+
+    @property
+    def covers_downtime(self) -> bool:
+        """Whether a missed tick loses nothing, because the next one covers it."""
+        return self.rows is not None and self.rows.covers_downtime
 
     def timing(self, default_zone: str) -> Timing:
         """Return when the schedule is due."""
@@ -55,9 +85,25 @@ class Schedules:
         self._name_of = name_of
 
     def declare(
-        self, cron: object, *, every: object, name: str | None, timezone: object, missed: str, grace: object
-    ) -> Callable[[object], bool]:
-        """Validate the timing. Returns a function that schedules a job and returns whether the schedule is new."""
+        self,
+        cron: object,
+        *,
+        every: object,
+        name: str | None,
+        timezone: object,
+        missed: str,
+        grace: object,
+        queue: str | None,
+        expires: object,
+        takes_row: bool,
+    ) -> Callable[[object], Schedule]:
+        """Validate the options, and return a function that builds the schedule of a job. Pass its result to `add`."""
+        if not takes_row and any(map(is_column, (cron, every, timezone))):
+            raise InvalidArgument("A column can be a timing only with for_each, as in for_each=User.")
+        # Each row replaces these placeholders.
+        cron = "* * * * *" if is_column(cron) else cron
+        every = 60 if is_column(every) else every
+        timezone = None if is_column(timezone) else timezone
         if cron is not None and not isinstance(cron, str):
             raise InvalidArgument(
                 "A schedule needs a time: a cron expression, as in jobs.schedule('0 7 * * mon-fri'), or an interval, "
@@ -76,33 +122,52 @@ class Schedules:
                 f"missed must be 'latest', 'all' or 'none', not {missed!r}.{did_you_mean(missed, (LATEST, ALL, NONE))}"
             )
         grace_seconds = None if grace is None else seconds(grace, what="grace")
+        own_queue = None if queue is None else queue_name(queue)
+        lifetime = None if expires is None else expiry(seconds(expires, what="expires"))
 
-        def add(job: object) -> bool:
-            make, kind, fields = self._job(job)
+        def build(job: object) -> Schedule:
+            make, kind, fields = self._job(job, takes_row=takes_row)
             own_name = job_name(self._name_of(kind) if name is None else name)
             connection = read_or_default(job if isinstance(job, Job) else kind, "connection")
-            return self._add(
-                Schedule(own_name, make, kind, fields, connection, text, interval, zone, missed, grace_seconds)
+            return Schedule(
+                own_name,
+                make,
+                kind,
+                fields,
+                connection,
+                text,
+                interval,
+                zone,
+                missed,
+                grace_seconds,
+                own_queue,
+                lifetime,
             )
 
-        return add
+        return build
 
-    def _add(self, schedule: Schedule) -> bool:
-        """Add the schedule. It may be redeclared when its module is reloaded or another app is created."""
+    def add(self, schedule: Schedule) -> bool:
+        """Add the schedule, and return whether it is new. A reloaded module or another app may redeclare it."""
         known = self.by_name.get(schedule.name)
         # Reloading a module creates a new class object with the same path.
-        if known is not None and (known != schedule or path_of(known.kind) != path_of(schedule.kind)):
+        if known is not None and (known != schedule or path_of(known.job_class) != path_of(schedule.job_class)):
             free = next(f"{schedule.name}-{n}" for n in range(2, 10_000) if f"{schedule.name}-{n}" not in self.by_name)
             raise ConfigurationError(
-                f"There are two schedules {schedule.name!r}, for {path_of(known.kind)} and for "
-                f"{path_of(schedule.kind)}. Give this one a name of its own, such as name={free!r}."
+                f"There are two schedules {schedule.name!r}, for {path_of(known.job_class)} and for "
+                f"{path_of(schedule.job_class)}. Give this one a name of its own, such as name={free!r}."
             )
         self.by_name[schedule.name] = schedule
         return known is None
 
-    def _job(self, job: object) -> tuple[Callable[[], Job], type[Job], tuple[tuple[str, object], ...]]:
+    def _job(
+        self, job: object, *, takes_row: bool
+    ) -> tuple[Callable[..., Job], type[Job], tuple[tuple[str, object], ...]]:
         """Return the schedule's job factory, the job class, and the fields that are already known."""
         if isinstance(job, Job):
+            if takes_row:
+                raise InvalidArgument(
+                    "With for_each, schedule a task or job class that takes the row, not an instance."
+                )
             self._require_name(type(job))
             return (lambda: job), type(job), tuple(fields_of(job).items())
         kind: type[Job]
@@ -117,8 +182,10 @@ class Schedules:
             )
         self._require_name(kind)
         try:
-            signature.bind()
+            signature.bind(*([None] if takes_row else []))
         except TypeError as error:
+            if takes_row:
+                raise InvalidArgument(f"{kind.__qualname__} must take the row as its only argument: {error}.") from None
             raise InvalidArgument(
                 f"{kind.__qualname__} cannot be scheduled without arguments: {error}. Give them to an instance: "
                 f"jobs.schedule(..., job={kind.__qualname__}(...), name=...)."
@@ -130,6 +197,11 @@ class Schedules:
             self._name_of(kind)
         except NotRegistered as error:
             raise NotRegistered(f"{error} Put @jobs.schedule above that line.") from None
+
+
+def is_column(value: object) -> bool:
+    """Whether the value is a column or SQL expression. This does not import SQLAlchemy."""
+    return "sqlalchemy" in sys.modules and isinstance(value, sys.modules["sqlalchemy"].SQLColumnExpression)
 
 
 def _interval(every: object) -> int:

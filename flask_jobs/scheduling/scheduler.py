@@ -68,8 +68,9 @@ _CONSTRUCTOR_WAIT = 0.25
 class ScheduleKeeper:
     """Fires the schedules of one connection, reloading their state every `read_every` seconds.
 
-    `build` calls application code to create the job for a tick, using the given job id. `report` is called with each
-    push and its result. `zone` is the default time zone. `missed` overrides the schedules' catch-up policy.
+    `build` calls application code to create the job for a tick, given its id and the first tick that it replaces.
+    `report` is called with each push and its result. `zone` is the default time zone. `missed`
+    overrides the schedules' catch-up policy.
     """
 
     def __init__(
@@ -77,7 +78,7 @@ class ScheduleKeeper:
         schedules: Sequence[Schedule],
         driver: KeepsSchedules,
         *,
-        build: Callable[[Schedule, Timing, int, str], Push],
+        build: Callable[[Schedule, Timing, int, str, int], Push],
         report: Callable[[Push, Pushed], None],
         zone: str,
         missed: str | None = None,
@@ -155,7 +156,12 @@ class ScheduleKeeper:
         if ticks:
             if entry.build is None:
                 entry.build = _Build(ticks)
-                entry.build.start(lambda at: self._build(schedule, timing, at, _tick_id(schedule.name, at)), timeout)
+                entry.build.start(
+                    lambda at: self._build(
+                        schedule, timing, at, _tick_id(schedule.name, at), stored.first_missed or at
+                    ),
+                    timeout,
+                )
             yield from _tick_steps(entry, entry.build, stored, ticks)
         elif stored != entry.stored or entry.expires_soon:
             yield _Step(entry, stored)
@@ -296,7 +302,7 @@ def _log_irregularities(step: _Step) -> None:
         return
     name, local = step.entry.schedule.name, step.entry.timing.local
     for tick in after.ticks:
-        if tick.result is TickResult.MISSED and tick not in before.ticks:
+        if tick.result is TickResult.MISSED and tick not in before.ticks and not step.entry.schedule.covers_downtime:
             log.write(logger, logging.WARNING, "The schedule %s missed its tick at %s.", name, local(tick.at))
     if after.problem == CONSTRUCTOR_HANGS != before.problem:
         log.write(logger, logging.ERROR, "The schedule %s is blocked: its job's constructor has not returned.", name)

@@ -10,6 +10,7 @@ import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import Enum
+from itertools import takewhile
 from typing import Any
 
 from .._internal.cron import Timing
@@ -106,6 +107,13 @@ class StoredSchedule:
             )
         except (ValueError, TypeError, KeyError, AttributeError):
             return None
+
+    @property
+    def first_missed(self) -> int | None:
+        """The earliest tick that was missed since the schedule last fired or was paused."""
+        scheduled = (tick for tick in reversed(self.ticks) if tick.result is not TickResult.RUN_NOW)
+        missed = takewhile(lambda tick: tick.result is TickResult.MISSED, scheduled)
+        return min((tick.at for tick in missed), default=None)
 
     def with_tick(self, tick: Tick) -> StoredSchedule:
         """Return a copy with the tick added to the history."""
@@ -215,6 +223,12 @@ def _tick_lost_by_change(old: StoredSchedule, timing: Timing, now: float) -> int
     passed = next(iter(timing.newest(last_run + 1, now, 1)), None)
     # Ignore a tick that is closer to the last run than to the pending tick, because the last run already covered it.
     return passed if passed is not None and (not old.ticks or old.next - passed < passed - last_run) else None
+
+
+def due_ticks(timing: Timing, since: int, now: int, *, missed: str, grace: float | None) -> Sequence[int]:
+    """Return the ticks to fire for a timing that was last checked at `since`."""
+    stored = StoredSchedule(str(timing), timing.after(since), since)
+    return () if stored.next > now else _ticks_to_fire(stored, timing, now=now, missed=missed, grace=grace, begun=())
 
 
 def _ticks_to_fire(

@@ -299,6 +299,7 @@ class FakeQueue:
                 for driver in self._drivers.values():
                     driver.delete_notes(KIND, list(self._state.registry.schedules.by_name))
             _fire(self._schedule_keepers())
+            self._dispatch_rows(int(now), int(self._recording.now()))
 
     def reset(self) -> None:
         """Delete all recorded and waiting jobs."""
@@ -327,10 +328,23 @@ class FakeQueue:
         state = self._state
         for settings in state.config.connections.values():
             driver = self._drivers.get(settings.name) if self._replacement is None else self._recording.driver(settings)
-            schedules = [each for each in state.schedules(settings.name) if self._replaces(settings, each.kind)]
+            schedules = [
+                each
+                for each in state.schedules(settings.name)
+                if each.rows is None and self._replaces(settings, each.kind)
+            ]
             if driver is not None and schedules:
                 report = partial(report_tick, state.events(settings.name))
                 yield state.schedule_keeper(settings.name, driver, schedules, report=report, missed="all", read_every=0)
+
+    def _dispatch_rows(self, since: int, until: int) -> None:
+        """Dispatch the jobs of the schedules with `for_each`, without the jobs that would look for their rows."""
+        for name, settings in self._state.config.connections.items():
+            is_fake = self._replacement is not None or name in self._drivers
+            for schedule in self._state.schedules(name) if is_fake and since < until else ():
+                if schedule.rows is not None and self._replaces(settings, schedule.job_class):
+                    with self._state.isolated_context():
+                        schedule.rows.dispatch_between(since, until)
 
     def _replaces(self, settings: ConnectionSettings, kind: type[Job]) -> bool:
         return self._replacement is None or self._replacement(settings, [kind]) is not None

@@ -55,7 +55,7 @@ def check_successes(
     A name is omitted while one of the `others` explains its problem.
     """
     registry, late_after = bound.state.registry, bound.state.config.queue_is_late_after
-    scheduled = {registry.name_of(schedule.kind) for schedule in bound.state.schedules(bound.name)}
+    scheduled = {registry.name_of(schedule.job_class) for schedule in bound.state.schedules(bound.name)}
     pending = _find_pending(sample, outcomes, paused={queue.name for queue in queues if queue.is_paused}, now=now)
     suspects = {name for name, last in outcomes.by_name.items() if last.is_suspect}
     failing = {one.job_name for one in others if one.kind in ("failing-attempts", "new-failure", "rising-failure")}

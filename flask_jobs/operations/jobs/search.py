@@ -237,6 +237,7 @@ def misspelt_queues(bound: BoundConnection, queues: Collection[str]) -> dict[str
         return {}
     known = {bound.settings.queue, *driver.queues(), *served_queues(read_heartbeats(driver))}
     known |= {read_or_default(cls, "queue") for cls in bound.state.registry.jobs().values()} - {None}
+    known |= {schedule.queue for schedule in bound.state.schedules(bound.name) if schedule.queue}
     failed = driver if isinstance(driver, StoresFailedJobs) else None
     if failed is not None and not known.issuperset(queues):
         known |= {job.envelope.queue for job in failed.failed(limit=_FAILED_JOBS)}

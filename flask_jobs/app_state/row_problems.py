@@ -1,0 +1,37 @@
+"""The rows for which a schedule with `for_each` could not dispatch a job.
+
+They have a note of their own, because the schedule's note belongs to the supervisors, which rewrite it at every tick.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from contextlib import suppress
+from itertools import islice
+
+from ..driver import Driver, KeepsNotes
+from ..driver.notes import Note
+from ..serializer.codec import READ_ERRORS, Reference, read_key_part, write_key_part
+
+MAX_PROBLEMS = 10
+"""How many of a schedule's rows are remembered."""
+
+_KIND, _LIFETIME = "schedule-rows", 400 * 86_400.0
+
+
+def read_problems(driver: Driver, schedule: str) -> dict[Reference, str]:
+    """Return what is wrong with each remembered row."""
+    if isinstance(driver, KeepsNotes) and (note := driver.find_note(_KIND, schedule)) is not None:
+        with suppress(*READ_ERRORS):  # written by another release
+            rows = json.loads(note.text)
+            return {Reference(model, tuple(map(read_key_part, key))): text for model, key, text in rows}
+    return {}
+
+
+def write_problems(driver: Driver, schedule: str, problems: Mapping[Reference, str]) -> None:
+    """Replace the remembered rows."""
+    kept = islice(problems.items(), MAX_PROBLEMS)
+    rows = [[row.model, list(map(write_key_part, row.identity)), text] for row, text in kept]
+    if isinstance(driver, KeepsNotes):
+        driver.write_notes([Note(_KIND, schedule, json.dumps(rows), _LIFETIME)])
