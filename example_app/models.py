@@ -37,7 +37,16 @@ class OrderStatus(Enum):
     RETURNED = "returned"
 
 
-_TIME_ZONES = {"DE": "Europe/Berlin", "FR": "Europe/Paris", "GB": "Europe/London", "SE": "Europe/Stockholm"}
+_TIME_ZONES = {
+    "AT": "Europe/Vienna",
+    "BE": "Europe/Brussels",
+    "DE": "Europe/Berlin",
+    "ES": "Europe/Madrid",
+    "FR": "Europe/Paris",
+    "IT": "Europe/Rome",
+    "NL": "Europe/Amsterdam",
+    "SE": "Europe/Stockholm",
+}
 
 
 @jobs.model("customer")

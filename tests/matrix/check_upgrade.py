@@ -161,6 +161,19 @@ def test_waiting_jobs_finish_when_the_releases_alternate(monkeypatch, first, sec
     }
 
 
+def test_the_old_release_runs_the_jobs_of_a_schedule_for_rows(monkeypatch):
+    monkeypatch.setenv("FLASK_APP", "rolling_history")
+    run("new", "jobs init-db")
+    orders = json.loads(run("new", "start first"))
+    run("new", "jobs schedules run ship")
+    run("new", "jobs work --in-process --max-jobs 1")
+    assert read_logs() == {}
+
+    run("old", "jobs work --in-process --stop-when-empty")
+
+    assert sorted(read_logs()["shipped"]) == sorted(orders)
+
+
 def test_jobs_with_rows_run_once_and_only_the_new_release_records_success(monkeypatch):
     monkeypatch.setenv("FLASK_APP", "rolling_history")
     ids = {}

@@ -14,6 +14,7 @@ from flask_jobs import Cursor, InvalidArgument, JobInterrupted, current_job
 from flask_jobs.app_state import row_queries
 from tests.integration.records.conftest import STORES, command, drain, on, warnings_in
 from tests.support.apps import Note
+from tests.support.brokers import own_queues
 
 MINUTE, HOUR = dt.timedelta(minutes=1), dt.timedelta(hours=1)
 START = dt.datetime(2030, 1, 7, 7, 59, 1, tzinfo=dt.UTC)
@@ -208,6 +209,41 @@ def test_the_jobs_carry_no_tenant(office):
     g.tenant = "acme"
 
     assert (office.run(), restored) == (["1 08:00"], [])
+
+
+def test_the_jobs_bypass_a_broker(open_store):
+    with own_queues() as queues, time_machine.travel(START, tick=False) as clock:
+        queues.transport().depth("default")  # so that the queue is deleted afterwards
+        broker = {
+            "driver": "rabbitmq",
+            "url": queues.url_with_port(queues.port),
+            "prefix": queues.prefix,
+            "store": "database",
+        }
+        office = Office(open_store(JOBS_DEFAULT="broker", JOBS_CONNECTIONS={"broker": broker}), clock)
+        Base.metadata.create_all(office.shop.engine)
+        office.declare()
+        report = office.add(1)
+        office.fire()
+        office.jobs.work_one().assert_done()
+
+        assert [job.state for job in office.jobs.find_jobs(report)] == ["waiting"]
+
+
+@pytest.mark.volume
+@on(*STORES)
+def test_a_hundred_thousand_rows_complete_under_the_default_timeout(office):
+    office.declare()
+    rows = [{"team": "a", "number": number, "cron": "@hourly"} for number in range(100_000)]
+    office.session.execute(sa.insert(Report), rows)
+    office.session.commit()
+    office.fire()
+
+    while (result := office.jobs.work_one()).name == "send" or office.jobs.find_job(result.id).outcome is None:
+        assert not result.error
+
+    result.assert_done()
+    assert office.jobs.driver().size("default").ready + len(office.runs) == len(rows)
 
 
 def test_the_fake_records_the_jobs_with_the_queue_and_expiry_of_their_schedule(office):

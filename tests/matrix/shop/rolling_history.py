@@ -12,6 +12,10 @@ def ship(order: Order):
     Log("shipped", order.email).handle()
 
 
+if hasattr(jobs, "next_runs"):
+    jobs.schedule("@yearly", job=ship, for_each=Order)
+
+
 @app.cli.command()
 @click.argument("prefix")
 def start(prefix):
