@@ -35,6 +35,8 @@ class RowQuery:
             raise InvalidArgument("The query of for_each is read in pages. Replace limit() and offset() with where().")
         self._rows: sa.Select[Any] = for_each.order_by(None)
         self.columns = {part: value for part, value in timing.items() if is_column(value)}
+        if any(isinstance(each, sa.ColumnElement) and isinstance(each.type, sa.JSON) for each in self.columns.values()):
+            raise InvalidArgument("A timing cannot be JSON. Add .as_string(), as in User.settings['cron'].as_string().")
 
     @property
     def model_name(self) -> str:
@@ -50,7 +52,8 @@ class RowQuery:
         """Return the next rows that may have one of these timings, each followed by its values."""
         query = self._with_timings.order_by(*self._key).limit(PAGE_SIZE)
         for column, values in zip(self.columns.values(), map(set, zip(*timings, strict=True)), strict=True):
-            if len(values) <= _MAX_LISTED:
+            # Any other type may convert values, so that a value that was read does not match its own row.
+            if len(values) <= _MAX_LISTED and isinstance(column.type, sa.String | sa.Integer | sa.Interval):
                 is_listed = column.in_(values - {None})
                 query = query.where(sa.or_(is_listed, column.is_(None)) if None in values else is_listed)
         if after is not None:

@@ -153,6 +153,19 @@ def test_a_bad_row_delays_no_other_and_is_reported_until_it_is_corrected(office,
     assert "skips rows" not in command(office.shop, "status")
 
 
+def test_a_column_type_may_convert_its_values(office):
+    class Macro(sa.TypeDecorator):
+        impl, cache_ok = sa.String, True
+
+        def process_result_value(self, value, dialect):
+            return f"@{value}"
+
+    office.declare(cron=sa.type_coerce(Report.cron, Macro))
+    office.add(1, "hourly")
+
+    assert office.run() == ["1 08:00"]
+
+
 def test_a_minute_with_nothing_due_costs_one_query(office):
     office.declare()
     office.add(1, "@daily")
@@ -267,6 +280,7 @@ def test_the_fake_records_the_jobs_with_the_queue_and_expiry_of_their_schedule(o
         ({"for_each": sa.select(Report).limit(5)}, "limit"),
         ({"for_each": [1]}, "a model or a select"),
         ({"job": Note("instance")}, "not an instance"),
+        ({"timezone": sa.column("settings", sa.JSON)["zone"]}, "as_string"),
         ({"job": None}, "its only argument"),
     ],
 )
