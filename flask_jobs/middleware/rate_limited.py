@@ -1,4 +1,7 @@
-"""Limits how often jobs start."""
+"""Limits how often jobs start.
+
+A blocked job books a turn instead of polling, so it is reserved only about twice, however long the backlog is.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Executes remote control commands: pause, resume, shut down, and stop a running job."""
+"""Executes remote control commands: pause, resume, shut down, and stop a running job.
+
+So that a job's first delivery costs no query, a worker does not look up stop requests for its prefetched jobs. It
+relies on the ids that its supervisor passes on.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Starts worker processes, and decides when to replace one that has exited."""
+"""Starts worker processes, and decides when to replace one that has exited.
+
+The first worker starts alone, so that a startup error is logged once. Each worker leads its own process group, so that
+Ctrl-C reaches only the supervisor.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,8 @@
 
 The fork happens before the supervisor starts threads or connects to the store. The child waits for a
 `SupervisorHandle`, and exits silently if the supervisor fails first.
+
+All other workers load the application themselves, so no two workers inherit the same values.
 """
 
 from __future__ import annotations
