@@ -106,7 +106,7 @@ def test_a_job_emits_to_the_browser_and_the_container_stops_all_its_processes(
 def test_sentry_receives_each_failure_before_the_processes_exit(options: list[str]) -> None:
     if "--preload" in options and sys.platform != "linux":
         pytest.skip("--preload needs Linux")
-    Path("monitoring.py").write_text(block("alerts.md", "<!-- file: monitoring.py -->\n```python"))
+    Path("monitoring.py").write_text(block("monitoring.md", "<!-- file: monitoring.py -->\n```python"))
     Path("app.py").write_text(MONITORED_APP)
     tags = []
 
