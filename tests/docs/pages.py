@@ -1,7 +1,8 @@
 """Finds the documentation pages and runs their examples.
 
 - A Python block after a comment ``<!-- file: app.py -->`` is written to that file. After ``<!-- change: app.py -->``
-  its lines replace those of the file that assign the same names.
+  its lines replace those of the file that assign the same names, and after ``<!-- append: app.py -->`` they are
+  added at its end.
 - Any other Python block is executed, in one namespace per page (see `sandbox.open_shop`).
 - In a console block ``flask --app NAME …`` runs in a subprocess, on the files that the page has written.
 - In a console block each line that begins with ``$`` is run, and each line below it must be a whole line of its output,
@@ -28,7 +29,7 @@ from .sandbox import ID, Sandbox
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = sorted([ROOT / "README.md", ROOT / "CONTRIBUTING.md", ROOT / "tests/README.md", *(ROOT / "docs").rglob("*.md")])
 
-_FILE = re.compile(r"<!-- (file|change): (\S+) -->\n\s*$")
+_FILE = re.compile(r"<!-- (file|change|append): (\S+) -->\n\s*$")
 _VARYING = (
     (ID, "ID"),
     (re.compile(r"\b[0-9a-f]{16}\b"), "CAUSE"),
@@ -58,6 +59,9 @@ def parse_page(page: Path, sandbox: Sandbox) -> Document:
             _python(example)
         elif name[1] == "change":
             sandbox.change(name[2], example.parsed)
+        elif name[1] == "append":
+            with (sandbox.folder / name[2]).open("a", encoding="utf-8") as file:
+                file.write(f"\n\n{example.parsed}")
         else:
             path = sandbox.folder / name[2]
             path.parent.mkdir(parents=True, exist_ok=True)

@@ -1,4 +1,4 @@
-"""The recipes that need real processes: Flask-SocketIO, the single container, Sentry and the quickstart's Redis."""
+"""The recipes that need real processes: Flask-SocketIO, the tutorial's container, Sentry and the quickstart's Redis."""
 
 from __future__ import annotations
 
@@ -7,16 +7,19 @@ import json
 import os
 import re
 import socket
+import sqlite3
 import subprocess
 import sys
 import textwrap
 import threading
 from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 import psutil
 import pytest
+import requests
 
 from tests.support.processes import free_port, wait_until
 from tests.support.servers import redis_server
@@ -32,6 +35,18 @@ with socketio.SimpleClient() as client:
     client.connect(sys.argv[1], transports=["polling"], wait_timeout=60)
     client.emit("request_report", 2026)
     print(client.receive(timeout=60))
+"""
+
+PAUSE_UNTIL_STOPPED = """
+import itertools, os
+
+numbers = itertools.count()
+
+@db.event.listens_for(Contact, "init")
+def pause_in_the_second_page(*arguments):
+    if "PAUSE" in os.environ and next(numbers) == 500:
+        while not current_job.stopping:
+            time.sleep(0.01)
 """
 
 MONITORED_APP = """
@@ -67,26 +82,51 @@ def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("no_proxy", "127.0.0.1")
 
 
-@pytest.fixture
-def container(tmp_path: Path) -> Iterator[tuple[psutil.Popen, int]]:
-    Path("shop.py").write_text(block("recipes.md", "<!-- file: shop.py -->\n```python"))
-    port = free_port()
-    instruction = block("recipes.md", "```dockerfile\nCMD").replace("\\\n", "")
+@contextmanager
+def run_container_command(port: int, **environment: str) -> Iterator[psutil.Popen]:
+    instruction = block("../tutorial.md", "\nCMD").replace("\\\n", "")
     command = json.loads(instruction.replace("0.0.0.0:8000", f"127.0.0.1:{port}"))
 
     def is_listening() -> bool:
         with socket.socket() as probe:
             return probe.connect_ex(("127.0.0.1", port)) == 0
 
-    with redis_server(tmp_path) as redis:
-        env = {**os.environ, "FLASK_REDIS_URL": redis.url, "HOME": str(tmp_path)}
-        with psutil.Popen(command, env=env) as script:
-            try:
-                wait_until(is_listening)
-                yield script, port
-            finally:
-                if script.is_running():
-                    script.terminate()
+    with psutil.Popen(command, env={**os.environ, "HOME": str(Path.cwd()), **environment}) as script:
+        try:
+            wait_until(is_listening)
+            yield script
+        finally:
+            if script.is_running():
+                script.terminate()
+
+
+@pytest.fixture
+def container(tmp_path: Path) -> Iterator[tuple[psutil.Popen, int]]:
+    Path("app.py").write_text(block("recipes.md", "<!-- file: shop.py -->\n```python"))
+    port = free_port()
+    with redis_server(tmp_path) as redis, run_container_command(port, FLASK_REDIS_URL=redis.url) as script:
+        yield script, port
+
+
+def test_the_tutorials_import_shows_progress_and_survives_a_restart() -> None:
+    *parts, _tests = python_blocks(ROOT / "docs/tutorial.md")
+    Path("app.py").write_text("\n\n".join(parts) + PAUSE_UNTIL_STOPPED)
+    port = free_port()
+
+    with run_container_command(port, PAUSE="1"):
+        files = {"contacts": "name\n" + "Ada\n" * 1200}
+        address = requests.post(f"http://127.0.0.1:{port}", files=files, timeout=60).url
+        wait_until(lambda: re.search(r'value="500(\.0)?" max="1200', requests.get(address, timeout=60).text))
+    before_restart = count_contacts()
+    with run_container_command(port):
+        wait_until(lambda: "Import succeeded." in requests.get(address, timeout=60).text)
+
+    assert (before_restart, count_contacts()) == (1000, 1200)
+
+
+def count_contacts() -> int:
+    with closing(sqlite3.connect("instance/contacts.sqlite")) as database:
+        return int(database.execute("SELECT count(*) FROM contact").fetchone()[0])
 
 
 def test_a_job_emits_to_the_browser_and_the_container_stops_all_its_processes(
