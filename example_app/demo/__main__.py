@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
-import json
 import os
 import signal
 import sys
 import tempfile
+import textwrap
 import time
-from contextlib import suppress
 from pathlib import Path
 from typing import Any, NoReturn
 
 from .shopping import Shopper, add_past_orders, charges, invoice_files, invoice_rows, mails
-from .stage import DemoFailed, Process, Stage, say
+from .stage import DemoFailed, Process, Stage
 
 EXPORTED_ORDERS = 2_000
+
+WIDTH = 80
+"""The width of the output, in columns."""
 
 
 def main() -> int:
@@ -23,10 +25,7 @@ def main() -> int:
     signal.signal(signal.SIGTERM, _raise_interrupt)
     try:
         with tempfile.TemporaryDirectory(prefix="shop-") as folder, Stage(Path(folder)) as stage:
-            code = play(stage)
-            if sys.stdout.isatty():
-                stay_open(stage)
-            return code
+            return play(stage)
     except DemoFailed as error:
         print(f"\nThe demo failed. {error}", file=sys.stderr)
         return 1
@@ -38,179 +37,115 @@ def main() -> int:
 def play(stage: Stage) -> int:
     """Run all steps, and return the exit code."""
     shopper = open_shop(stage)
-    order(stage, shopper)
+    order(shopper)
     workers = start_workers(stage)
-    kill_a_worker(stage, shopper, workers)
-    fail(stage, shopper, workers)
-    correct_and_retry(stage, shopper)
+    interrupt_invoice(stage, shopper, workers)
+    fail_and_retry(stage, shopper, workers)
     pay_by_transfer(stage, shopper, workers)
     export_id = interrupt_export(stage, shopper, workers)
-    stage.wait_for(lambda: shopper.is_shipped(3), what="the paid order is shipped")
-    code = close(stage, workers)
-    return summary(stage, shopper, code, export_id)
+    workers.wait_for(lambda: shopper.is_shipped(3), what="the paid order is shipped")
+    worker_code = workers.stop(signal.SIGTERM)
+    code = summary(stage, shopper, worker_code, export_id)
+    print_serve_command()
+    return code
 
 
 def open_shop(stage: Stage) -> Shopper:
-    """Start the web server."""
-    print_heading(
-        "A shop opens", f"The app is example_app; its data and jobs are in one SQLite file in {stage.folder}."
-    )
-    shop = address_of(stage, stage.start("web", "run", "--port", "0", shown=False))
-    dashboard = address_of(stage, stage.start("dashboard", "jobs", "dashboard", shown=False))
-    say(f"The shop is open at {shop}")
-    say(f"See its jobs at {dashboard}")
-    return Shopper(shop)
+    """Start the web server and the dashboard."""
+    say("This demo runs a shop, example_app, with its data and jobs in one SQLite file.")
+    shop = stage.start("run", "--port", "0")
+    dashboard = stage.start("jobs", "dashboard")
+    say(f"Watch its jobs at {address_of(dashboard)}")
+    return Shopper(address_of(shop))
 
 
-def address_of(stage: Stage, server: Process) -> str:
+def address_of(server: Process) -> str:
     """Wait until a server has printed its address, and return it."""
-    stage.wait_for(lambda: server.has_exited or server.found(r"http://\S+"), what="the server answers")
-    address = server.found(r"http://[\d.]+:\d+(/\?key=\S+)?")
-    if address is None:
-        raise DemoFailed("The server did not start:\n" + "\n".join(server.lines))
-    return address[0]
+    return server.wait_for_output(r"http://[\d.]+:\d+(/\?key=\S+)?", what="the server starts")[0]
 
 
-def order(stage: Stage, shopper: Shopper) -> None:
+def order(shopper: Shopper) -> None:
     """Place the first order."""
-    print_heading(
-        "Ada orders tea over HTTP",
-        "The route stores the order, and with it a chain of jobs, in one transaction:\nChargeOrder, then SendInvoice, "
-        "then ShipOrder, each after the previous one succeeds.",
-    )
+    print_heading("1. Ada orders tea")
+    say("One transaction stores her order and a chain of jobs: charge, invoice, ship.")
     placed = shopper.place_order("Ada Holm", "SE", {"tea": 2, "pot": 1})
-    print()
-    say(f"POST /orders: {json.dumps(placed)}")
-    say("Nothing is charged yet. The first job is waiting for a worker, with the rest of the chain behind it:")
-    stage.flask("jobs", "list")
+    show("POST /orders", f"Order {placed['id']} is {placed['status']}.")
 
 
 def start_workers(stage: Stage) -> Process:
     """Start the workers, and wait until one is writing an invoice."""
-    print_heading(
-        "The workers start",
-        "`flask jobs work` starts and supervises the worker pools. The card is charged first.\nThe printer that "
-        "writes the invoice is slow on purpose.",
-    )
-    slow: dict[str, Any] = {"FLASK_SHOP_PRINT_SECONDS": "3", "FLASK_SHOP_EXPORT_SECONDS": "0.5"}
-    workers = stage.start("workers", "jobs", "work", FLASK_JOBS_POOLS__orders__backoff="1", **slow)
-    stage.wait_for(
-        lambda: workers.has_exited or any(_size(path) for path in (stage.folder / "invoices").glob("*.part")),
+    show("$ flask jobs work")
+    slow = {"FLASK_SHOP_PRINT_SECONDS": "3", "FLASK_SHOP_EXPORT_SECONDS": "0.5"}  # leaves time to kill a worker
+    workers = stage.start("jobs", "work", FLASK_JOBS_POOLS__orders__backoff="1", **slow)
+    workers.wait_for(
+        lambda: any(_size(path) for path in (stage.folder / "invoices").glob("*.part")),
         what="half an invoice is written",
     )
-    print()
-    say(f"Written so far: {', '.join(invoice_files(stage.folder))}, which is half a document. No mail, no parcel.")
-    say(f"Charged: {', '.join(charges(stage.folder))}.")
+    show_result(f"Charged: {', '.join(charges(stage.folder))}. Being written: {invoice_files(stage.folder)[0]}.")
     return workers
 
 
-def kill_a_worker(stage: Stage, shopper: Shopper, workers: Process) -> None:
-    """Kill the worker while it writes the invoice, and wait until another worker has finished the order."""
-    print_heading(
-        "The worker is killed in the middle of the invoice",
-        "Its supervisor notices immediately: the attempt counts, the job is retried, and a fresh worker takes "
-        "over.\nSendInvoice is idempotent. ChargeOrder has already succeeded and does not run again.",
-    )
-    pid = min(workers.children())
-    print(f"\n  $ kill -9 {pid}")
-    os.kill(pid, signal.SIGKILL)
-    stage.wait_for(lambda: workers.has_exited or shopper.is_shipped(1), what="a fresh worker ships the order")
-    if workers.has_exited:
-        raise DemoFailed("The workers ended.")
-    print()
-    say(f"Ada's order is {shopper.order(1)['status']}; {invoice_files(stage.folder)[0]} is written and mailed.")
+def interrupt_invoice(stage: Stage, shopper: Shopper, workers: Process) -> None:
+    """Kill the worker while it writes the invoice, and wait until another worker has shipped the order."""
+    print_heading("2. The worker is killed in the middle of her invoice")
+    say("A new worker retries the invoice. The charge succeeded, so it is not repeated.")
+    kill_worker(workers, min(workers.children()))
+    retried = workers.wait_for_output(r"billing\.send-invoice .* processed in \S+ s", what="the invoice is retried")
+    show_result(retried[0])
+    workers.wait_for(lambda: shopper.is_shipped(1), what="the new worker ships the order")
+    show_result(f"Order 1 is {shopper.order(1)['status']}, with {invoice_files(stage.folder)[0]}.")
 
 
-def fail(stage: Stage, shopper: Shopper, workers: Process) -> None:
-    """Place an order whose job fails."""
-    print_heading(
-        "Bo's order fails",
-        "He typed DR where he meant DE. The shop has no tax rate for that, and its author forgot to check.\n"
-        "ChargeOrder gets three attempts, here one second apart. Then the chain stops, and its `catch`,\n"
-        "HoldOrder, puts the order on hold and writes to Bo.",
-    )
-    print("\n    POST /orders")
+def fail_and_retry(stage: Stage, shopper: Shopper, workers: Process) -> None:
+    """Place an order whose job fails, then correct the data and retry the job."""
+    print_heading("3. Bo mistypes his country, and his charge fails")
+    say("The chain stops and puts his order on hold. The failed job is kept.")
     shopper.place_order("Bo Kern", "DR", {"cup": 6})
-    log_line = r"orders\.hold .* processed"
-    stage.wait_for(lambda: workers.has_exited or workers.found(log_line), what="the order is put on hold")
-    if workers.has_exited:
-        raise DemoFailed("The workers ended.")
-    print()
-    say("The job is not lost: failed jobs are kept with their history.")
-    stage.flask("jobs", "failed")
-    stage.flask("jobs", "explain", failed_jobs(stage)[0]["id"])
+    workers.wait_for_output(r"orders\.hold .* processed", what="the order is put on hold")
+    job_id = failed_jobs(stage)[0]["id"]
+    explain(stage, workers, job_id=job_id, expected="Failed permanently")
 
-
-def correct_and_retry(stage: Stage, shopper: Shopper) -> None:
-    """Correct the data and retry the failed job."""
-    print_heading(
-        "An employee corrects the country and retries the job",
-        "The job sees DE because it reloads the order. The chain continues.",
-    )
-    print("\n    POST /customers/2 country=DE")
+    say("An employee corrects DR to DE and retries the job. The chain continues.")
     shopper.correct_country(2, "DE")
-    stage.flask("jobs", "retry", failed_jobs(stage)[0]["id"])
-    stage.wait_for(lambda: shopper.is_shipped(2), what="the chain of the retried job ends")
-    print()
-    say(f"Bo's order is {shopper.order(2)['status']}: the chain resumed where it had stopped.")
+    show(f"$ flask jobs retry {job_id}", stage.flask("jobs", "retry", job_id)[-1])
+    workers.wait_for(lambda: shopper.is_shipped(2), what="the chain of the retried job ends")
+    show_result(f"Order 2 is {shopper.order(2)['status']}.")
 
 
 def pay_by_transfer(stage: Stage, shopper: Shopper, workers: Process) -> None:
     """Place an order whose job waits for a bank transfer, and resume the job with the bank's webhook."""
-    print_heading(
-        "Dag pays by bank transfer",
-        "AwaitTransfer mails him the amount, then waits up to three days without holding a worker. The bank's\n"
-        "webhook marks the order as paid and wakes the job. Without it, the job would cancel the order.",
-    )
-    print("\n    POST /orders")
+    print_heading("4. Dag pays by bank transfer")
+    say("A job mails him the amount and waits up to three days, holding no worker.")
     shopper.place_order("Dag Lund", "SE", {"tea": 1}, method="transfer")
     log_line = r"job:(\S+)\] billing\.await-transfer"
-    stage.wait_for(lambda: workers.found(log_line), what="the job starts to wait")
-    logged = workers.found(log_line)
-    assert logged is not None
-    stage.flask_until("jobs", "explain", logged[1], text="waiting for 'paid' until")  # it wakes briefly for each check
-    print("\n    POST /webhooks/bank")
+    job_id = workers.wait_for_output(log_line, what="the job starts to wait")[1]
+    explain(stage, workers, job_id=job_id, expected="waiting for 'paid' until")
+
+    say("The bank's webhook records the payment and wakes the job.")
     shopper.report_transfer(3, token=stage.bank_token)
-    stage.wait_for(lambda: workers.found(f"{log_line} .* processed"), what="the webhook resumes the job")
-    print()
-    say(f"Dag's order is {shopper.order(3)['status']}. Its invoice and parcel follow during the next step.")
+    resumed = workers.wait_for_output(r"billing\.await-transfer .* processed in \S+ s", what="the job resumes")
+    show("POST /webhooks/bank", resumed[0], f"Order 3 is {shopper.order(3)['status']}.")
 
 
 def interrupt_export(stage: Stage, shopper: Shopper, workers: Process) -> str:
     """Kill the worker during an export, wait until the next one has finished it, and return the export's id."""
-    print_heading(
-        "The worker is killed in the middle of an export",
-        "With last year's orders added, the export takes a while. It commits a cursor after each page, so the next\n"
-        "worker resumes instead of starting over.",
-    )
+    print_heading("5. A worker is killed in the middle of an export")
+    say("The job saves a cursor after each page, so the next worker resumes from there.")
     add_past_orders(stage.folder, EXPORTED_ORDERS - 3)
     pools = stage.flask_json("jobs", "workers", "--json")["supervisors"]
     orders = {worker["pid"] for pool in pools if pool["name"] == "orders" for worker in pool["workers"]}
-    print("\n    POST /exports")
     job_id = shopper.start_export()
-    stage.wait_for(lambda: shopper.export(job_id)["fraction"] >= 0.3, what="the export makes progress")
-    say(shopper.export(job_id)["status"])
-    pid = min(set(workers.children()) - orders)  # the pool `reports` has started a process for the export
-    print(f"\n  $ kill -9 {pid}")
-    os.kill(pid, signal.SIGKILL)
-    stage.wait_for(lambda: shopper.export(job_id)["url"], what="the next worker finishes the export", timeout=60)
-    print()
-    say(shopper.export(job_id)["status"])
-    stage.flask("jobs", "explain", job_id)
+    workers.wait_for(lambda: shopper.export(job_id)["fraction"] >= 0.3, what="the export makes progress")
+    show("POST /exports", shopper.export(job_id)["status"])
+    kill_worker(workers, min(set(workers.children()) - orders))  # the pool `reports` started it for the export
+    workers.wait_for(lambda: shopper.export(job_id)["url"], what="the next worker finishes the export", timeout=60)
+    show_result(shopper.export(job_id)["status"])
     return job_id
-
-
-def close(stage: Stage, workers: Process) -> int:
-    """Stop the workers with SIGTERM, and return their exit code."""
-    print_heading("Closing time", "Only three follow-up emails remain, due in 14 days.")
-    stage.flask("jobs", "status")
-    print(f"\n  $ kill -TERM {workers.pid}")
-    return workers.stop(signal.SIGTERM)
 
 
 def summary(stage: Stage, shopper: Shopper, worker_code: int, export_id: str) -> int:
     """Check the results against the guarantees, and return the exit code."""
-    print_heading("Results", "")
+    print_heading(f"Results after {time.monotonic() - stage.started:.0f} seconds")
     documents = invoice_files(stage.folder)
     customers = ["ada@mail.example", "bo@mail.example", "dag@mail.example"]
     numbers = [1, 2, 3]
@@ -228,27 +163,42 @@ def summary(stage: Stage, shopper: Shopper, worker_code: int, export_id: str) ->
         "The export resumed instead of starting over": "resumed" in shopper.export(export_id)["status"],
         "It lists each order exactly once": shopper.exported_orders(export_id) == [*range(1, EXPORTED_ORDERS + 1)],
         "No failed job is left": failed_jobs(stage) == [],
-        "No job is running or waiting, except the three follow-ups": _sizes(sizes) == (0, 3, 0),
+        "The only jobs left are three delayed follow-up mails": _sizes(sizes) == (0, 3, 0),
         "The workers shut down gracefully, with exit code 0": worker_code == 0,
     }
     for description, passed in checks.items():
         say(f"{'✓' if passed else '✗'} {description}")
-    print()
-    say(f"{time.monotonic() - stage.started:.0f} seconds. To try it yourself, in two terminals:\n")
-    print("  $ . .venv/bin/activate    # in each terminal")
-    print("  $ flask --app example_app jobs serve")
-    print("  $ flask --app example_app jobs dashboard")
     return 0 if all(checks.values()) else 1
 
 
-def stay_open(stage: Stage) -> None:
-    """Leave the shop and its dashboard running, with workers, until Ctrl-C."""
-    workers = stage.start("workers", "jobs", "work", shown=False)
+def print_serve_command() -> None:
+    """Print the command that runs the shop, its workers and, because of `--debug`, its dashboard."""
+    print_heading("Try it yourself")
+    say("This keeps a shop of your own running, with its workers, until Ctrl-C.")
+    say("Order at http://127.0.0.1:5000/orders/new; the dashboard is at /ops.")
     print()
-    say("The shop and its dashboard stay open at the addresses above. Press Ctrl-C to quit.")
-    with suppress(KeyboardInterrupt):
-        while not workers.has_exited:
-            time.sleep(0.5)
+    show(".venv/bin/flask --app example_app --debug jobs serve")
+
+
+def kill_worker(workers: Process, pid: int) -> None:
+    """Kill a worker process, and show what its supervisor logs."""
+    os.kill(pid, signal.SIGKILL)
+    logged = workers.wait_for_output(rf"Worker \d+ \(pid {pid}\) was [^;]+", what="the supervisor reports the kill")
+    show(f"$ kill -9 {pid}", logged[0])
+
+
+def explain(stage: Stage, workers: Process, *, job_id: str, expected: str) -> None:
+    """Show the first line of `flask jobs explain`, once it contains the expected text."""
+    line = ""
+
+    def is_expected() -> bool:
+        nonlocal line
+        line = stage.flask("jobs", "explain", job_id)[0]
+        return expected in line
+
+    # A waiting job runs briefly each time that it checks its condition.
+    workers.wait_for(is_expected, what=f"`flask jobs explain` says {expected!r}")
+    show(f"$ flask jobs explain {job_id} | head -1", line)
 
 
 def failed_jobs(stage: Stage) -> list[dict[str, Any]]:
@@ -257,11 +207,27 @@ def failed_jobs(stage: Stage) -> list[dict[str, Any]]:
     return found
 
 
-def print_heading(title: str, text: str) -> None:
-    """Print the title and the description of a step."""
-    print(f"\n\n{title}\n{'-' * len(title)}", flush=True)
-    if text:
-        say(" ".join(text.split()), begin="")
+def print_heading(title: str) -> None:
+    """Print the title of a step."""
+    print(f"\n{title}\n{'-' * len(title)}", flush=True)
+
+
+def show(action: str, *results: str) -> None:
+    """Print a command or a request, and its results."""
+    say(action, indent=2)
+    for result in results:
+        show_result(result)
+
+
+def show_result(text: str) -> None:
+    """Print a result of the last command or request."""
+    say(text, indent=4)
+
+
+def say(text: str, *, indent: int = 0) -> None:
+    """Print text, wrapped to the width of the output."""
+    wrapped = textwrap.fill(text, WIDTH - indent, break_long_words=False, break_on_hyphens=False)
+    print(textwrap.indent(wrapped, " " * indent), flush=True)
 
 
 def _sizes(status: Any) -> tuple[int, int, int]:

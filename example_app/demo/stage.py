@@ -10,19 +10,14 @@ import shlex
 import signal
 import subprocess
 import sys
-import textwrap
 import threading
 import time
 from collections.abc import Callable
 from pathlib import Path
 from types import TracebackType
-from typing import Any
+from typing import Any, NoReturn
 
 ROOT = Path(__file__).resolve().parents[2]
-
-
-WIDTH = 80
-"""The width of the output, in columns."""
 
 
 class DemoFailed(Exception):
@@ -30,14 +25,11 @@ class DemoFailed(Exception):
 
 
 class Process:
-    """A command in the background. Its output is printed and recorded."""
+    """A command in the background. Its output is recorded."""
 
-    def __init__(self, title: str, popen: subprocess.Popen[str], *, shown: bool) -> None:
-        self.title = title
+    def __init__(self, popen: subprocess.Popen[str]) -> None:
         self.lines: list[str] = []
         self._popen = popen
-        self._shown = shown
-        self._in_traceback = False
         self._reader = threading.Thread(target=self._read, daemon=True)
         self._reader.start()
 
@@ -73,26 +65,34 @@ class Process:
             self._popen.send_signal(signum)
             return self.wait(timeout)
 
-    def found(self, pattern: str) -> re.Match[str] | None:
-        """The first match in the output so far."""
+    def wait_for_output(self, pattern: str, *, what: str) -> re.Match[str]:
+        """Wait for a line that matches the pattern, and return the first match."""
+        self.wait_for(lambda: self._search(pattern), what=what)
+        match = self._search(pattern)
+        assert match is not None
+        return match
+
+    def wait_for(self, condition: Callable[[], object], *, what: str, timeout: float = 30) -> None:
+        """Wait until the condition is true. On a timeout, or if the process exits, raise `DemoFailed` with its log."""
+        deadline = time.monotonic() + timeout
+        while not condition():
+            if self.has_exited:
+                self._fail(f"The process exited with code {self.wait(timeout)}", what)
+            if time.monotonic() > deadline:
+                self._fail(f"Timed out after {timeout:g} seconds", what)
+            time.sleep(0.05)
+
+    def _fail(self, problem: str, what: str) -> NoReturn:
+        raise DemoFailed("\n".join([f"{problem} while waiting until {what}. Output:", *self.lines]))
+
+    def _search(self, pattern: str) -> re.Match[str] | None:
         return next((match for line in list(self.lines) if (match := re.search(pattern, line))), None)
 
     def _read(self) -> None:
         assert self._popen.stdout is not None
         with self._popen.stdout as lines:
             for line in lines:
-                if self._shown:
-                    self._show(line.rstrip())
-                self.lines.append(line.rstrip())  # append after printing, because other code waits for the line
-
-    def _show(self, line: str) -> None:
-        if line.startswith("Traceback "):
-            self._in_traceback = True
-            line = "  (its traceback is left out here; it is kept with the failed job)"
-        elif self._in_traceback:
-            self._in_traceback = line.startswith(" ")
-            return
-        say(line, begin=f"    {self.title}", indent="  ")
+                self.lines.append(line.rstrip())
 
 
 class Stage:
@@ -111,7 +111,6 @@ class Stage:
             "FLASK_SHOP_BANK_TOKEN": self.bank_token,
             "PYTHONPATH": str(ROOT),
             "PYTHONUNBUFFERED": "1",
-            "COLUMNS": str(WIDTH - 4),
         }
 
     def __enter__(self) -> Stage:
@@ -125,47 +124,8 @@ class Stage:
         for process in self._processes:
             process.stop(signal.SIGTERM, timeout=5)
 
-    def start(self, title: str, *command: str, shown: bool = True, **settings: str) -> Process:
+    def start(self, *command: str, **settings: str) -> Process:
         """Start a flask command in the background."""
-        show_command(command, settings)
-        return self._spawn(f"{title} │ ", command, settings, shown=shown)
-
-    def flask(self, *command: str) -> None:
-        """Run a flask command to completion, and show its output."""
-        show_command(command, {})
-        self._finish(self._spawn("", command, {}, shown=True), command)
-
-    def flask_until(self, *command: str, text: str) -> None:
-        """Repeat a flask command until its output contains the text, and show that output."""
-        lines: list[str] = []
-
-        def has_text() -> bool:
-            lines[:] = self._output(command)
-            return text in " ".join(lines)
-
-        self.wait_for(has_text, what=f"`flask {shlex.join(command)}` says {text!r}")
-        show_command(command, {})
-        for line in lines:
-            say(line, indent="  ")
-
-    def flask_json(self, *command: str) -> Any:
-        """Run a flask command, and return its JSON output."""
-        return json.loads("\n".join(self._output(command)))
-
-    def wait_for(self, condition: Callable[[], object], *, what: str, timeout: float = 30) -> None:
-        """Wait until the condition is true. After `timeout` seconds, raise `DemoFailed` with the description `what`."""
-        deadline = time.monotonic() + timeout
-        while not condition():
-            if time.monotonic() > deadline:
-                raise DemoFailed(f"Timed out after {timeout:g} seconds: {what}.")
-            time.sleep(0.05)
-
-    def _output(self, command: tuple[str, ...]) -> list[str]:
-        process = self._spawn("", command, {}, shown=False)
-        self._finish(process, command)
-        return process.lines
-
-    def _spawn(self, title: str, command: tuple[str, ...], settings: dict[str, str], *, shown: bool) -> Process:
         popen = subprocess.Popen(
             [sys.executable, "-m", "flask", *command],
             env=self._environment | settings,
@@ -177,27 +137,18 @@ class Stage:
             encoding="utf-8",
             start_new_session=True,  # so that Ctrl-C reaches only the demo, which then stops the processes in order
         )
-        process = Process(title, popen, shown=shown)
+        process = Process(popen)
         self._processes.append(process)
         return process
 
-    def _finish(self, process: Process, command: tuple[str, ...]) -> None:
+    def flask(self, *command: str) -> list[str]:
+        """Run a flask command to completion, and return the lines of its output."""
+        process = self.start(*command)
         if process.wait(30):
             output = "\n".join(process.lines)
             raise DemoFailed(f"`flask {shlex.join(command)}` did not succeed:\n{output}")
+        return process.lines
 
-
-def show_command(command: tuple[str, ...], settings: dict[str, str]) -> None:
-    """Print a command as typed in a shell."""
-    words = [*(f"{key}={value}" for key, value in settings.items()), f"flask {shlex.join(command)}"]
-    print()
-    say(" ".join(words), begin="  $ ", indent="  ")
-
-
-def say(line: str, *, begin: str = "    ", indent: str = "") -> None:
-    """Print a line with the prefix `begin`. Longer text is wrapped, and continued lines are indented by `indent`."""
-    if len(begin) + len(line) > WIDTH:
-        words = textwrap.TextWrapper(WIDTH - len(begin), break_long_words=False, break_on_hyphens=False)
-        words.subsequent_indent = indent
-        line = f"\n{begin}".join(words.wrap(line))
-    print(f"{begin}{line}".rstrip(), flush=True)
+    def flask_json(self, *command: str) -> Any:
+        """Run a flask command, and return its JSON output."""
+        return json.loads("\n".join(self.flask(*command)))

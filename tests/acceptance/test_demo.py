@@ -1,4 +1,4 @@
-"""`make demo` passes its own checks and cleans up after itself."""
+"""`make demo` is short, passes its own checks and cleans up after itself."""
 
 from __future__ import annotations
 
@@ -24,9 +24,13 @@ def test_demo_passes_all_its_checks(tmp_path: Path) -> None:
     assert out.count("✓") == 14
     assert "✗" not in out
     transfer = " ".join(out.partition("Dag pays by bank transfer")[2].split())
-    assert re.search(r"\$ flask jobs explain \S+ [^│]*waiting for 'paid' until .* POST /webhooks/bank", transfer)
-    # The temporary path alone may be longer than a line.
-    assert max(len(line) for line in out.splitlines() if str(tmp_path) not in line) <= 80
+    assert re.search(
+        r"\$ flask jobs explain \S+ \| head -1 It is waiting for 'paid' until .* POST /webhooks/bank", transfer
+    )
+    lines = out.splitlines()
+    assert len(lines) <= 85
+    assert max(len(line) for line in lines) <= 80
+    assert lines[-1].strip() == ".venv/bin/flask --app example_app --debug jobs serve"
     assert list(tmp_path.iterdir()) == []
 
 
@@ -36,12 +40,9 @@ def test_demo_terminates_its_child_processes_when_stopped(tmp_path: Path, stop_s
     demo = start_demo(tmp_path)
     assert demo.stdout is not None
     for line in demo.stdout:
-        if re.search(r"workers .*started", line):
+        if "attempt 2" in line:  # the killed worker has been replaced
             break
-    for _ in range(50):  # the demo may just have killed its worker
-        children = [pid for child in children_of(demo.pid) for pid in [child, *children_of(child)]]
-        if len(children) == 4:
-            break
+    children = [pid for child in children_of(demo.pid) for pid in [child, *children_of(child)]]
 
     demo.send_signal(stop_signal)
     demo.communicate(timeout=30)
