@@ -215,7 +215,8 @@ def test_the_error_for_missing_time_zone_data_suggests_tzdata(monkeypatch: pytes
         raise zoneinfo.ZoneInfoNotFoundError(name)
 
     monkeypatch.setattr(zoneinfo, "ZoneInfo", no_zone)
-    monkeypatch.setattr(zoneinfo, "available_timezones", set)
+    monkeypatch.setattr("flask_jobs._internal.cron.zones_by_lower_case", dict)
+    time_zone.cache_clear()
 
     with pytest.raises(InvalidArgument, match="pip install tzdata"):
         time_zone("Asia/Kathmandu")
