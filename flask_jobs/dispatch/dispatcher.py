@@ -82,6 +82,7 @@ class Dispatcher:
         self._on_missing_commit = on_missing_commit
         self._sessions = sessions
         self._events = events
+        self._connections = connections
         self.builder = EnvelopeBuilder(connections, serializer, check, encode_meta)
         self.pusher = Pusher(events, find_rollback_fixture, serializer, count_members=count_members)
 
@@ -287,7 +288,7 @@ class Dispatcher:
             self._discard(items, Reason.CLOSED, explanation)
             if not uncommitted.is_released:
                 for group in _by_connection(separate(items)[0]):
-                    _record_discarded(group)
+                    _record_discarded(group, self._connections)
         if stored:
             message = '%s Its jobs are stored, because JOBS_ON_MISSING_COMMIT is "store".'
             log.write(logger, logging.INFO, message, missing_commit.describe(uncommitted))
@@ -408,10 +409,10 @@ class Dispatcher:
         return None if holder in cancelled else holder
 
 
-def _record_discarded(pending: Sequence[PendingPush]) -> None:
+def _record_discarded(pending: Sequence[PendingPush], connections: Connections) -> None:
     """Store in a connection's history that these jobs were lost for lack of a commit."""
     driver = pending[0].connection.driver
-    if not isinstance(driver, KeepsHistory):
+    if not isinstance(driver, KeepsHistory) or (driver.durable and not connections.is_open(driver)):
         return
     pushes = (push for each in pending for push in pushes_in(each.package))
     with suppress(JobsError):  # the loss has been logged

@@ -99,6 +99,10 @@ class Connections:
             while self._finalizers:
                 self._finalizers.pop().detach()
 
+    def is_open(self, driver: Driver) -> bool:
+        """Whether this is a current driver. If a closed one were used, nothing would close its new connections."""
+        return any(driver is each for each in list(self._drivers.values()))
+
     def close_idle(self) -> None:
         """Close idle connections. Safe to call while a worker is running in this process."""
         for driver in list(self._drivers.values()) if self._process == os.getpid() else ():

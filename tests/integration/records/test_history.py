@@ -5,6 +5,7 @@ from datetime import datetime
 from decimal import Decimal
 
 import pytest
+import sqlalchemy as sa
 from flask import g
 from sqlalchemy.orm import make_transient_to_detached
 
@@ -283,3 +284,15 @@ def test_a_row_is_found_by_any_form_of_its_key(jobs, keys):
     sent = jobs.dispatch(Ship(given))
 
     assert ids(jobs.find_jobs(loaded)) == [sent.id]
+
+
+def test_a_discarded_job_does_not_reopen_a_closed_driver(shop, jobs, order):
+    order.state = "paid"
+    jobs.dispatch(Ship(order))
+    driver, opened = jobs.driver(), []
+    jobs.close()
+    sa.event.listen(driver.engine, "connect", lambda *arguments: opened.append(arguments))
+
+    shop.session.close()
+
+    assert opened == []
