@@ -321,7 +321,8 @@ class Supervisor:
         if (has_died and not is_stopped) or process.kill_reason not in _EXPECTED_KILL_REASONS:
             pool.deaths.append((dead_worker.died_at, dead_worker.cause))
         if has_died and not is_stopped:
-            _warn("Worker %d (pid %d) %s%s.", slot.number, process.pid, dead_worker.cause, process.running_jobs_text)
+            cause = exited if process.scoreboard.load_error() else dead_worker.cause  # the worker has logged that error
+            _warn("Worker %d (pid %d) %s%s.", slot.number, process.pid, cause, process.running_jobs_text)
         if not process.has_been_ready and exited.code not in _STOPPED_BY_SIGNAL:
             if self._restart is None:
                 self._starter.count_failed_start(process, has_exited=exited.code is not None and exited.code >= 0)
