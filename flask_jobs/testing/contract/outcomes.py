@@ -85,7 +85,8 @@ class HistoryContract(Contract):
         held = prefetch(with_history, 3)
         with_history.settle([Ack(held[0]), Ack(held[1]), Ack(held[2], True, has_expired=True)])
 
-        found = with_history.summarize_outcomes(held[0].now - 1)
+        # A broker tests its store with a job on another queue.
+        found = [one for one in with_history.summarize_outcomes(held[0].now - 1) if one.queue == "default"]
         assert sorted(one.outcome for one in found for _ in range(one.count)) == ["expired", "succeeded", "succeeded"]
         assert {(one.name, one.queue) for one in found} == {("shop.send-invoice", "default")}
         assert all(held[0].now - 1 <= one.first_at <= one.last_at for one in found)
