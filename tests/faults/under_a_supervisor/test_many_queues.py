@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from flask_jobs.app_state import BoundConnection
 from flask_jobs.operations.jobs.lookup import report_on
 from flask_jobs.operations.notes.heartbeats import read_heartbeats
 from flask_jobs.operations.notes.queue_marks import served
@@ -20,4 +21,5 @@ def test_queues_count_as_served_without_a_mark_each(site: Site) -> None:
         (job,) = driver.jobs(queues[-1])
 
         assert served(driver.store, queues) == set(queues[:5])
-        assert report_on(driver, job).is_served
+        state = site.app.extensions["flask_jobs"]
+        assert report_on(BoundConnection(state, state.connections.settings(), driver), job).is_served
