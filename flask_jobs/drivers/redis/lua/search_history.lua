@@ -3,11 +3,11 @@
 -- Arguments: `id` or `digest`; the job id or digest; the number of the first segment (empty to start with the tail).
 -- Returns the number of the next segment (0 at the end), then the job id, and the time and summary, of each match. An
 -- id has at most one match per segment: itself, or else the nearest lower id that differs in the last four digits.
--- uses: common history_segments
+-- uses: common history_segments history_scan
 local MAX_BYTES, ID_LENGTH, DIGEST_STEP = 500000, 36, 12
 local is_id, wanted, number = next_argument() == 'id', next_argument(), next_number()
 local text = is_id and '\t' .. sub(wanted, 1, -5) or ',' .. wanted
-local reply, bytes = {0}, 0
+local reply = {0}
 
 -- Returns the id of the entry in which the text was found, or nil if it was found in a job's name.
 local function id_at(segment, at)
@@ -48,25 +48,11 @@ local function nearest_of(matches)
   return nearest
 end
 
-local segment
-if number then
-  segment = call('HGET', SEGMENTS, number)
-else
-  segment, number = call('GET', TAIL) or '', (call('HGET', SEGMENTS, 'last') or 0) + 1
-end
-while segment do
+reply[1] = scan_segments(number, MAX_BYTES, function(segment)
   local matches = is_id and {nearest_of(matches_in(segment))} or matches_in(segment)
   for i = #matches, 1, -1 do
     reply[#reply + 1] = matches[i]
   end
-  if matches[1] and matches[1][1] == wanted then
-    break
-  end
-  number, bytes = number - 1, bytes + #segment
-  if bytes >= MAX_BYTES then
-    reply[1] = number
-    break
-  end
-  segment = call('HGET', SEGMENTS, number)
-end
+  return matches[1] and matches[1][1] == wanted
+end)
 return reply

@@ -3,11 +3,11 @@
 -- Arguments: the earliest time; the number of the first segment (empty to start with the tail).
 -- Returns the number of the next segment (0 at the end), then the name, queue, outcome, count, and first and last time
 -- of each group.
--- uses: common history_segments
+-- uses: common history_segments history_scan
 local MAX_BYTES = 100000
 local LINE = '\n([%d.]+)\31(%l+)\31%d+\31([^\31\n]*)\31([^\31\n]*)\31([^\n]*)'
 local since, number = math.max(next_number(), kept_since), next_number()
-local reply, groups, bytes = {0}, {}, 0
+local reply, groups = {0}, {}
 
 local function add(at, outcome, name, queue, entries)
   local key = outcome .. SEP .. name .. SEP .. queue
@@ -24,26 +24,12 @@ local function add(at, outcome, name, queue, entries)
   end
 end
 
-local segment
-if number then
-  segment = call('HGET', SEGMENTS, number)
-else
-  segment, number = call('GET', TAIL) or '', (call('HGET', SEGMENTS, 'last') or 0) + 1
-end
-while segment do
+reply[1] = scan_segments(number, MAX_BYTES, function(segment)
   for at, outcome, name, queue, entries in string.gmatch(segment, LINE) do
     if (tonumber(at) or -1) >= since then
       add(at, outcome, name, queue, entries)
     end
   end
-  if (start_of(segment) or since) < since then
-    break
-  end
-  number, bytes = number - 1, bytes + #segment
-  if bytes >= MAX_BYTES then
-    reply[1] = number
-    break
-  end
-  segment = call('HGET', SEGMENTS, number)
-end
+  return (start_of(segment) or since) < since
+end)
 return reply
