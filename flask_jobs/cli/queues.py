@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 import click
 
@@ -139,17 +139,20 @@ def run_now(
     if runs_all:
         target.warn_of_misspelling(queue)
         selection = Selection(store_time(target.require(Inspectable)), search or "", queue, name)
-        _run_all_now(target, selection, as_json=as_json)
+        run_selection_now(target, selection, promote_delayed, as_json=as_json)
     elif (queue, name, search) == (None, None, None):
         _run_ids_now(target, ids, as_json=as_json)
     else:
         raise click.UsageError("--queue, --name and --search require --all, and cannot be combined with job ids.")
 
 
-def _run_all_now(target: CommandTarget, selection: Selection, *, as_json: bool) -> None:
+def run_selection_now(
+    target: CommandTarget, selection: Selection, promote: Callable[..., Selection], *, as_json: bool
+) -> None:
+    """Make the selected jobs due with `promote`, report their number and exit."""
     with Interruption() as interruption:
         should_continue = interruption.with_progress("queued to run now")
-        done = promote_delayed(target, selection, should_continue=should_continue, by=target.operator).done
+        done = promote(target, selection, should_continue=should_continue, by=target.operator).done
     document = {"promoted": done, "interrupted": interruption.requested}
     target.report(document, f"{format_job_count(done)} queued to run now.", as_json=as_json)
     exit_with(output.INTERRUPTED if interruption.requested else output.OK)

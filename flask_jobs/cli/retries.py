@@ -17,9 +17,10 @@ from ..operations.jobs.retries import Retry, RetryCause, error_text, group_retri
 from ..operations.jobs.search import Search
 from ..operations.jobs.selection import Selection
 from ..operations.notes.kinds import store_time
-from . import output, parameters
+from . import parameters
 from .group import jobs_cli
-from .output import Interruption, exit_with, format_job_count, json_option, show_json, show_page
+from .output import json_option, show_json, show_page
+from .queues import run_selection_now
 from .target import CommandTarget, connection_option
 
 
@@ -50,7 +51,8 @@ def retries(
     driver = target.require(Inspectable)
     target.warn_of_misspelling(queue)
     if run_now:
-        _run_now(target, Selection(store_time(driver), queue=queue, name=name, cause=cause), as_json=as_json)
+        selection = Selection(store_time(driver), queue=queue, name=name, cause=cause)
+        run_selection_now(target, selection, promote_selected, as_json=as_json)
         return
     rows = scan_retries(target, Search(queue=queue), limit=sys.maxsize, name=name, cause=cause)
     matching = (row["retry"] for row in rows if row["is_match"])
@@ -65,12 +67,3 @@ def retries(
 def _row(one: Retry | RetryCause) -> tuple[str, ...]:
     retry, key, count = (one, one.id, one.attempts) if isinstance(one, Retry) else (one.next, one.next.cause, one.count)
     return key, retry.name, f"{count:,}", relative(retry.due, clock.now()), shortened(error_text(retry.error), 200)
-
-
-def _run_now(target: CommandTarget, selection: Selection, *, as_json: bool) -> None:
-    with Interruption() as interruption:
-        should_continue = interruption.with_progress("queued to run now")
-        done = promote_selected(target, selection, should_continue=should_continue, by=target.operator).done
-    document = {"promoted": done, "interrupted": interruption.requested}
-    target.report(document, f"{format_job_count(done)} queued to run now.", as_json=as_json)
-    exit_with(output.INTERRUPTED if interruption.requested else output.OK)
