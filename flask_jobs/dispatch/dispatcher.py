@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from itertools import chain, groupby
@@ -25,12 +24,12 @@ from typing import TYPE_CHECKING, TypeVar, cast
 
 from .._internal import log
 from ..config import OnMissingCommit
-from ..driver import CancelsWithin, Driver, HoldsKeys, KeepsHistory, KeepsLocks, Transactional
+from ..driver import CancelsWithin, Driver, HoldsKeys, KeepsLocks, Transactional
 from ..driver.operator_capabilities import Promotable
 from ..driver.pushes import Package, pushes_in
 from ..driver.validation import job_id as checked_id
 from ..drivers.connections import Connections
-from ..errors import CapabilityMissing, InvalidArgument, JobsError, StoreError, StoreRefused
+from ..errors import CapabilityMissing, InvalidArgument, StoreError, StoreRefused
 from ..events import JobEvents
 from ..job import Job, Middleware, require_job
 from ..serializer.serializer import Serializer
@@ -288,7 +287,7 @@ class Dispatcher:
             self._discard(items, Reason.CLOSED, explanation)
             if not uncommitted.is_released:
                 for group in _by_connection(separate(items)[0]):
-                    _record_discarded(group, self._connections)
+                    missing_commit.record_discarded(group, self._connections)
         if stored:
             message = '%s Its jobs are stored, because JOBS_ON_MISSING_COMMIT is "store".'
             log.write(logger, logging.INFO, message, missing_commit.describe(uncommitted))
@@ -407,18 +406,6 @@ class Dispatcher:
             find = driver.holder if shared is None else partial(driver.holder_within, shared)
             holder = retry_once(partial(find, key.digest))[0]
         return None if holder in cancelled else holder
-
-
-def _record_discarded(pending: Sequence[PendingPush], connections: Connections) -> None:
-    """Store in a connection's history that these jobs were lost for lack of a commit."""
-    driver = pending[0].connection.driver
-    if not isinstance(driver, KeepsHistory) or (driver.durable and not connections.is_open(driver)):
-        return
-    pushes = (push for each in pending for push in pushes_in(each.package))
-    with suppress(JobsError):  # the loss has been logged
-        # An id that the app has chosen may be that of an earlier job, which keeps its outcome.
-        new = [push.envelope for push in pushes if push.has_new_id or driver.find_outcome(push.envelope.id) is None]
-        driver.record_discarded(new)
 
 
 def _count_repush(push: PendingPush, amount: int = 1) -> int:

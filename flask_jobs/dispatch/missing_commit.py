@@ -6,15 +6,20 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from flask import Flask, has_request_context, request
 
 from ..config import OnMissingCommit
 from ..control import running
-from ..errors import MissingCommit
+from ..driver import KeepsHistory
+from ..driver.pushes import pushes_in
+from ..drivers.connections import Connections
+from ..errors import JobsError, MissingCommit
 from ..sessions import transactions
 from ..sessions.commit_queue import Uncommitted
+from .pusher import PendingPush
 
 if TYPE_CHECKING:
     from sqlalchemy.orm import Session
@@ -70,6 +75,18 @@ def explain(uncommitted: Uncommitted) -> str:
 def new_error(uncommitted: Uncommitted) -> MissingCommit:
     """Return the error that the setting ``"raise"`` asks for."""
     return MissingCommit(f"Deferred jobs were not stored. {explain(uncommitted)}")
+
+
+def record_discarded(pending: Sequence[PendingPush], connections: Connections) -> None:
+    """Store in a connection's history that these jobs were lost for lack of a commit."""
+    driver = pending[0].connection.driver
+    if not isinstance(driver, KeepsHistory) or (driver.durable and not connections.is_open(driver)):
+        return
+    pushes = (push for each in pending for push in pushes_in(each.package))
+    with suppress(JobsError):  # the loss has been logged
+        # An id that the app has chosen may be that of an earlier job, which keeps its outcome.
+        new = [push.envelope for push in pushes if push.has_new_id or driver.find_outcome(push.envelope.id) is None]
+        driver.record_discarded(new)
 
 
 def check_before_response(session: Session) -> None:
