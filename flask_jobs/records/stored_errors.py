@@ -34,6 +34,8 @@ def encode_error(records: AppRecords, error: BaseException, depth: int = 0) -> J
     with suppress(Exception):  # the app's `__str__` may raise anything
         args = OSError.__reduce__(error)[1] if isinstance(error, OSError) else error.args  # with the file name
         attributes = {**vars(error), "args": args, "__cause__": error.__cause__}
+        if error.__context__ is not None and not error.__suppress_context__:  # `from None` may be hiding a secret
+            attributes["__context__"] = error.__context__
         parts = {name: _encode_part(records, value, depth) for name, value in attributes.items()}
         return [cls.__module__, cls.__qualname__, str(error), parts]
     return None
@@ -81,6 +83,8 @@ def _rebuild(records: AppRecords, stored: JSON, on_missing: OnMissing) -> Except
     error: Exception = builtin.__new__(cls, *args)
     builtin.__init__(error, *args)
     error.__cause__ = attributes.pop("__cause__", None)
+    error.__context__ = attributes.pop("__context__", None)
+    error.__suppress_context__ = error.__context__ is None
     vars(error).update(attributes)
     return error
 

@@ -497,3 +497,21 @@ def test_a_long_message_is_whole_after_a_wake(jobs, caplog, length, warnings):
 
     assert seen == [message, message]
     assert len(warnings_in(caplog)) == warnings
+
+
+@pytest.mark.parametrize("is_hidden", [False, True])
+def test_an_error_keeps_its_context_unless_that_is_suppressed(jobs, is_hidden):
+    declined, seen = Declined(402), []
+    declined.__context__, declined.__suppress_context__ = KeyError("card"), is_hidden
+
+    @jobs.task("collect")
+    def collect():
+        try:
+            current_job.step("charge", lambda: fail_with(declined))
+        except Declined as error:
+            seen.append(repr(error.__context__))
+        wait_for_ever()
+
+    wake(jobs, jobs.dispatch(collect()), 2)
+
+    assert seen == ["KeyError('card')", "None" if is_hidden else "KeyError('card')"]
