@@ -133,7 +133,8 @@ def web(session: nox.Session, library: str) -> None:
     stores = "sqlite or postgresql or mysql or redis"
     row = Row(session)
     row.run_app(library, stores=stores, env={"SHOP_SERVER": library})
-    row.run_suite("tests/platforms/test_green_threads.py", "-k", library, packages=[library])
+    paths = ("tests/platforms/test_green_threads.py", "tests/acceptance/test_serve.py")
+    row.run_suite(*paths, "-k", library, packages=[library, "gunicorn"])
 
 
 @nox.session
