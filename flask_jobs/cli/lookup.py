@@ -18,7 +18,7 @@ from ..operations.jobs.lookup import (
     find_workflow,
     first_newer,
 )
-from ..operations.jobs.outcomes import UnstoredJob, describe_reach, look_up_job, resolve_job
+from ..operations.jobs.outcomes import UnstoredJob, describe_reach, id_of, look_up_job
 from ..operations.notes.finished import finished_jobs
 from ..operations.schedules import read_schedules
 from . import output
@@ -66,8 +66,8 @@ def retry_hint(target: CommandTarget, id_: str | None) -> str:
     if id_ is None:
         return ""
     driver = target.require(Inspectable)
-    if (info := resolve_job(target, id_)) is not None and info.id != id_:
-        return f": it failed and was retried as {info.id}"
+    if (latest := look_up_job(target, id_)) is not None and id_of(latest) != id_:
+        return f": it failed and was retried as {id_of(latest)}"
     job = driver.find(id_)
     is_delayed = job is not None and job.state is State.DELAYED
     hint = f": it is still waiting, and `flask jobs run-now {id_}` runs it immediately"

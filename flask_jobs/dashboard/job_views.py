@@ -21,13 +21,14 @@ from ..driver.validation import normalized_id, split_short_id
 from ..errors import InvalidArgument
 from ..execution.stop_requests import StopRequest
 from ..operations import documents
+from ..operations.jobs.audit_trail import find_removal
 from ..operations.jobs.batches import report_on_batch, report_on_batches
 from ..operations.jobs.browsing import SEARCHED_JOBS, AnyJob, Page, first_matches, listed_jobs
 from ..operations.jobs.checkpoints import summarize_record
 from ..operations.jobs.edit import position_lost_by_editing
 from ..operations.jobs.explain import describe_history
 from ..operations.jobs.lookup import chain_of, find_stored_job, find_workflow, report_on
-from ..operations.jobs.outcomes import UnstoredJob, describe_reach, look_up_job, name_status
+from ..operations.jobs.outcomes import UnstoredJob, describe_reach, id_of, look_up_job, name_status
 from ..operations.jobs.retries import Retry, latest_error
 from ..operations.jobs.search import Search
 from ..operations.jobs.selection import Selection, select_failed_of_batch
@@ -206,7 +207,7 @@ def job(current: DashboardRequest, job_id: str) -> Response:
     found = None if id_ is None or isinstance(workflow, StoredBatch) else look_up_job(current.bound, id_)
     if found is None:
         return _unknown_job(current, job_id)
-    if (latest_id := found.info.id if isinstance(found, UnstoredJob) else found.envelope.id) != id_:
+    if (latest_id := id_of(found)) != id_:
         return _redirect_to_job(latest_id)
     if isinstance(found, UnstoredJob):
         return _unstored_job(current, found)
@@ -271,7 +272,10 @@ def _unstored_job(current: DashboardRequest, job: UnstoredJob) -> Response:
     document = {**record.document(), **documents.unstored_job(job)}
     if job.info.has_ended:  # clients of this page rely on the spellings "ended" and "deleted"
         document["outcome"] = "ended" if label == "unknown" else label
-    return current.show("unstored_job.html", document, info=job.info, label=label, sentence=job.sentence, record=record)
+    removal = find_removal(current.driver, job.info.id) if label in ("cancelled", "deleted") else None
+    return current.show(
+        "unstored_job.html", document, info=job.info, label=label, sentence=job.sentence, record=record, removal=removal
+    )
 
 
 def _redirect_to_job(job_id: str) -> Response:

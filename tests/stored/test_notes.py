@@ -18,7 +18,8 @@ from flask_jobs.drivers.brokers.driver import SENT_AND_STORED
 from flask_jobs.drivers.memory.driver import MemoryDriver
 from flask_jobs.events import ConnectionEvents
 from flask_jobs.execution.stop_requests import StopRequest
-from flask_jobs.operations.notes.audit_log import read_actions
+from flask_jobs.operations.jobs.audit_trail import id_of_retry
+from flask_jobs.operations.notes.audit_log import actions_on, read_actions
 from flask_jobs.operations.notes.control_commands import read_commands
 from flask_jobs.operations.notes.deploys import Deploy, read_deploys
 from flask_jobs.operations.notes.finished import EndedJob, finished_body, finished_jobs
@@ -29,7 +30,7 @@ from flask_jobs.operations.notes.heartbeats import (
     WorkerReport,
     read_heartbeats,
 )
-from flask_jobs.operations.notes.kinds import NoteStore
+from flask_jobs.operations.notes.kinds import REMOVED_IDS, NoteStore
 from flask_jobs.operations.notes.postponed import read_postponed
 from flask_jobs.operations.notes.queue_sizes import read_queue_sizes
 from flask_jobs.operations.notes.stats import read_rows, read_stats, sum_rows, sum_stats
@@ -39,7 +40,7 @@ from flask_jobs.supervisor.leader import FindingWatch
 
 NOTES = [json.loads(line) for line in Path(__file__).with_name("notes.jsonl").read_text().splitlines()]
 NOW = 1_800_000_000
-RUNNING, RETRY = (f"01a3185c-0000-7000-8000-00000000000{number}" for number in "13")
+RUNNING, FAILED, RETRY = (f"01a3185c-0000-7000-8000-00000000000{number}" for number in "123")
 
 
 def with_new_fields(kind: str, text: str) -> str:
@@ -101,6 +102,10 @@ def test_stored_audit_log_is_readable(driver: MemoryDriver) -> None:
     }
 
 
+def test_a_retry_is_found_by_the_id_of_the_failed_job(driver: MemoryDriver) -> None:
+    assert id_of_retry(driver, FAILED) == RETRY
+
+
 def test_stored_deploy_is_readable(driver: MemoryDriver) -> None:
     assert read_deploys(driver) == [Deploy("v1", NOW - 120)]
 
@@ -136,7 +141,7 @@ def test_recent_and_rolled_up_statistics_are_summed(driver: MemoryDriver, span: 
 
 
 def test_the_notes_that_version_0_3_added_are_readable() -> None:
-    held, resumed = (f"01a3185c-0000-7000-8000-00000000000{number}" for number in "45")
+    held, resumed, deleted = (f"01a3185c-0000-7000-8000-00000000000{number}" for number in "456")
     with time_machine.travel(NOW, tick=False):
         driver = MemoryDriver()
         for note in map(json.loads, Path(__file__).with_name("notes-0.3.jsonl").read_text().splitlines()):
@@ -144,3 +149,4 @@ def test_the_notes_that_version_0_3_added_are_readable() -> None:
 
         assert [*read_postponed(NoteStore(driver), now=NOW)] == [(held, "mail", False, NOW - 400, NOW + 60)]
         assert [(job.id, job.run_seconds) for job in finished_jobs(driver)] == [(resumed, 12.0)]
+        assert [action.who for action in actions_on(driver, deleted, kind=REMOVED_IDS)] == ["ada"]

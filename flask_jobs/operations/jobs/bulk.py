@@ -6,7 +6,9 @@ action neither loses nor duplicates a job.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from itertools import compress
@@ -17,9 +19,9 @@ from ..._internal.ids import new_id
 from ...app_state import BoundConnection
 from ...driver import PORTION, Clearable, Driver, Inspectable, StoresFailedJobs
 from ...driver.history import current_wait
-from ...driver.operator_capabilities import ListsAllJobs, ListsInOrder, Promotable, SpreadsRetries
+from ...driver.operator_capabilities import ListsAllJobs, ListsInOrder, Promotable, ReportsJobStates, SpreadsRetries
 from ...driver.stored import State, StoredJob
-from ...errors import InvalidArgument
+from ...errors import InvalidArgument, StoreError
 from ..notes.audit_log import Action, record_action
 from ..notes.kinds import store_time
 from .actions import forget_jobs, retry_jobs
@@ -33,6 +35,9 @@ _MIN_SCANNED, _MAX_PAGE_BYTES = 100, 20_000_000
 
 # Bodies longer than this are dropped from memory before the job is cancelled and reported.
 _MAX_RETAINED_BODY = 100_000
+
+# The maximum number of deleted jobs whose ids one call records.
+_MAX_RECORDED_IDS = 10_000
 
 # States are read in the order in which jobs pass through them, so that no job is missed.
 _IN_ORDER = (State.WAITING, State.DELAYED, State.READY)
@@ -95,7 +100,7 @@ def forget_selected(
 ) -> Selection:
     """Delete selected failed jobs, and return the remaining selection."""
     driver = bound.require(StoresFailedJobs)
-    action = Action(by or "", "forget", selection.in_words("failed"))
+    action, removed = Action(by or "", "forget", selection.in_words("failed")), deque[str](maxlen=_MAX_RECORDED_IDS)
 
     def flush(current: Selection) -> Selection:
         age = (current.older_than or 0.0) + max(0.0, store_time(driver) - current.asked_at)
@@ -111,13 +116,32 @@ def forget_selected(
 
     def forget(current: Selection) -> Selection:
         current, ids = _next_failed(bound, current, skip_stopping=current.is_by_age)
-        done = forget_jobs(bound, ids[: current.chunk_size], in_bulk=True).done
+        removed.extend(done := forget_jobs(bound, ids[: current.chunk_size], in_bulk=True).done)
         return current.after_deleting(len(done))
 
     if selection.search.reads_jobs or selection.name is not None:
-        return _run(driver, selection, forget, should_continue, action)
+        return _run(driver, selection, forget, should_continue, action, removed=lambda: removed)
     report = partial(bound.events.of_connection.discarded, reason="flushed", queue=selection.queue)
-    return _run(driver, selection, flush, should_continue, action, report)
+    return _run(driver, selection, flush, should_continue, action, report, removed=_watch_failed(driver, selection))
+
+
+def _watch_failed(driver: StoresFailedJobs, selection: Selection) -> Callable[[], Iterable[str]]:
+    """Return a function that tells which of the newest selected jobs are gone, because `flush` returns only a count."""
+    if not isinstance(driver, ReportsJobStates):
+        return tuple
+    read = partial(failed_jobs, driver, queue=selection.queue, cause=selection.cause, before=selection.upto + 1)
+    ids, bytes_left = set[str](), _MAX_PAGE_BYTES
+    for job_id, size in read(limit=PORTION, convert=lambda job: (job.envelope.id, len(job.envelope.body))):
+        ids.add(job_id)
+        if (bytes_left := bytes_left - size) < 0:
+            break
+
+    def find_removed() -> Iterable[str]:
+        with suppress(StoreError):  # the action is still logged
+            return ids.difference(driver.job_states(ids))
+        return ()
+
+    return find_removed
 
 
 def cancel_selected(
@@ -134,6 +158,7 @@ def cancel_selected(
     """
     driver = bound.driver
     action, events = Action(by or "", "cancel", selection.in_words("waiting")), bound.events
+    removed = deque[str](maxlen=_MAX_RECORDED_IDS)
 
     def clear(current: Selection) -> Selection:
         assert isinstance(driver, Clearable)
@@ -147,12 +172,13 @@ def cancel_selected(
         cancelled = driver.cancel_many([job.envelope.id for job in jobs[: current.chunk_size]])
         for job in compress(jobs, cancelled):
             events.removed(job, reason="cancelled")
+            removed.append(job.envelope.id)
         return current.after_deleting(sum(cancelled))
 
     if isinstance(driver, Clearable) and selection.queue is not None and not selection.text:
         report = partial(events.of_connection.discarded, reason="cleared", queue=selection.queue)
         return _run(driver, selection, clear, should_continue, action, report)
-    return _run(driver, selection, cancel, should_continue, action)
+    return _run(driver, selection, cancel, should_continue, action, removed=lambda: removed)
 
 
 def promote_selected(
@@ -224,6 +250,8 @@ def _run(
     should_continue: ShouldContinue | None,
     action: Action,
     report: Callable[[int], None] = lambda count: None,
+    *,
+    removed: Callable[[], Iterable[str]] = tuple,
 ) -> Selection:
     """Process chunks until none remain or `should_continue` returns False. Progress is reported even on an error."""
     if selection.search.problem:  # a partly parsed query would match unintended jobs
@@ -239,7 +267,7 @@ def _run(
         if current.done > selection.done:
             report(current.done - selection.done)
             if action.who:
-                record_action(driver, replace(action, count=current.done, key=selection.key))
+                record_action(driver, replace(action, count=current.done, key=selection.key), removed=[*removed()])
 
 
 def _retry_chunk(driver: StoresFailedJobs, selection: Selection) -> tuple[Selection, list[tuple[str, str]]]:

@@ -11,11 +11,13 @@ from ...app_state import BoundConnection
 from ...driver import Inspectable, KeepsHistory
 from ...errors import MalformedEnvelope, NewerVersion, SchemaMissing
 from ...execution.attempt_log import DONE, SKIPPED
-from ...records.info import JobInfo, JobState
+from ...records.info import JobInfo, JobOutcome, JobState
 from ..advice import qualify_advice
 from ..formatting import iso, relative
 from ..notes.finished import EndedJob, find_finished
+from .audit_trail import find_removal, id_of_retry
 from .browsing import AnyJob
+from .describing import with_outcome
 from .explain import explain_finished
 from .lookup import find_stored_job
 from .resolver import JobResolver
@@ -47,15 +49,17 @@ def look_up_job(bound: BoundConnection, job_id: str) -> AnyJob | UnstoredJob | N
     driver = bound.require(Inspectable)
     if (job := find_stored_job(driver, job_id)) is not None:
         return job
-    if (info := resolve_job(bound, job_id)) is None:
-        # A sample can outlive the job's id if there is no history.
-        if (finished := find_finished(driver, job_id)) is None:
-            return None
-        info = JobInfo(job_id, finished.name, JobState.ENDED, finished.attempts, queue=finished.queue)
-        return UnstoredJob(info, explain_finished(finished, clock.now()), finished)
+    info = resolve_job(bound, job_id)
+    if info is None or name_status(info) == "unknown":
+        return _look_outside_history(bound, job_id if info is None else info.id, info)
     if info.state in (JobState.DONE, JobState.ENDED):
         return _describe_ended(bound, info)
     return find_stored_job(driver, info.id) or UnstoredJob(info, _explain_planned(info))
+
+
+def id_of(job: AnyJob | UnstoredJob) -> str:
+    """Return the id of a job that `look_up_job` has found."""
+    return job.info.id if isinstance(job, UnstoredJob) else job.envelope.id
 
 
 def resolve_job(bound: BoundConnection, job_id: str) -> JobInfo[Any] | None:
@@ -85,14 +89,30 @@ def describe_reach(bound: BoundConnection) -> str:
     return qualify_advice(bound, "No history is kept until you run `flask jobs init-db`.")
 
 
+def _look_outside_history(
+    bound: BoundConnection, job_id: str, info: JobInfo[Any] | None
+) -> AnyJob | UnstoredJob | None:
+    """Look up a job that has no outcome in the samples of finished jobs and in the audit trail."""
+    driver = bound.require(Inspectable)
+    if (finished := find_finished(driver, job_id)) is not None:
+        info = info or JobInfo(job_id, finished.name, JobState.ENDED, finished.attempts, queue=finished.queue)
+        return UnstoredJob(info, explain_finished(finished, clock.now()), finished)
+    if (new_id := id_of_retry(driver, job_id)) is not None:
+        return look_up_job(bound, new_id) or _describe_ended(bound, JobInfo(new_id, None, JobState.ENDED))
+    if (removal := find_removal(driver, job_id)) is not None:
+        outcome: JobOutcome = "forgotten" if removal.what == "forget" else "cancelled"
+        info = with_outcome(info or JobInfo(job_id, None, JobState.ENDED), outcome)
+    return None if info is None else _describe_ended(bound, info)
+
+
 def _describe_ended(bound: BoundConnection, info: JobInfo[Any]) -> UnstoredJob:
     status = name_status(info)
-    finished = find_finished(bound.driver, info.id) if status == "unknown" or status in _AS_FINISHED else None
-    # A sample with another outcome belongs to an earlier job with the same id.
-    if finished is not None and _AS_FINISHED.get(status) in (None, finished.outcome):
-        return UnstoredJob(info, explain_finished(finished, clock.now(), has_expired=status == "expired"), finished)
     if status == "unknown":
         return UnstoredJob(info, f"The job has ended, and its outcome is unknown. {describe_reach(bound)}")
+    finished = find_finished(bound.driver, info.id) if status in _AS_FINISHED else None
+    # A sample with another outcome belongs to an earlier job with the same id.
+    if finished is not None and finished.outcome == _AS_FINISHED[status]:
+        return UnstoredJob(info, explain_finished(finished, clock.now(), has_expired=status == "expired"), finished)
     if status == "forgotten" and info.chain is not None and info.name is None:
         return UnstoredJob(info, "The job never ran, because an earlier link failed and was deleted.")
     return UnstoredJob(info, f"The job {_ENDINGS[status]}.")

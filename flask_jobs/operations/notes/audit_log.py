@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import logging
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from itertools import islice
 from typing import Any
@@ -14,13 +14,13 @@ from ..._internal.ids import new_id
 from ...driver import PORTION, Driver
 from ...driver.stored import StoredNote
 from ...errors import ConnectionLost, InvalidArgument, StoreRefused
-from .kinds import AUDIT_LOG, NoteStore
+from .kinds import AUDIT_LOG, REMOVED_IDS, NoteKind, NoteStore
 
 logger = logging.getLogger(__name__)
 
 
-# Maximum number of job ids per entry.
-_MAX_LISTED_IDS = 20
+# Maximum number of job ids per entry, and per note that lists the other jobs of a deletion.
+_MAX_LISTED_IDS, _IDS_PER_NOTE = 20, 500
 
 # Maximum lengths, in characters.
 _MAX_NAME_LENGTH, _MAX_REASON_LENGTH = 200, 500
@@ -48,8 +48,13 @@ class Action:
     new_ids: tuple[str, ...] = ()
 
 
-def record_action(driver: Driver, action: Action) -> None:
-    """Write or replace the entry for this `key`. Store errors are only logged: the action already happened."""
+def record_action(driver: Driver, action: Action, *, removed: Sequence[str] = ()) -> None:
+    """Write or replace the entry for this `key`. Store errors are only logged, because the action already happened.
+
+    `removed` holds the jobs that a bulk action has deleted. `actions_on` finds them among the `REMOVED_IDS`.
+    """
+    if action.what in ("forget", "cancel") and not action.refused:
+        removed = removed or action.ids[_MAX_LISTED_IDS:]
     short = replace(
         action,
         who=action.who[:_MAX_NAME_LENGTH],
@@ -60,8 +65,12 @@ def record_action(driver: Driver, action: Action) -> None:
         refused=action.refused[:_MAX_REASON_LENGTH],
     )
     text = json.dumps({name: value for name, value in asdict(short).items() if name not in ("at", "key")})
+    chunks = [removed[start : start + _IDS_PER_NOTE] for start in range(0, len(removed), _IDS_PER_NOTE)]
+    removals = {new_id(): json.dumps({"who": short.who, "what": short.what, "ids": ids}) for ids in chunks}
     try:
         NoteStore(driver).write_if_possible(AUDIT_LOG, {action.key: text})
+        if removals:
+            NoteStore(driver).write_if_possible(REMOVED_IDS, removals)
     except (ConnectionLost, StoreRefused) as error:
         message = "Could not write to the audit log: %s, %s %s. %s"
         log.write(logger, logging.WARNING, message, ascii(short.who), short.what, short.subject, error)
@@ -77,9 +86,9 @@ def read_actions(driver: Driver, *, before: str | None = None, limit: int = 50) 
     return [action for note in notes if (action := _parse(note)) is not None]
 
 
-def actions_on(driver: Driver, *job_ids: str, since: float | None = None) -> list[Action]:
+def actions_on(driver: Driver, *job_ids: str, since: float | None = None, kind: NoteKind = AUDIT_LOG) -> list[Action]:
     """Return the entries that list any of these ids, newest first. Searches the last 1,000 entries, back to `since`."""
-    notes = NoteStore(driver).newest(AUDIT_LOG, since=since, limit=PORTION)
+    notes = NoteStore(driver).newest(kind, since=since, limit=PORTION)
     # A substring test is much cheaper than parsing every entry.
     named = [_parse(note) for note in notes if any(job_id in note.text for job_id in job_ids)]
     return [action for action in named if action is not None and not set(job_ids).isdisjoint(action.ids)]

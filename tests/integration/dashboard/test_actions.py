@@ -380,7 +380,7 @@ def test_paused_queue_shows_who_paused_it_and_why(browser: Browser) -> None:
     assert "provider is down" in page.text
 
 
-def test_failed_job_url_redirects_to_its_retry_or_shows_its_deletion(ops: InProcessShop, browser: Browser) -> None:
+def test_failed_job_url_redirects_to_its_retry_or_shows_who_deleted_it(ops: InProcessShop, browser: Browser) -> None:
     retried, deleted = (job.envelope.id for job in ops.driver().failed())
     after = browser.press(browser.open(f"jobs/{retried}"), "Retry")
     browser.press(browser.press(browser.open(f"jobs/{deleted}"), "Delete"), "Delete the job")
@@ -389,6 +389,7 @@ def test_failed_job_url_redirects_to_its_retry_or_shows_its_deletion(ops: InProc
     assert f"Retry of {retried}" in browser.open(f"jobs/{retried}").text
     assert json.loads(browser.open(f"jobs/{retried}?json").html)["retried_from"] == retried
     assert "The job failed and was deleted." in browser.open(f"jobs/{deleted}").text
+    assert "ada@shop deleted it now" in browser.open(f"jobs/{deleted}").text
 
 
 def test_failed_job_url_redirects_to_its_retry_after_retry_all(ops: InProcessShop, browser: Browser) -> None:

@@ -183,3 +183,26 @@ def test_a_batch_that_dropped_a_callback_has_not_succeeded(site: Site) -> None:
     assert "Batch Ended A callback was cancelled" in site.browser.open(f"batches/{batch.id}").text
     assert "Ended callback dropped" in site.browser.open("batches").text
     assert "A callback was cancelled" in site.invoke("explain", batch.id).output
+
+
+@pytest.mark.parametrize("site", [{"keep_history": 0}], indirect=True)
+@pytest.mark.parametrize("in_bulk", [False, True])
+def test_without_a_history_an_old_id_leads_to_the_latest_retry(site: Site, ids: list[str], in_bulk: bool) -> None:
+    first = latest = ids[1]
+    for _ in range(2):
+        site.invoke("retry", "all" if in_bulk else latest)
+        site.work()
+        latest = site.jobs.driver().failed()[0].envelope.id
+
+    assert latest != first
+    assert latest in site.invoke("show", first).output
+    assert f"was retried as {latest}" in site.invoke("retry", first).output
+    assert site.browser.open(f"jobs/{first}").address.endswith(latest)
+
+
+@pytest.mark.parametrize("site", [{"keep_history": 0}], indirect=True)
+def test_without_a_history_the_audit_log_tells_of_a_deletion(site: Site, ids: list[str]) -> None:
+    site.invoke("flush", "--force")
+
+    assert "failed and was deleted" in site.invoke("explain", ids[1]).output
+    assert "deleted it" in site.browser.open(f"jobs/{ids[1]}").text

@@ -173,7 +173,7 @@ def test_a_retried_job_says_that_it_succeeded(ops: InProcessShop, browser: Brows
         ("Delete selected", "failures?q="),
     ],
 )
-def test_each_job_of_a_bulk_deletion_says_that_it_was_deleted(
+def test_each_job_of_a_bulk_deletion_says_who_deleted_it(
     ops: InProcessShop, browser: Browser, button: str, path: str
 ) -> None:
     ops.jobs.dispatch_many([Burst("bulk")] * 22, max_attempts=1)
@@ -185,14 +185,28 @@ def test_each_job_of_a_bulk_deletion_says_that_it_was_deleted(
 
     for _, job_id in (page.checkboxes[0], page.checkboxes[-1]):
         assert "Deleted The job failed and was deleted." in browser.open(f"jobs/{job_id}").text
+        assert "ada@shop deleted it" in browser.open(f"jobs/{job_id}").text
 
 
-def test_a_job_of_a_bulk_cancellation_says_that_it_was_cancelled(ops: InProcessShop, browser: Browser) -> None:
+def test_a_job_of_a_bulk_cancellation_says_who_cancelled_it(ops: InProcessShop, browser: Browser) -> None:
     job_id = ops.jobs.dispatch(Note("unwanted"), queue="mail").id
 
     browser.press(browser.press(browser.open("queues/mail"), "Cancel all 1 queued"), "Cancel the job")
 
     assert "Cancelled The job was cancelled." in browser.open(f"jobs/{job_id}").text
+    assert "ada@shop cancelled it" in browser.open(f"jobs/{job_id}").text
+
+
+def test_a_deleted_job_whose_id_was_not_recorded_is_not_called_a_success(
+    ops: InProcessShop, browser: Browser, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("flask_jobs.operations.jobs.bulk.PORTION", 1)
+    newest, oldest = (job.envelope.id for job in ops.driver().failed())
+
+    flask(ops, "flush", "--force")
+
+    assert "Deleted The job failed and was deleted." in browser.open(f"jobs/{newest}").text
+    assert "Deleted The job failed and was deleted." in browser.open(f"jobs/{oldest}").text
 
 
 class Flaky(Job):
