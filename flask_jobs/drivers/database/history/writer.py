@@ -19,6 +19,9 @@ from ..statements import OwnTransaction, Transaction, multi_row_insert, run_for_
 
 _COPIED = ("id", "name", "queue", "attempts")
 
+# psycopg needs about a kilobyte of memory for each parameter of a statement.
+_RETRIES_PER_INSERT = 250
+
 
 class HistoryWriter:
     """Writes to the history tables. Does nothing while they are unavailable, or if `keep_history` is 0."""
@@ -75,7 +78,8 @@ class HistoryWriter:
             {**_outcome_row(retry, "retried"), "id": retry.retried_from, "attempts": attempts, "retried_as": retry.id}
             for retry, attempts in retries
         ]
-        self._insert(transaction, self._insert_outcome, rows)
+        for chunk in chunked(rows, _RETRIES_PER_INSERT):
+            self._insert(transaction, self._insert_outcome, chunk)
         self.index(transaction, [retry for retry, _ in retries])
 
     def _insert(self, transaction: Transaction, insert: Statement, rows: Sequence[Parameters]) -> None:
