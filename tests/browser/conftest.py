@@ -15,6 +15,7 @@ from playwright.sync_api import Browser, BrowserContext, Page, expect
 from example_app import create_app
 from example_app.demo import night
 from example_app.extensions import db
+from flask_jobs import clock
 from flask_jobs.cli.dashboard import private_app
 from tests.support.browsers import find_chromium, running_chromium, served
 from tests.support.processes import missing
@@ -37,9 +38,13 @@ def chromium() -> Iterator[Browser]:
 
 
 @pytest.fixture(scope="session")
-def outage_folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The folder of a shop after a simulated overnight outage. Each test works on a copy."""
-    folder = tmp_path_factory.mktemp("night")
+def outage_folder(tmp_path_factory: pytest.TempPathFactory) -> Callable[[], Path]:
+    """Returns the folder of a shop after a recent overnight outage. Each test works on a copy."""
+    # A failure spike covers the last ten minutes, so it would end during a long test run.
+    return clock.cached_for(lambda: simulate_outage(tmp_path_factory.mktemp("night")), every=120)
+
+
+def simulate_outage(folder: Path) -> Path:
     # The simulation ends with a write an hour in the future, whose cleanup may delete anything that expires by then.
     connections = {"database": {"keep_finished": 86_400}}
     app = create_app({"SHOP_FOLDER": str(folder), "JOBS_CONNECTIONS": connections})
@@ -66,9 +71,9 @@ class Site:
 
 
 @pytest.fixture
-def shop(outage_folder: Path, tmp_path: Path) -> Iterator[Flask]:
+def shop(outage_folder: Callable[[], Path], tmp_path: Path) -> Iterator[Flask]:
     """A copy of the shop after the overnight outage."""
-    shutil.copytree(outage_folder, tmp_path / "shop")
+    shutil.copytree(outage_folder(), tmp_path / "shop")
     app = create_app({"SHOP_FOLDER": str(tmp_path / "shop")})
     yield app
     with app.app_context():

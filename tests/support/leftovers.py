@@ -14,7 +14,7 @@ from tests.support.servers import keys_of
 # partitioned jobs, failure causes, and the history.
 _IGNORED_TABLES = ("_schema", "_ended", "_limits", "_slices", "_tallies", "_notes", "_outcomes", "_refs")
 _IGNORED_KEYS = (
-    *("ended:", "turns", "queues", "limit:", "slices:", "tally:", "notes", "history:", "refs"),
+    *("ended:", "turns", "queues", "limit:", "slices:", "tally:", "notes", "history", "refs"),
     *("failed:last", "failed:causes", "failed:grouped", "partitions:last"),
 )
 
