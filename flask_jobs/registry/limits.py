@@ -109,6 +109,11 @@ class Limiters:
     def __init__(self) -> None:
         self._limiters: dict[str, LimiterFunction] = {}
 
+    @property
+    def has_limiters(self) -> bool:
+        """Whether any limiter is registered."""
+        return bool(self._limiters)
+
     def add_limiter(self, name: str, function: L) -> L:
         """Register the limiter. A name can be reused only by the same function, when its module is reloaded."""
         require_called(name, "@jobs.limiter")

@@ -69,15 +69,21 @@ _STATUS_VALID_FOR = 3 * ROUND_EVERY
 class LeaderElection(RunsPeriodically):
     """Competes for the leader lock, and runs the tasks periodically while holding it.
 
-    If a task raises, the error is logged and the remaining tasks are skipped until the next round. The leader calls
-    `last` on exit, even if no round has run yet.
+    If a task raises, the error is logged and the remaining tasks are skipped until the next round. The leader runs the
+    `first` tasks on startup, and calls `last` on exit, even if no round has run yet.
     """
 
     def __init__(
-        self, driver: KeepsLocks, tasks: Sequence[Callable[[], object]], *, last: Callable[[], object]
+        self,
+        driver: KeepsLocks,
+        tasks: Sequence[Callable[[], object]],
+        *,
+        first: Sequence[Callable[[], object]] = (),
+        last: Callable[[], object],
     ) -> None:
         self._driver = driver
         self._tasks = tasks
+        self._first = first
         self._last = last
         self._holder = Holder(SUPERVISOR, new_id())
         self._is_leader = False
@@ -86,15 +92,17 @@ class LeaderElection(RunsPeriodically):
             every=ROUND_EVERY,
             name="leader",
             problem="Leader maintenance task failed",
+            at_once=bool(first),
             at_end=self._resign,
             # Signal receivers may start subprocesses, which would inherit blocked signals.
             blocks_signals=False,
         )
 
     def _round(self) -> None:
+        tasks, self._first = self._first or self._tasks, ()
         with suppress(SchemaMissing):  # already reported at startup
             if self._has_lock():
-                for task in self._tasks:
+                for task in tasks:
                     task()
 
     def _has_lock(self) -> bool:
@@ -141,9 +149,11 @@ class LeaderTasks:
             tasks.append(clock.cached_for(partial(expire_removed, driver, declared), every=_EXPIRE_SCHEDULES_EVERY))
         if isinstance(driver, KeepsRecords):
             tasks.append(clock.cached_for(partial(_sweep_records, driver), every=_SWEEP_RECORDS_EVERY))
-        if isinstance(driver, Inspectable) and isinstance(driver, Promotable):
-            tasks.append(RaisedLimitWatch(bound))
-        return LeaderElection(driver, tasks, last=self._aggregate)
+        # Limits usually change with a deploy, and a worker under cron may exit before its first round.
+        first = []
+        if bound.state.registry.has_limiters and isinstance(driver, Inspectable) and isinstance(driver, Promotable):
+            first.append(RaisedLimitWatch(bound))
+        return LeaderElection(driver, [*tasks, *first], first=first, last=self._aggregate)
 
     def _aggregate(self) -> None:
         roll_up(self._bound.require(KeepsNotes))
@@ -184,33 +194,40 @@ class FindingWatch:
         if alerts == before:
             return
         self._driver.write_notes([OPEN_FINDINGS.note(_KEY, json.dumps(alerts))])
-        for finding in opened:
-            self._events.finding_opened(finding.kind, finding.subject, finding.problem, finding.advice)
+        for name in opened:
+            finding, is_follow_up = found[name], alerts[name].is_follow_up
+            self._events.finding_opened(
+                finding.kind, finding.subject, finding.problem, finding.advice, is_follow_up=is_follow_up
+            )
         for name, alert in before.items():
             if name not in alerts:
-                self._events.finding_closed(alert.kind, alert.subject, alert.problem)
+                self._events.finding_closed(alert.kind, alert.subject, alert.problem, is_follow_up=alert.is_follow_up)
 
     def _load_open(self) -> Mapping[str, _OpenAlert]:
         note = self._driver.find_note(OPEN_FINDINGS.name, _KEY)
         try:
             rows = {} if note is None else json.loads(note.text)
-            return {name: _OpenAlert(*row[:5]) for name, row in rows.items()}
+            return {name: _OpenAlert(*row[:6]) for name, row in rows.items()}
         except (ValueError, TypeError, KeyError, AttributeError):  # written by another release
             return {}
 
 
 class _OpenAlert(NamedTuple):
-    """A finding that has been signalled. `missing_since` is set while the checks no longer find it."""
+    """A finding that has been signalled. `missing_since` is set while the checks no longer find it.
+
+    `is_follow_up` means that its job already had an alert of another kind.
+    """
 
     kind: str
     subject: str | None
     problem: str
     job_name: str | None = None
     missing_since: float | None = None
+    is_follow_up: bool = False
 
     def continues_as(self, finding: Finding) -> bool:
-        """Whether the two are the general and a specific description of the same job's problem."""
-        return UNSUCCESSFUL in (self.kind, finding.kind) and self.job_name == finding.job_name is not None
+        """Whether the two are different symptoms of the same job's problem."""
+        return self.kind != finding.kind and self.job_name == finding.job_name is not None
 
 
 def _keep_unresolved(
@@ -225,18 +242,20 @@ def _keep_unresolved(
     return kept
 
 
-def _add_alerts(alerts: dict[str, _OpenAlert], found: Mapping[str, Finding]) -> list[Finding]:
-    """Add and return the new findings for which there is room. The others wait, and never displace an open alert."""
+def _add_alerts(alerts: dict[str, _OpenAlert], found: Mapping[str, Finding]) -> list[str]:
+    """Add the new findings for which there is room, and return their names. None displaces an open alert."""
     opened = []
     for name, finding in found.items():
-        is_about_cause = finding.kind.endswith("-failure")  # news even if the job already has an alert
-        if name in alerts or (not is_about_cause and any(one.continues_as(finding) for one in alerts.values())):
+        is_follow_up = any(alert.continues_as(finding) for alert in alerts.values())
+        # Receivers may filter by kind, so only the general finding is omitted.
+        if name in alerts or (is_follow_up and finding.kind == UNSUCCESSFUL):
             continue
-        alert = _OpenAlert(finding.kind, finding.subject, finding.problem[:200], finding.job_name)
+        problem = finding.problem[:200]
+        alert = _OpenAlert(finding.kind, finding.subject, problem, finding.job_name, is_follow_up=is_follow_up)
         if len(alerts) >= _MAX_FINDINGS or len(json.dumps({**alerts, name: alert})) > _MAX_NOTE:
             break
         alerts[name] = alert
-        opened.append(finding)
+        opened.append(name)
     return opened
 
 

@@ -34,10 +34,12 @@ class Simulation:
 
     def __init__(self, shop) -> None:
         self.shop, self.now, self.fault, self.signals = shop, time.time(), None, []
+        self.follow_ups, self.problems = [], []
         self.random = random.Random(7)
         self.bound = BoundConnection(shop.state, shop.state.connections.settings("database"), shop.driver())
         self.mail = self.define("mail", 0.02, max_attempts=1)
         self.sync = self.define("sync", 0.1, max_attempts=50, backoff=1_800)
+        self.charge = self.define("charge", 0.05, max_attempts=3, backoff=60)
         self.backup = self.define("backup", 0, max_attempts=1)
         self.code = self.define("code", 0, expires=30)
         self.push = self.define("push", 0.02, max_attempts=500, middleware=[ReleaseOnError()])
@@ -51,23 +53,37 @@ class Simulation:
         return task
 
     def findings(self):
-        return read_findings(self.bound, [], is_leader=True, last_hour=True).findings
+        return read_findings(self.bound, [], is_leader=True).findings
 
     def watch(self, read) -> None:
         leader.FindingWatch(self.bound.driver, self.bound.events.of_connection, read)()
 
-    def run(self, hours: int, *, load: int) -> None:
+    def run(self, hours: float, *, load: int) -> None:
         jobs = self.shop.jobs
         for step in range(int(hours * HOUR / STEP)):
             jobs.dispatch(self.code())
             self.now += 40 if self.fault == "code" or self.random.random() < 0.02 else 1
             jobs.dispatch_many([self.sync(), self.push(), *(self.mail() for _ in range(self.random.randint(1, load)))])
+            jobs.dispatch_many([self.charge() for _ in range(self.random.randint(1, load))])
             self.bound.driver.cancel(jobs.dispatch(self.backup()).id)
             if step * STEP % (24 * HOUR) == 0:
                 jobs.dispatch(self.backup())
-            self.shop.work()
+            self.work()
             self.watch(self.findings)
             self.now += STEP
+
+    def work(self) -> None:
+        """Run the due jobs with the real command, which also records statistics."""
+        command = ["work", "--in-process", "--stop-when-empty"]
+        result = self.shop.app.test_cli_runner().invoke(jobs_cli, command)
+        assert result.exit_code == 0, result.output
+
+    def receive(self, event, sender, *, kind, subject, problem, is_follow_up, **facts) -> None:
+        if is_follow_up:
+            self.follow_ups.append((event, kind))
+        else:
+            self.signals.append((event, subject))
+            self.problems.append(problem)
 
     def fail_backup(self) -> str:
         self.fault = "backup"
@@ -83,8 +99,8 @@ def simulation(open_shop, monkeypatch):
     monkeypatch.setattr(shop.state.connections, "_create_driver", lambda *_: driver)
     with (
         shop.context(),
-        finding_opened.connected_to(lambda _, subject, **facts: simulated.signals.append(("opened", subject))),
-        finding_closed.connected_to(lambda _, subject, **facts: simulated.signals.append(("closed", subject))),
+        finding_opened.connected_to(lambda app, **facts: simulated.receive("opened", app, **facts)),
+        finding_closed.connected_to(lambda app, **facts: simulated.receive("closed", app, **facts)),
     ):
         simulated = Simulation(shop)
         shop.driver().max_history = 200
@@ -92,19 +108,57 @@ def simulation(open_shop, monkeypatch):
         yield simulated
 
 
-@pytest.mark.parametrize("fault", [None, "backup", "mail", "sync", "code", "push"])
-@pytest.mark.parametrize(("hours", "load"), [((1, 2, 1), 2), pytest.param((96, 26, 46), 20, marks=pytest.mark.slow)])
-def test_only_a_fault_raises_an_alert_and_it_is_resolved_once(simulation, fault, hours, load) -> None:
+FAULTS = ["backup", "mail", "charge", "sync", "code", "push"]
+
+
+def assert_one_alert(simulation, fault, *, hours, load) -> None:
+    """Run for `hours` before, during and after the fault."""
+    simulation.signals, simulation.problems, simulation.follow_ups = [], [], []
     simulation.run(hours[0], load=load)
     assert simulation.signals == []
 
     simulation.fault = fault
     simulation.run(hours[1], load=load)
-    assert simulation.signals == ([("opened", fault)] if fault else [])
+    assert [event for event, _ in simulation.signals] == ["opened"]
 
     simulation.fault = None
     simulation.run(hours[2], load=load)
-    assert simulation.signals == ([("opened", fault), ("closed", fault)] if fault else [])
+    assert [event for event, _ in simulation.signals] == ["opened", "closed"]
+    assert all(fault in problem for problem in simulation.problems)
+    assert len(set(simulation.follow_ups)) == len(simulation.follow_ups)
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.parametrize("load", [2, pytest.param(20, marks=pytest.mark.slow)])
+def test_a_fault_raises_one_alert_and_one_resolution(simulation, fault, load) -> None:
+    assert_one_alert(simulation, fault, hours=(0.5, 1.5, 1), load=load)
+
+
+@pytest.mark.volume
+def test_a_healthy_busy_week_raises_no_alert(simulation) -> None:
+    simulation.run(7 * 24, load=20)
+
+    assert simulation.signals == simulation.follow_ups == []
+
+
+@pytest.mark.volume
+def test_each_fault_of_a_busy_week_raises_one_alert_and_one_resolution(simulation) -> None:
+    for fault in FAULTS:
+        assert_one_alert(simulation, fault, hours=(16, 8, 4), load=20)
+
+
+def test_later_symptoms_of_an_outage_are_signalled_once_as_follow_ups(simulation) -> None:
+    simulation.fault = "charge"
+    for minute in range(24):
+        if minute == 6:
+            simulation.fault = None
+        simulation.shop.jobs.dispatch_many([simulation.charge() for _ in range(10)])
+        simulation.work()
+        simulation.watch(simulation.findings)
+        simulation.now += MINUTE
+
+    assert simulation.signals == [("opened", "charge"), ("closed", "charge")]
+    assert simulation.follow_ups == [("opened", "rising-failure"), ("closed", "rising-failure")]
 
 
 def test_forgetting_the_failed_job_ends_its_finding(simulation) -> None:

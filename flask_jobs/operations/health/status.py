@@ -158,7 +158,7 @@ def read_findings(
         ]
     )
     outcomes = LastOutcomes(notes, now=now)
-    is_idle = not (recent or any(queue.size.delayed for queue in queues))
+    is_idle = not (recent or (is_leader and outcomes.is_stale) or any(queue.size.delayed for queue in queues))
     if last_hour or not is_idle or any(last.is_suspect for last in outcomes.by_name.values()):
         outcomes.catch_up(driver, minutes, is_leader=is_leader)
         unsuccessful = check_successes(

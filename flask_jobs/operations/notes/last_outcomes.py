@@ -91,6 +91,11 @@ class LastOutcomes:
                 self._discarded_at = float(document.get("discarded", 0))
         self._stored = {name: replace(last) for name, last in self.by_name.items()}
 
+    @property
+    def is_stale(self) -> bool:
+        """Whether jobs may have ended since the note was written, too long ago to be in the recent statistics."""
+        return self._now - self._read_until > _MINUTES_COVER
+
     def catch_up(self, driver: Driver, minutes: Mapping[float, Stats], *, is_leader: bool) -> None:
         """Add what has happened since the note was written. `minutes` are the recent statistics."""
         if not is_leader and self._now - self._read_until < _CURRENT_FOR:

@@ -46,8 +46,8 @@ def command(shop, *words):
     return shop.app.test_cli_runner().invoke(jobs_cli, words)
 
 
-def test_a_raised_limit_moves_the_backlog_forward_without_using_attempts(shop, monkeypatch):
-    monkeypatch.setattr("flask_jobs.supervisor.leader.ROUND_EVERY", 0.05)
+def test_a_raised_limit_moves_the_backlog_forward_at_startup_without_using_attempts(shop, monkeypatch):
+    monkeypatch.setattr("flask_jobs.supervisor.leader.ROUND_EVERY", 3_600)
     limits = [Limit.every(WINDOW, 1).by("a, b")]
     build_backlog(shop, limits, spend_attempt=True)
     first_turn = min(job.due for job in shop.driver().jobs("default"))
