@@ -1,4 +1,4 @@
-"""Maintains RESULTS.md. Each section is replaced independently, and states how it was measured."""
+"""Maintains RESULTS.md. Each section is replaced independently."""
 
 from __future__ import annotations
 
@@ -14,23 +14,34 @@ from pathlib import Path
 
 import psutil
 
+_MAX_BUSY_PERCENT, _LOAD_SAMPLES = 10, 4
+
 INTRODUCTION = """\
 # Benchmark results
 
-Each value is the median of the runs, followed by half their range. Each section ends with its command, its number of
-runs and its machine. Compare values only within a section."""
+Each timing is the median of the runs, followed by half their range. Compare values only within a section. A section
+that was measured separately ends with its own command, machine and versions."""
 
 
-def describe_run(runs: int, versions: Mapping[str, str]) -> str:
-    """Describe the measurement that is about to start."""
+def describe_setup(runs: int, versions: Mapping[str, str]) -> str:
+    """Describe the running command, the machine and the versions."""
     command = shlex.join(["python", "-m", "benchmarks.shop", *sys.argv[1:]])
     text = (
         f"{runs} {'run' if runs == 1 else 'runs'} of `{command}` on {time.strftime('%Y-%m-%d')}. "
         f"{platform.system()} {platform.machine()}, {os.cpu_count()} cores, "
-        f"{psutil.virtual_memory().total / 1e9:.0f} GB, {psutil.cpu_percent(0.5):.0f} % busy beforehand. "
+        f"{psutil.virtual_memory().total / 1e9:.0f} GB. "
         f"Python {platform.python_version()}, {', '.join(f'{name} {value}' for name, value in versions.items())}."
     )
     return textwrap.fill(text, 120, break_on_hyphens=False, break_long_words=False)
+
+
+def describe_load() -> list[str]:
+    """Return a warning if the machine is too busy for the measurement that is about to start."""
+    # A server may still be cleaning up after the previous section.
+    for _ in range(_LOAD_SAMPLES):
+        if (busy := psutil.cpu_percent(0.5)) <= _MAX_BUSY_PERCENT:
+            return []
+    return [f"The machine was {busy:.0f} % busy beforehand."]
 
 
 def publish(title: str, parts: Sequence[str], path: Path | None) -> None:

@@ -13,8 +13,9 @@ from functools import partial
 from pathlib import Path
 
 from ..contenders import ROOT, SideError, install
+from ..results import publish
 from .callgrind import measure
-from .comparison import HEADER, compare_with_targets, find_regressions, format_reading
+from .comparison import HEADER, compare_with_targets, find_regressions, format_reading, render_section
 from .readings import CONTENDERS, ROWS, STORE_NAMES, Reading, Readings, Row, load_readings, save_readings
 from .versions import find_versions
 
@@ -38,6 +39,8 @@ def main() -> None:
         sys.exit(str(error))
     merged = accepted.merge(Readings(versions, measured))
     print("", *compare_with_targets(measured, merged.rows), sep="\n", flush=True)
+    if arguments.write:
+        publish("Instruction counts", render_section(merged.rows), arguments.write)
     if arguments.accept:
         save_readings(merged, arguments.readings)
         print(f"Saved {arguments.readings}, which now has {len(merged.rows)} of the {len(ROWS)} rows.")
@@ -54,6 +57,7 @@ def _parse_arguments() -> argparse.Namespace:
     parser.add_argument("--accept", action="store_true", help="save the measured rows as the accepted readings")
     parser.add_argument("--readings", type=Path, default=READINGS, metavar="FILE", help="use another file of readings")
     parser.add_argument("--keep", type=Path, metavar="FOLDER", help="keep callgrind's profiles in this folder")
+    parser.add_argument("--write", type=Path, metavar="FILE", help="replace the instruction counts in this file")
     parser.add_argument("--install", action="store_true", help="install the peers into .venv-bench first")
     arguments = parser.parse_args()
     if arguments.parallel < 1:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from .readings import Reading, Row
+from ..report import format_table
+from .readings import STORE_NAMES, Reading, Row
 
 MAX_RISE = 0.01
 
@@ -13,6 +14,23 @@ MAX_INSTRUCTIONS = {Row("Redis", "request"): 2_950_000, Row("PostgreSQL", "reque
 
 _LINE = "{:<26}{:>14}{:>10}{:>14}{:>10}"
 HEADER = _LINE.format("per job or request", "instructions", "change", "round trips", "change")
+
+_METHOD = """\
+`make bench-count` runs the shop workload under valgrind, so these counts hardly depend on the machine's load. They
+include the supervisor's instructions but not the servers', and the round trips to all servers."""
+
+
+def render_section(readings: Mapping[Row, Reading]) -> list[str]:
+    """Return the method and a table for each store, as paragraphs of RESULTS.md."""
+    parts = [_METHOD]
+    for store in STORE_NAMES:
+        lines = [[store, "instructions", "round trips"]]
+        for row, reading in readings.items():
+            if row.store == store:
+                label = f"{'request' if row.name == 'request' else 'job'}: {row.contender.name}"
+                lines.append([label, f"{round(reading.instructions, -3):,}", f"{reading.round_trips:.1f}"])
+        parts.append(format_table(lines))
+    return parts
 
 
 def format_reading(row: Row, reading: Reading, accepted: Reading | None) -> str:

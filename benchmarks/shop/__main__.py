@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from ..contenders import Contender, SideError, find_installed, install
-from ..results import describe_run, publish
+from ..results import describe_load, describe_setup, publish
 from ..stores import STORES, Store
 from .deployment import database_for
 from .measurements import RECOVERY, Size
@@ -54,6 +54,10 @@ def main() -> None:
         [each for each in wanted if each.library in (arguments.only or [each.library])]
     )
     servers = _find_servers(arguments.store or [name for section in sections.values() for name in section.stores])
+    is_partial = any((arguments.section, arguments.store, arguments.only, arguments.threads))
+    if not is_partial:
+        setup = describe_setup(arguments.runs, versions | {store.name: version for store, version in servers.items()})
+        publish("Machine and versions", [setup], arguments.write)
     failures = []
     for name, section in sections.items():
         stores = [store for store in servers if store.name in section.stores]
@@ -62,10 +66,12 @@ def main() -> None:
         if not chosen:
             continue
         used = {each.peer: versions[each.peer] for each in chosen if each.peer in versions}
-        provenance = describe_run(arguments.runs, used | {store.name: servers[store] for store in stores})
+        notes = describe_load()
+        if is_partial:
+            notes.append(describe_setup(arguments.runs, used | {store.name: servers[store] for store in stores}))
         try:
             if results := _measure(section, stores, chosen, arguments):
-                publish(section.title, [*section.render(results, arguments.size), provenance], arguments.write)
+                publish(section.title, [*section.render(results, arguments.size), *notes], arguments.write)
                 for line in compare_with_targets(name, results):
                     print(line, file=sys.stderr, flush=True)
         except NoCompiler as error:
