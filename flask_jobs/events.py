@@ -180,9 +180,9 @@ class JobEvents:
         details = {"job": job, "seconds": seconds, "reason": reason}
         envelope, attempt = reservation.envelope, reservation.attempt
         if reason is None:
-            self._report(job_processed, logging.INFO, envelope, attempt, details, "processed in %.3f s", seconds)
+            self._report(job_processed, logging.INFO, envelope, attempt, details, "succeeded in %.3f s", seconds)
         else:
-            self._report(job_processed, logging.INFO, envelope, attempt, details, "ended quietly: %s", reason)
+            self._report(job_processed, logging.INFO, envelope, attempt, details, "skipped: %s", reason)
 
     def released(
         self,

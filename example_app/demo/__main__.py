@@ -90,7 +90,7 @@ def interrupt_invoice(stage: Stage, shopper: Shopper, workers: Process) -> None:
     print_heading("2. The worker is killed in the middle of her invoice")
     say("A new worker retries the invoice. The charge succeeded, so it is not repeated.")
     kill_worker(workers, min(workers.children()))
-    retried = workers.wait_for_output(r"billing\.send-invoice .* processed in \S+ s", what="the invoice is retried")
+    retried = workers.wait_for_output(r"billing\.send-invoice .* succeeded in \S+ s", what="the invoice is retried")
     show_result(retried[0])
     workers.wait_for(lambda: shopper.is_shipped(1), what="the new worker ships the order")
     show_result(f"Order 1 is {shopper.order(1)['status']}, with {invoice_files(stage.folder)[0]}.")
@@ -101,7 +101,7 @@ def fail_and_retry(stage: Stage, shopper: Shopper, workers: Process) -> None:
     print_heading("3. Bo mistypes his country, and his charge fails")
     say("The chain stops and puts his order on hold. The failed job is kept.")
     shopper.place_order("Bo Kern", "DR", {"cup": 6})
-    workers.wait_for_output(r"orders\.hold .* processed", what="the order is put on hold")
+    workers.wait_for_output(r"orders\.hold .* succeeded", what="the order is put on hold")
     job_id = failed_jobs(stage)[0]["id"]
     explain(stage, workers, job_id=job_id, expected="Failed permanently")
 
@@ -123,7 +123,7 @@ def pay_by_transfer(stage: Stage, shopper: Shopper, workers: Process) -> None:
 
     say("The bank's webhook records the payment and wakes the job.")
     shopper.report_transfer(3, token=stage.bank_token)
-    resumed = workers.wait_for_output(r"billing\.await-transfer .* processed in \S+ s", what="the job resumes")
+    resumed = workers.wait_for_output(r"billing\.await-transfer .* succeeded in \S+ s", what="the job resumes")
     show("POST /webhooks/bank", resumed[0], f"Order 3 is {shopper.order(3)['status']}.")
 
 

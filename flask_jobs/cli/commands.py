@@ -32,7 +32,7 @@ SECTIONS = {
     "Running jobs": ("work", "serve", "restart", "dispatch", "schedules"),
     "Monitoring": ("status", "dashboard", "workers", "list", "show", "explain", "batches", "locks", "log"),
     "Failed jobs": ("failed", "retry", "retries", "forget", "flush"),
-    "Waiting and running jobs": ("run-now", "cancel", "stop", "pause", "resume", "clear"),
+    "Queued and running jobs": ("run-now", "cancel", "stop", "pause", "resume", "clear"),
     "Setup and maintenance": ("check", "init-db", "prune", "push-again"),
 }
 """The commands by purpose, in the order of the help."""

@@ -259,7 +259,7 @@ def _report_kept(driver: FindsStoppedPartitions, queue: str | None, *, before: f
     with suppress(SchemaMissing):  # an older schema has no partition support
         old = (one for one in driver.stopped_partitions() if one.failed_at <= before)
         if waiting := [one.waiting for one in old if queue in (None, one.queue)]:
-            blocked = f"{format_job_count(len(waiting), 'failed')} blocking {format_job_count(sum(waiting), 'waiting')}"
+            blocked = f"{format_job_count(len(waiting), 'failed')} blocking {format_job_count(sum(waiting), 'queued')}"
             click.echo(f"Kept {blocked}. See `flask jobs status` for the stopped partitions.", err=True)
 
 

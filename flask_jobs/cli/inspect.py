@@ -70,7 +70,7 @@ def list_jobs(
     target: CommandTarget,
     as_json: bool,
 ) -> None:
-    """List waiting and running jobs, sorted by id, oldest first. --state finished lists recently finished jobs.
+    """List queued and running jobs, sorted by id, oldest first. --state finished lists recently finished jobs.
 
     --row and --tag list jobs in any state, newest first.
     """
@@ -99,7 +99,7 @@ def list_jobs(
 @click.argument("id_", metavar="ID")
 @with_target
 def show(*, id_: str, target: CommandTarget, as_json: bool) -> None:
-    """Show all details of a waiting, running or failed job, or what is kept of a finished one.
+    """Show all details of a queued, running or failed job, or what is kept of a finished one.
 
     Sensitive fields are hidden.
 
@@ -123,7 +123,7 @@ def show(*, id_: str, target: CommandTarget, as_json: bool) -> None:
 @click.argument("id_", metavar="ID")
 @with_target
 def explain_job(*, id_: str, target: CommandTarget, as_json: bool) -> None:
-    """Explain why a job, a chain or a batch is waiting, running or failed, and show its history.
+    """Explain why a job, a chain or a batch is queued, running or failed, and show its history.
 
     For a failed job that was retried, the command explains the new job. For the name of a schedule it shows the next
     ticks and the results of the last ones.
@@ -273,7 +273,7 @@ def _list_finished(target: CommandTarget, *, queue: str | None, limit: int, afte
     rows, now = list(found), clock.now()
     empty = "No finished jobs are kept." if target.settings.keep_finished else "keep_finished is 0: none are kept."
     more = f"--after {rows[-1].id}" if len(rows) == limit else ""
-    columns = ("ID", "Job", "Queue", "Finished", "Ran", "Host")
+    columns = ("ID", "Job", "Queue", "Ended", "Ran", "Host")
     show_page(columns, [_finished_row(job, now) for job in rows], empty=empty, more=more)
 
 
@@ -325,7 +325,7 @@ def _finished_facts(job: EndedJob, now: float) -> Iterator[tuple[str, object]]:
     yield "id", job.id
     yield "job", job.name
     yield "queue", job.queue
-    yield "state", f"finished {relative(job.ended_at, now)}, {job.outcome}"
+    yield "state", f"{job.label} {relative(job.ended_at, now)}"
     yield "attempts", job.attempts
     yield "started_at", iso(job.started_at)
     yield "ended_at", iso(job.ended_at)

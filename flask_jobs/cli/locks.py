@@ -88,10 +88,10 @@ def _name(job: StoredJob | None) -> str | None:
 
 
 def _limiter_row(backlog: LimiterBacklog, now: float) -> tuple[str, str, str, str | None, str]:
-    state = f"{backlog.jobs:,} waiting, the last turn ends {relative(backlog.last_turn_ends, now)}"
+    state = f"{backlog.jobs:,} delayed, the last turn ends {relative(backlog.last_turn_ends, now)}"
     return "limit", backlog.limiter, backlog.last_job_id, None, state
 
 
 def _line_row(line: StoredLine, now: float) -> tuple[str, str, str, str | None, str]:
-    state = f"{line.waiting:,} waiting, the next for {duration(now - line.since)}"
+    state = f"{line.waiting:,} in line, the next for {duration(now - line.since)}"
     return "line", line.line.key, line.next_job.envelope.id, _name(line.next_job), state

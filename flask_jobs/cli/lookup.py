@@ -70,7 +70,7 @@ def retry_hint(target: CommandTarget, id_: str | None) -> str:
         return f": it failed and was retried as {id_of(latest)}"
     job = driver.find(id_)
     is_delayed = job is not None and job.state is State.DELAYED
-    hint = f": it is still waiting, and `flask jobs run-now {id_}` runs it immediately"
+    hint = f": it is still queued, and `flask jobs run-now {id_}` runs it immediately"
     return target.qualify(hint) if is_delayed else ""
 
 

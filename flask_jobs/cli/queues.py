@@ -30,7 +30,7 @@ from .target import CommandTarget, connection_option, with_target
 def clear(
     *, queues: list[str] | None, option: list[str] | None, force: bool, connection: str | None, as_json: bool
 ) -> None:
-    """Delete the waiting jobs of each QUEUE, or of the connection's default queue. Running jobs are not affected.
+    """Delete the queued jobs of each QUEUE, or of the connection's default queue. Running jobs are not affected.
 
     All names are checked before the first queue is emptied.
     """
@@ -42,7 +42,7 @@ def clear(
     target.warn_of_misspelling(*names)
     selections = [select_waiting(driver, queue=queue) for queue in names]
     if total := sum(selection.total or 0 for selection in selections):
-        jobs = format_job_count(total, "waiting")
+        jobs = format_job_count(total, "queued")
         named = f"{'queue' if len(names) == 1 else 'queues'} {', '.join(map(repr, names))}"
         if not confirm_deletion(f"{jobs} from {named} of connection {target.name!r}", force=force):
             selections = []
@@ -92,7 +92,7 @@ def resume(*, queue: str, target: CommandTarget, as_json: bool) -> None:
 @force_option
 @with_target
 def cancel(*, ids: Sequence[str], force: bool, target: CommandTarget, as_json: bool) -> None:
-    """Delete waiting jobs by their ids. Running jobs are not affected."""
+    """Delete queued jobs by their ids. Running jobs are not affected."""
     driver = target.require(Inspectable)
     waiting, running, unknown = list[str](), list[str](), list[str]()
     for raw_id in lookup.expand_ids(target, ids, lookup.stored_ids):
@@ -101,7 +101,7 @@ def cancel(*, ids: Sequence[str], force: bool, target: CommandTarget, as_json: b
             unknown.append(raw_id)
         else:
             (running if job.state is State.RESERVED else waiting).append(job.envelope.id)
-    jobs = format_job_count(len(waiting), "waiting")
+    jobs = format_job_count(len(waiting), "queued")
     if waiting and not confirm_deletion(f"{jobs} from connection {target.name!r}", force=force):
         waiting = []
     result = cancel_jobs(target, waiting, by=target.operator)
@@ -110,7 +110,7 @@ def cancel(*, ids: Sequence[str], force: bool, target: CommandTarget, as_json: b
     lines = [f"{job_id} cancelled" for job_id in result.done]
     target.report({"cancelled": result.done, "unknown": unknown, "running": running}, *lines, as_json=as_json)
     for raw_id in unknown:
-        print_error(f"No waiting job has the id {raw_id!r} on connection {target.name!r}.")
+        print_error(f"No queued job has the id {raw_id!r} on connection {target.name!r}.")
     for job_id in running:
         print_error(f"{job_id} is running: it cannot be cancelled any more.")
     exit_with(output.ERROR if unknown or running else output.OK)
@@ -166,7 +166,7 @@ def _run_ids_now(target: CommandTarget, ids: Sequence[str], *, as_json: bool) ->
     document = {"due": report.done, "unknown": report.unknown, "running": running, "waiting": waiting}
     target.report(document, *(f"{job_id} is due now." for job_id in report.done), as_json=as_json)
     for raw_id in report.unknown:
-        print_error(f"No waiting job has the id {raw_id!r} on connection {target.name!r}.")
+        print_error(f"No queued job has the id {raw_id!r} on connection {target.name!r}.")
     for job_id in running:
         print_error(f"{job_id} is already running.")
     for job_id in waiting:

@@ -133,8 +133,8 @@ def _failed(count: int, command: str) -> str:
 
 
 def _last_hour(stats: JobStats, discarded: int) -> str:
-    """Summarize the last hour: ``Last hour: 38,204 done, 412 failed, wait p95 1.2 s, run p95 340 ms.``"""
-    parts = [f"{stats.outcomes[outcome]:,} {outcome}" for outcome in (DONE, FAILED)]
+    """Summarize the last hour: ``Last hour: 38,204 succeeded, 412 failed, wait p95 1.2 s, run p95 340 ms.``"""
+    parts = [f"{stats.outcomes[DONE]:,} succeeded", f"{stats.outcomes[FAILED]:,} failed"]
     others = {
         "retried": stats.outcomes[RETRIED],
         "expired": stats.expired,

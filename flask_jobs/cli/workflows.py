@@ -40,7 +40,7 @@ def batches(*, limit: int, before: str | None, target: CommandTarget, as_json: b
         show_json({"connection": target.name, "batches": [documents.batch(report) for report in found]})
         return
     now = clock.now()
-    columns = ("ID", "Name", "Pending", "Done", "Failed", "Skipped", "State")
+    columns = ("ID", "Name", "Pending", "Succeeded", "Failed", "Skipped", "State")
     more = f"--before {found[-1].batch.id}" if len(found) == limit else ""
     output.show_page(columns, [_batch_row(report, now) for report in found], empty="No batches.", more=more)
 
@@ -129,7 +129,13 @@ def show_batch(target: CommandTarget, batch: StoredBatch, *, as_json: bool) -> N
         show_json({"connection": target.name, **documents.batch(report)})
         return
     now = clock.now()
-    counts = {name: getattr(batch, name) for name in ("total", "pending", "done", "failed", "skipped")}
+    counts = {
+        "total": batch.total,
+        "pending": batch.pending,
+        "succeeded": batch.done,
+        "failed": batch.failed,
+        "skipped": batch.skipped,
+    }
     facts = {"batch": batch.id, "name": batch.name or "-", "state": report.describe(now), **counts}
     if report.failed_callbacks:
         facts["failed callbacks"] = ", ".join(report.failed_callbacks)
@@ -178,7 +184,7 @@ def _link_rows(
     target: CommandTarget, chain: StoredChain, job: AnyJob | None, now: float
 ) -> Iterator[tuple[object, ...]]:
     for number in range(1, chain.link):
-        yield number, "", "", "done"  # the store keeps no details of finished links
+        yield number, "", "", "ended"  # the store keeps no details of finished links
     yield chain.link, *_job_cells(job, chain.job_id, now)
     has_stopped = isinstance(job, FailedJob)
     for number, envelope in enumerate(chain.waiting, start=chain.link + 1):

@@ -116,7 +116,7 @@ def cancel(current: DashboardRequest) -> Response:
     if selection is None and not _ids():
         return _nothing_selected(current, _origin())
     if _needs_confirmation():
-        return _confirmation_page(current, selection, what="waiting", action="cancel", verb="Cancel", back=_origin())
+        return _confirmation_page(current, selection, what="queued", action="cancel", verb="Cancel", back=_origin())
     if selection is not None:
         rest = cancel_selected(current.bound, selection, by=current.access.who)
         return _chunk_response(current, rest, "cancelled", "cancel", "jobs")

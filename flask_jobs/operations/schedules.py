@@ -206,8 +206,8 @@ def read_outcomes(driver: Driver, statuses: Iterable[ScheduleStatus], *, last: i
 
 
 def with_stored_outcomes(driver: Driver, outcomes: Mapping[Tick, str]) -> Mapping[Tick, str]:
-    """Replace "ended" with the outcome in the history, where there is one. This takes one lookup per tick."""
-    described = dict(outcomes)
+    """Return labels to display, with the stored outcome in place of "ended". This takes one lookup per tick."""
+    described = {tick: "queued" if outcome == "waiting" else outcome for tick, outcome in outcomes.items()}
     for tick, outcome in outcomes.items():
         if outcome == "ended" and tick.job_id and isinstance(driver, KeepsHistory):
             stored = driver.find_outcome(tick.job_id)

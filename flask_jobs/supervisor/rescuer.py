@@ -286,7 +286,7 @@ class DeadWorker:
             case JobStage.DONE:
                 return Done()
             case JobStage.SKIPPED:
-                return Skipped("it ended quietly, and its worker died after that")
+                return Skipped("its worker died before it could report the reason")
             case JobStage.ENTERED | JobStage.STARTED if job.receipt in self.stopped:
                 return Unretryable(stopped(self.stopped[job.receipt]))
             case JobStage.ENTERED | JobStage.STARTED if view.number in self.timed_out:

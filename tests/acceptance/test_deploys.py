@@ -107,6 +107,6 @@ def test_deploys_under_load_lose_no_requests_attempts_or_jobs(
     assert len(manager.exit_codes) == deploys + 1
     assert sorted(shop.charges()) == sorted(f"order-{number}" for number in range(1, len(statuses) + 1))
     assert len(shop.recipients()) == len(shop.documents()) == len(shop.documents("labels")) == len(statuses)
-    assert not re.search(r"attempt [2-9]\) (running|processed|released|failed)", manager.log)
+    assert not re.search(r"attempt [2-9]\) (running|succeeded|released|failed)", manager.log)
     assert [line for line in manager.log.splitlines() if re.search(r"Z (WARNING|ERROR) ", line)] == []
     shop.close()

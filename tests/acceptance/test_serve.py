@@ -175,7 +175,7 @@ def test_a_stop_neither_loses_nor_repeats_a_request_or_a_job(host, start, server
 
     assert (code, response.result()) == (0, "complete")
     assert sorted(events()) == sorted([*ONE_RUN, "request started", "request ended"])
-    assert "attempt 1) processed" in log()
+    assert "attempt 1) succeeded" in log()
 
 
 @slow

@@ -116,7 +116,7 @@ def test_a_worker_process_logs_with_the_config_from_the_flask_docs(site: Site) -
 
     assert worker.wait() == 0
     assert "worker started on" in worker.log
-    assert "faults.brief (queue default, attempt 1) processed" in worker.log
+    assert "faults.brief (queue default, attempt 1) succeeded" in worker.log
     assert "faults.broken (queue default, attempt 1) failed: ValueError" in worker.log
 
 

@@ -40,6 +40,6 @@ def test_a_worker_that_lost_its_lease_writes_nothing_warns_once_and_continues(si
     assert stored.leased_until > time.time() - 2
     assert len(frozen.lines("WARNING")) == 1, frozen.log
     assert (frozen.lines("ERROR"), "Traceback" in frozen.log) == ([], False)
-    assert f"[job:{job_id}]" not in "".join(line for line in frozen.log.splitlines() if "processed" in line)
-    assert [line for line in successor.log.splitlines() if f"[job:{job_id}]" in line and "processed" in line]
+    assert f"[job:{job_id}]" not in "".join(line for line in frozen.log.splitlines() if ") succeeded" in line)
+    assert [line for line in successor.log.splitlines() if f"[job:{job_id}]" in line and ") succeeded" in line]
     assert frozen.is_alive

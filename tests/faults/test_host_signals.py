@@ -44,7 +44,7 @@ def test_a_repeated_signal_lets_the_job_finish(tmp_path: Path, options: str) -> 
     code, log = work(tmp_path, options, scenario="repeat")
 
     assert code == 0
-    assert "processed in" in log
+    assert "succeeded in" in log
 
 
 @in_each_mode

@@ -52,7 +52,7 @@ def test_each_line_appears_once_and_in_order(tmp_path: Path, setup: str, prefix:
         timeout=60,
     )
 
-    (processed,) = (line for line in output.splitlines() if "processed in" in line)
+    (processed,) = (line for line in output.splitlines() if "succeeded in" in line)
     assert prefix in processed
     assert output.count("Logged") == 1
     assert output.index("Printed") < output.index("Logged") < output.index(processed)

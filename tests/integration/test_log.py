@@ -67,9 +67,9 @@ def test_log_output_matches_the_expected_lines_at_each_level(
     assert log_lines(caplog, "INFO") == [
         "INFO ship (queue default) cancelled [row:order:1]",
         "INFO worker started on database (queues default)",
-        "INFO note (queue default, attempt 1) processed in … s",
+        "INFO note (queue default, attempt 1) succeeded in … s",
         retried,
-        "INFO news (queue default, attempt 1) processed in … s",
+        "INFO news (queue default, attempt 1) succeeded in … s",
         error,
         f"INFO news (queue default, attempt 1) released, due in … s: {limit}",
         "INFO worker stopping on database: no jobs are due",
@@ -78,7 +78,7 @@ def test_log_output_matches_the_expected_lines_at_each_level(
         "DEBUG news (queue default) dispatched",
         "DEBUG news (queue default) dispatched",
         "DEBUG news (queue default, attempt 1) running, … s after it was due",
-        "INFO news (queue default, attempt 1) processed in … s",
+        "INFO news (queue default, attempt 1) succeeded in … s",
         "DEBUG news (queue default, attempt 1) running, … s after it was due",
         f"INFO news (queue default, attempt 1) released, due in … s: {limit}",
     ]

@@ -56,7 +56,7 @@ class BatchReport:
         failed = "".join(f" Its callback {job_id} failed permanently." for job_id in self.failed_callbacks)
         unfinished = " A callback has not finished." if batch.callbacks > len(self.failed_callbacks) else ""
         return (
-            f"{batch.total - batch.pending:,} of {batch.total:,} batch members have ended: {batch.done:,} done, "
+            f"{batch.total - batch.pending:,} of {batch.total:,} batch members have ended: {batch.done:,} succeeded, "
             f"{batch.failed:,} failed, {batch.skipped:,} skipped. {_latest_event(batch, now)}{failed}{unfinished} "
             f"{self.dropped_notice}"
         ).rstrip()

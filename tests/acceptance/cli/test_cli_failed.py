@@ -159,7 +159,7 @@ def test_retrying_a_waiting_job_suggests_run_now(shop: Any) -> None:
     result = shop.invoke("retry", waiting_job)
 
     assert result.exit_code == 1
-    assert f"it is still waiting, and `flask jobs run-now {waiting_job}` runs it immediately" in result.stderr
+    assert f"it is still queued, and `flask jobs run-now {waiting_job}` runs it immediately" in result.stderr
 
 
 def test_a_retried_job_runs(shop: Any) -> None:
@@ -445,7 +445,7 @@ def test_confirmation_counts_only_existing_jobs(shop: Any) -> None:
     forget, cancel = shop.invoke("forget", UNKNOWN, failed), shop.invoke("cancel", UNKNOWN, waiting_id)
 
     assert "This would delete 1 failed job from" in forget.stderr
-    assert "This would delete 1 waiting job from" in cancel.stderr
+    assert "This would delete 1 queued job from" in cancel.stderr
 
 
 def test_forget_reports_unknown_ids_and_deletes_the_rest(shop: Any) -> None:

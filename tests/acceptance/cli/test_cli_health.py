@@ -132,7 +132,7 @@ def test_expired_and_skipped_jobs_are_counted_apart_from_successes(office: Offic
 
     counted = office.get("?json").json["last_hour"]
     assert (counted["done"], counted["skipped"], counted["expired"]) == (0, 3, 2)
-    assert "Last hour: 0 done, 0 failed, 2 expired, 1 skipped." in office.invoke("status").stdout
+    assert "Last hour: 0 succeeded, 0 failed, 2 expired, 1 skipped." in office.invoke("status").stdout
     assert "Succeeded 0 Retried 0 Failed 0 Expired 2 Skipped 1" in office.read("")
     assert re.search(r"Failed Expired Skipped .* code 0 0 0 2 0 .* spam 0 0 0 0 1 ", office.read("job-metrics"))
     listed = office.read("jobs?state=finished")

@@ -257,7 +257,7 @@ def test_a_worker_writes_no_line_wider_than_its_terminal(shop: Any) -> None:
 
     assert max(map(len, lines)) <= 80
     assert [line for line in lines if line.endswith(f" worker [job:{job_id}]")]
-    assert [line for line in lines if line.startswith("    shop.note (queue default, attempt 1) processed in ")]
+    assert [line for line in lines if line.startswith("    shop.note (queue default, attempt 1) succeeded in ")]
 
 
 def test_piped_table_is_not_truncated_or_coloured(shop: Any, monkeypatch: pytest.MonkeyPatch) -> None:

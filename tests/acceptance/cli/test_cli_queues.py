@@ -78,7 +78,7 @@ def test_clear_uses_the_singular_for_one_job(shop: Any) -> None:
     unconfirmed = shop.invoke("clear")
     done = shop.invoke("clear", "--force")
 
-    assert "would delete 1 waiting job from queue 'default'" in unconfirmed.stderr
+    assert "would delete 1 queued job from queue 'default'" in unconfirmed.stderr
     assert done.stdout == "1 job deleted from queue default.\n"
 
 
@@ -113,7 +113,7 @@ def test_clear_validates_all_queue_names_before_deleting(shop: Any) -> None:
     done = shop.invoke("clear", "--queue", "mail, reports", "--force")
 
     assert (rejected.exit_code, remaining) == (2, 4)
-    assert "would delete 3 waiting jobs from queues 'mail', 'reports' of connection 'database'" in unconfirmed.stderr
+    assert "would delete 3 queued jobs from queues 'mail', 'reports' of connection 'database'" in unconfirmed.stderr
     assert done.stdout == "2 jobs deleted from queue mail.\n1 job deleted from queue reports.\n"
     assert [job["queue"] for job in shop.json("list")["jobs"]] == ["default"]
 
@@ -145,7 +145,7 @@ def test_cancel_removes_waiting_jobs_and_reports_running_or_unknown_ones(shop: A
 
     assert result.exit_code == 1
     assert result.stdout == f"{first} cancelled\n{second} cancelled\n"
-    assert f"No waiting job has the id '{UNKNOWN}'" in result.stderr
+    assert f"No queued job has the id '{UNKNOWN}'" in result.stderr
     assert f"{running} is running: it cannot be cancelled any more." in result.stderr
     assert [job["id"] for job in shop.json("list")["jobs"]] == [running]
 

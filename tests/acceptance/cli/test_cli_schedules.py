@@ -52,7 +52,7 @@ def test_schedules_are_described_with_their_next_and_last_runs(scheduled: Any, c
     ]
     assert fired.splitlines()[1:] == [
         "  next: Tue 3 Mar 08:00, Wed 4 Mar 08:00, Thu 5 Mar 08:00",
-        "  last: Mon 2 Mar 08:00 waiting",
+        "  last: Mon 2 Mar 08:00 queued",
     ]
 
 

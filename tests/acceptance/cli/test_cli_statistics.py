@@ -119,14 +119,14 @@ def test_status_reports_the_outcomes_of_the_last_hour(shop: Any) -> None:
     assert (before["done"], before["wait_p95"]) == (0, None)
     assert (document["done"], document["failed"], document["retried"]) == (1, 1, 0)
     assert document["run_p95"] > 0
-    assert "Last hour: 1 done, 1 failed, wait p95 " in output
+    assert "Last hour: 1 succeeded, 1 failed, wait p95 " in output
 
 
 def test_status_reports_jobs_that_are_waiting_to_retry(shop: Any) -> None:
     shop.dispatch(shop.module.Boom())
     shop.work("--tries", "2", "--backoff", "60")
 
-    assert "Last hour: 0 done, 0 failed, 1 retried, " in shop.invoke("status").stdout
+    assert "Last hour: 0 succeeded, 0 failed, 1 retried, " in shop.invoke("status").stdout
     assert "next attempt in " in shop.invoke("list").stdout
 
 

@@ -45,7 +45,7 @@ def test_worker_runs_waiting_jobs_and_logs_to_stderr(shop: Any) -> None:
     assert first.startswith("Worker (pid ")
     assert first.endswith(") on connection database, queues default.")
     assert any(
-        f"INFO    worker-1 [job:{job_id}] shop.note (queue default, attempt 1) processed" in line for line in lines
+        f"INFO    worker-1 [job:{job_id}] shop.note (queue default, attempt 1) succeeded" in line for line in lines
     )
     assert not any("secret" in line or ") running" in line for line in lines)
 
@@ -178,7 +178,7 @@ def test_job_log_lines_name_the_thread(shop: Any) -> None:
 
     result = shop.work("--threads", "2")
 
-    lines = [line.split() for line in result.stderr.splitlines() if line.endswith(" s") and "processed in" in line]
+    lines = [line.split() for line in result.stderr.splitlines() if line.endswith(" s") and "succeeded in" in line]
     assert sorted(line[3] for line in lines) == sorted(f"[job:{job_id}]" for job_id in ids)
     assert {line[2] for line in lines} <= {"worker-1", "worker-2"}
 
@@ -204,7 +204,7 @@ def test_worker_does_not_change_the_apps_logging_configuration(shop: Any) -> Non
     assert '"flask_jobs.lifecycle"' in result.stderr
     assert f'"job": "{failing}"' in result.stderr
     assert "INFO" not in result.stderr
-    assert "processed" not in result.stderr
+    assert ") succeeded" not in result.stderr
 
 
 def test_worker_logs_to_stderr_if_logging_is_not_configured(shop: Any) -> None:
@@ -217,7 +217,7 @@ def test_worker_logs_to_stderr_if_logging_is_not_configured(shop: Any) -> None:
     assert in_job["flask_jobs"][0] == ["StreamHandler"]
     assert in_job["flask_jobs.lifecycle"][0] == []
     assert result.stderr.count(") running") == 1
-    assert result.stderr.count(") processed") == 1
+    assert result.stderr.count(") succeeded") == 1
 
 
 def test_worker_keeps_the_log_level_set_by_the_app(shop: Any) -> None:

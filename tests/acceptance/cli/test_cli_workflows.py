@@ -31,7 +31,7 @@ def test_show_lists_the_links_and_progress_of_a_chain(shop: Any) -> None:
     assert [link["name"] for link in document["waiting"]] == ["shop.boom"]
     assert document["catch"]["name"] == "shop.note"
     assert shown[:2] == [["chain", dispatched.chain], ["state", "at", "link", "2", "of", "3"]]
-    assert [" ".join(row[:2]) for row in shown[-4:]] == ["1 done", "2 shop.note", "3 shop.boom", "catch shop.note"]
+    assert [" ".join(row[:2]) for row in shown[-4:]] == ["1 ended", "2 shop.note", "3 shop.boom", "catch shop.note"]
     assert shown[-3][2:5] == [document["job"]["id"], "ready", "for"]
 
 
@@ -79,9 +79,9 @@ def test_show_and_explain_report_batch_counts(shop: Any) -> None:
 
     assert (document["id"], document["total"], document["pending"], document["done"]) == (batch, 3, 2, 1)
     assert ["batch", batch] in shown
-    assert ["done", "1"] in shown
+    assert ["succeeded", "1"] in shown
     assert shop.invoke("explain", batch).stdout.startswith(
-        "1 of 3 batch members have ended: 1 done, 0 failed, 0 skipped. It was dispatched "
+        "1 of 3 batch members have ended: 1 succeeded, 0 failed, 0 skipped. It was dispatched "
     )
 
 
@@ -188,4 +188,4 @@ def test_dispatch_is_logged_without_an_attempt_number(shop: Any) -> None:
 
     (dispatch_line,) = [line for line in log.splitlines() if line.endswith("dispatched")]
     assert "shop.note (queue default) dispatched" in dispatch_line
-    assert f"[job:{dispatched.id}] shop.note (queue default, attempt 1) processed" in log
+    assert f"[job:{dispatched.id}] shop.note (queue default, attempt 1) succeeded" in log

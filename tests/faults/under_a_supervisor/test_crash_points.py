@@ -63,7 +63,7 @@ def test_a_finished_job_is_acked_if_its_worker_dies_while_settling_it(site: Site
 
         assert [(line["job"], line["attempt"]) for line in site.ledger("begin")] == [(job_id, 1), (next_id, 1)]
         assert len(site.ledger("end")) == 2
-        assert [line for line in worker.log.splitlines() if job_id in line and "processed" in line]
+        assert [line for line in worker.log.splitlines() if job_id in line and ") succeeded" in line]
         site.close()
 
 

@@ -35,7 +35,7 @@ def test_ctrl_c_lets_the_job_and_its_subprocess_finish(site: Site) -> None:
     assert site.sizes() == (1, 0, 0, 0)
     assert "Traceback" not in busy.log + idle.log
     assert [worker.log.count("Stopping: ") for worker in (busy, idle)] == [1, 0]
-    assert busy.log.index("processed in") < busy.log.index("worker stopping on database: a stop signal was received")
+    assert busy.log.index("succeeded in") < busy.log.index("worker stopping on database: a stop signal was received")
 
 
 @pytest.mark.parametrize("way", ["sleep", "swallow all"])

@@ -168,7 +168,7 @@ def test_all_waiting_jobs_of_a_queue_are_cancelled_after_confirmation(ops: InPro
     confirmation = browser.press(browser.open("jobs?q=queue:mail"), "Cancel all 60")
     after = browser.press(confirmation, "Cancel 60 jobs")
 
-    assert "Cancel 60 waiting jobs matching “queue:mail”?" in confirmation.text
+    assert "Cancel 60 queued jobs matching “queue:mail”?" in confirmation.text
     assert "60 jobs cancelled." in after.text
     assert ops.driver().jobs("mail") == []
 

@@ -143,7 +143,7 @@ def test_only_the_leader_scans_large_partitions(ops: InProcessShop, monkeypatch:
 def test_cleanup_keeps_and_reports_a_failed_job_blocking_a_partition(ops: InProcessShop, command: str) -> None:
     stop_partition(ops)
 
-    assert "Kept 1 failed job blocking 3 waiting jobs." in run(ops, command, "--hours", "0", "--force").output
+    assert "Kept 1 failed job blocking 3 queued jobs." in run(ops, command, "--hours", "0", "--force").output
 
 
 def test_a_read_only_sqlite_file_is_reported(ops: InProcessShop, open_shop: Any) -> None:

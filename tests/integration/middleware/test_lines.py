@@ -481,7 +481,7 @@ def test_operators_see_the_line_and_its_latency(frozen, now):
     explanation = " ".join(run_command(frozen, "explain", dispatched[-1].id).output.split())
 
     assert (line["key"], line["limit"], line["waiting"]) == ("concurrency/export/big", 2, 4)
-    assert "4 waiting" in run_command(frozen, "locks").output
+    assert "4 in line" in run_command(frozen, "locks").output
     assert (queue["ready"], queue["waiting"], round(queue["oldest_seconds"])) == (0, 4, 3_600)
     assert check.exit_code != 0
     assert "4 jobs are in line for a lock with a limit of 2" in " ".join(check.output.split())
