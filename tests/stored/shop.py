@@ -125,6 +125,22 @@ def remind() -> None:
     current_job.step("remind", write, "reminded")
 
 
+@jobs.task("stored.ship", max_attempts=1, keep_result=timedelta(days=36_500))
+def ship(order: Order) -> None:
+    """Falls back to a second carrier, and waits without a timeout until IS_COLLECTED is set."""
+
+    def book_first_carrier() -> None:
+        write("first carrier")
+        raise ConnectionError("no capacity")
+
+    try:
+        current_job.step("first", book_first_carrier)
+    except ConnectionError as error:
+        current_job.step("second", write, "second carrier")
+        current_job.wait_until("collected", lambda: current_app.config.get("IS_COLLECTED"), timeout=None)
+        current_job.step("report", write, f"shipped {order.name} after {error}")
+
+
 @jobs.register("stored.fails")
 class Fails(Job):
     """Fails until the ledger contains "mended"."""

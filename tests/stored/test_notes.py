@@ -11,6 +11,7 @@ import time_machine
 from flask import Flask
 
 from flask_jobs import finding_closed
+from flask_jobs.app_state.row_problems import read_problems
 from flask_jobs.driver.envelope import At
 from flask_jobs.driver.notes import Note
 from flask_jobs.driver.stored import Sizes
@@ -31,6 +32,8 @@ from flask_jobs.operations.notes.heartbeats import (
     read_heartbeats,
 )
 from flask_jobs.operations.notes.kinds import REMOVED_IDS, NoteStore
+from flask_jobs.operations.notes.last_outcomes import LastOutcomes
+from flask_jobs.operations.notes.load_errors import LoadError, read_load_errors
 from flask_jobs.operations.notes.postponed import read_postponed
 from flask_jobs.operations.notes.queue_sizes import read_queue_sizes
 from flask_jobs.operations.notes.stats import read_rows, read_stats, sum_rows, sum_stats
@@ -140,13 +143,29 @@ def test_recent_and_rolled_up_statistics_are_summed(driver: MemoryDriver, span: 
     assert sum_rows([row for _, row in read_rows(NoteStore(driver), since=NOW - 3_600, span=span)]) == total
 
 
+def load_notes(file: str) -> MemoryDriver:
+    driver = MemoryDriver()
+    for note in map(json.loads, Path(__file__).with_name(file).read_text().splitlines()):
+        driver.write_notes([Note(note["kind"], note["key"], note["text"], 86_400.0, At(note["at"]))])
+    return driver
+
+
 def test_the_notes_that_version_0_3_added_are_readable() -> None:
     held, resumed, deleted = (f"01a3185c-0000-7000-8000-00000000000{number}" for number in "456")
     with time_machine.travel(NOW, tick=False):
-        driver = MemoryDriver()
-        for note in map(json.loads, Path(__file__).with_name("notes-0.3.jsonl").read_text().splitlines()):
-            driver.write_notes([Note(note["kind"], note["key"], note["text"], 86_400.0, At(note["at"]))])
+        driver = load_notes("notes-0.3.jsonl")
 
         assert [*read_postponed(NoteStore(driver), now=NOW)] == [(held, "mail", False, NOW - 400, NOW + 60)]
         assert [(job.id, job.run_seconds) for job in finished_jobs(driver)] == [(resumed, 12.0)]
         assert [action.who for action in actions_on(driver, deleted, kind=REMOVED_IDS)] == ["ada"]
+
+
+def test_the_notes_that_version_0_4_added_are_readable() -> None:
+    with time_machine.travel(NOW, tick=False):
+        driver = load_notes("notes-0.4.jsonl")
+        backup = LastOutcomes(NoteStore(driver), now=NOW).by_name["backup"]
+        ((row, problem),) = read_problems(driver, "digest").items()
+
+        assert (backup.succeeded_at, backup.failed_at, backup.is_reported) == (NOW - 900, NOW - 60, True)
+        assert read_load_errors(NoteStore(driver)) == [LoadError("web-1", ("default",), "ImportError", 0)]
+        assert (row.model, row.identity, problem) == ("user", (7,), "Unknown time zone.")

@@ -3,6 +3,7 @@
 Whenever a format gets a new version, run it with the release that introduces the version, and commit the folder. It
 needs Redis on the default port. With `--lines`, it writes the example of jobs that wait in line instead, and with
 `--waits` that of durable waits, metadata and endings. `--call-sites` needs 0.3.0, whose waits have a call site.
+`--history` writes outcomes, the index of rows, and a job that has caught a step's error.
 """
 
 from __future__ import annotations
@@ -45,6 +46,7 @@ from tests.stored.shop import (
     note_later,
     note_limited,
     remind,
+    ship,
 )
 
 
@@ -127,6 +129,24 @@ def fill_call_sites(app: Flask) -> None:
             assert jobs.work_one(queue) is not None
 
 
+def fill_history(app: Flask) -> None:
+    """Store an order's jobs: one that succeeded, one that was cancelled, and one that waits after a caught error."""
+    succeeded, cancelled, waiting = (f"01a2b000-0000-7000-8000-00000000000{number}" for number in "678")
+    with app.app_context():
+        db.create_all()
+        jobs.driver().prepare()
+        jobs.driver().max_history = 80  # so that Redis closes a segment of the history
+        db.session.add(order := Order(name="flowers"))
+        db.session.commit()
+        jobs.dispatch(compare({}, order), id=succeeded)
+        jobs.dispatch_many(note("filler") for _ in range(8))
+        while jobs.work_one():
+            pass
+        assert jobs.cancel(jobs.dispatch(compare({}, order), id=cancelled).id)
+        jobs.dispatch(ship(order), id=waiting)
+        assert jobs.work_one() is not None
+
+
 def limit_of_one() -> Any:
     """Return a fetch limit of one job."""
     from flask_jobs.driver.envelope import Room
@@ -194,5 +214,11 @@ def main(target: Path, store_jobs: Callable[[Flask], None]) -> None:
 
 
 if __name__ == "__main__":
-    examples = {"": fill, "--lines": fill_lines, "--waits": fill_waits, "--call-sites": fill_call_sites}
+    examples = {
+        "": fill,
+        "--lines": fill_lines,
+        "--waits": fill_waits,
+        "--call-sites": fill_call_sites,
+        "--history": fill_history,
+    }
     main(Path(sys.argv[1]), examples["".join(sys.argv[2:])])
