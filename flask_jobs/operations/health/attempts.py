@@ -17,6 +17,9 @@ from .stalls import JobSample
 MIN_ATTEMPTS = 10
 """The minimum number of failed or successful attempts needed to evaluate a job."""
 
+# The minimum number of successes that end an outage.
+_RECOVERED_AFTER = 3
+
 _ERROR_TYPE = re.compile(r"(?:\S+\.)?(\w+)(?::|$)")
 
 
@@ -26,6 +29,12 @@ class _LatestAttempts:
     done: int = 0
     last_retry: float = 0.0
     queues: set[str] = field(default_factory=set)
+
+    @property
+    def is_conclusive(self) -> bool:
+        """Whether older attempts can be ignored. Otherwise a single error after a recovery would revive the outage."""
+        has_recovered = self.done >= _RECOVERED_AFTER and self.done > 2 * self.errors
+        return has_recovered or max(self.errors, self.done) >= MIN_ATTEMPTS
 
 
 def check_attempts(
@@ -50,7 +59,7 @@ def _count_latest(minutes: Mapping[float, Stats]) -> Mapping[str, _LatestAttempt
     """Count attempts per job name over as few recent minutes as possible, to detect outages and recoveries quickly."""
     counts: defaultdict[str, _LatestAttempts] = defaultdict(_LatestAttempts)
     for minute in sorted(minutes, reverse=True):
-        judged = {name for name, latest in counts.items() if max(latest.errors, latest.done) >= MIN_ATTEMPTS}
+        judged = {name for name, latest in counts.items() if latest.is_conclusive}
         for queue, name, stats in minutes[minute]:
             if name in judged:
                 continue

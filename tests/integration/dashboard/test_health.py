@@ -92,7 +92,9 @@ def test_an_outage_is_reported_while_retries_are_pending(ops: InProcessShop, ago
     assert findings(ops) == []
 
 
-@pytest.mark.parametrize("minutes", [[(30, 300)], [(9, 0)], [(4, 0), (8, 200)], [(0, 10), (500, 0)]])
+@pytest.mark.parametrize(
+    "minutes", [[(30, 300)], [(9, 0)], [(4, 0), (8, 200)], [(0, 10), (500, 0)], [(1, 0), (0, 4), (500, 0)]]
+)
 def test_occasional_retries_and_a_past_outage_are_not_reported(
     ops: InProcessShop, minutes: list[tuple[int, int]]
 ) -> None:
