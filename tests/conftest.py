@@ -83,6 +83,11 @@ def _template_database() -> None:
     build_template_database()
 
 
+def pytest_runtest_setup() -> None:
+    """Undo what Flask's CLI sets in this process. In a later test's subprocess, it would disable `app.run()`."""
+    os.environ.pop("FLASK_RUN_FROM_CLI", None)
+
+
 @pytest.fixture
 def open_shop(tmp_path: Path) -> Iterator[Callable[..., InProcessShop]]:
     shops: list[InProcessShop] = []
