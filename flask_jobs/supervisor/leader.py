@@ -215,7 +215,7 @@ class FindingWatch:
 class _OpenAlert(NamedTuple):
     """A finding that has been signalled. `missing_since` is set while the checks no longer find it.
 
-    `is_follow_up` means that its job already had an alert of another kind.
+    `is_follow_up` means that its job already had an alert.
     """
 
     kind: str
@@ -226,8 +226,8 @@ class _OpenAlert(NamedTuple):
     is_follow_up: bool = False
 
     def continues_as(self, finding: Finding) -> bool:
-        """Whether the two are different symptoms of the same job's problem."""
-        return self.kind != finding.kind and self.job_name == finding.job_name is not None
+        """Whether the two are symptoms of the same job's problem."""
+        return self.job_name == finding.job_name is not None
 
 
 def _keep_unresolved(
@@ -235,7 +235,10 @@ def _keep_unresolved(
 ) -> dict[str, _OpenAlert]:
     kept = {}
     for name, alert in alerts.items():
-        if name in found or any(map(alert.continues_as, found.values())):
+        kinds = {finding.kind for finding in found.values() if alert.continues_as(finding)}
+        # Follow-ups about single jobs would otherwise accumulate during a long outage.
+        is_replaced = alert.is_follow_up and alert.kind in kinds
+        if name in found or (kinds and not is_replaced):
             kept[name] = alert._replace(missing_since=None)
         elif now - (since := min(now, alert.missing_since or now)) < CLOSE_AFTER:
             kept[name] = alert._replace(missing_since=since)
@@ -260,7 +263,8 @@ def _add_alerts(alerts: dict[str, _OpenAlert], found: Mapping[str, Finding]) -> 
 
 
 def _name(finding: Finding) -> str:
-    return f"{finding.kind} {(finding.subject or '')[:100]}"
+    name = f"{finding.kind} {(finding.subject or '')[:100]}"
+    return f"{name} {finding.cause[:100]}" if finding.cause else name
 
 
 def _sweep_records(driver: KeepsRecords) -> None:

@@ -7,7 +7,7 @@ import time
 
 import pytest
 
-from flask_jobs import ReleaseJob, finding_closed, finding_opened
+from flask_jobs import ReleaseJob, ThrottlesExceptions, finding_closed, finding_opened
 from flask_jobs._internal.ids import new_id
 from flask_jobs.app_state import BoundConnection
 from flask_jobs.cli import jobs_cli
@@ -159,6 +159,44 @@ def test_later_symptoms_of_an_outage_are_signalled_once_as_follow_ups(simulation
 
     assert simulation.signals == [("opened", "charge"), ("closed", "charge")]
     assert simulation.follow_ups == [("opened", "rising-failure"), ("closed", "rising-failure")]
+
+
+def test_an_outage_with_two_kinds_of_error_raises_one_alert(simulation) -> None:
+    @simulation.shop.jobs.task("fetch", max_attempts=1)
+    def fetch(number) -> None:
+        raise TimeoutError if number % 2 else ConnectionError
+
+    simulation.shop.jobs.dispatch_many(map(fetch, range(20)))
+    simulation.work()
+    simulation.watch(simulation.findings)
+
+    assert (len(simulation.signals), simulation.follow_ups) == (1, [("opened", "rising-failure")])
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        pytest.param(
+            lambda name: {"middleware": [ThrottlesExceptions(name, max_exceptions=1, decay=9_000)], "max_attempts": 9},
+            id="circuit",
+        ),
+        pytest.param(lambda name: {"partition_key": lambda: name, "max_attempts": 9}, id="stalled partition"),
+        pytest.param(
+            lambda name: {"partition_key": lambda: name, "partition_stops": True, "max_attempts": 1},
+            id="stopped partition",
+        ),
+    ],
+)
+def test_an_open_alert_does_not_hide_the_same_fault_of_another_job(simulation, options) -> None:
+    for name in ("bank", "carrier"):
+        task = simulation.define(name, 1, backoff=9_000, **options(name))
+        simulation.shop.jobs.dispatch_many([task(), task()])
+        simulation.work()
+        simulation.now += 20 * MINUTE
+        simulation.watch(simulation.findings)
+
+    first, second = simulation.problems
+    assert ("bank" in first, "carrier" in second) == (True, True)
 
 
 def test_forgetting_the_failed_job_ends_its_finding(simulation) -> None:

@@ -21,13 +21,13 @@ SCANNED = 1_000
 """Above this many jobs waiting in partitions, the dashboard and CLI reuse the leader's latest scan."""
 
 # The number of findings that fit into one note.
-_MAX_QUEUES = 50
+_MAX_FINDINGS = 50
 
 
 def check_partitions(
     driver: Driver, queues: Sequence[QueueStatus], notes: NoteStore, *, now: float, is_leader: bool
 ) -> list[Finding]:
-    """Return one alert for each queue with blocked partitions. The alert's subject is the job that failed first."""
+    """Return one alert for each queue and job name that blocks partitions. Its subject is the job that failed first."""
     waiting = sum(queue.size.waiting for queue in queues)
     if not waiting or not isinstance(driver, FindsStoppedPartitions):
         return []
@@ -35,15 +35,17 @@ def check_partitions(
         for note in notes.newest(STOPPED_PARTITIONS, limit=1):
             with suppress(ValueError, TypeError):  # written by a different release
                 return [Finding(**fields) for fields in json.loads(note.text)]
-    stopped = sorted(driver.stopped_partitions(), key=attrgetter("queue", "failed_at", "job_id"))
-    findings = [_describe([*group], now) for _, group in groupby(stopped, attrgetter("queue"))][:_MAX_QUEUES]
+    stopped = sorted(driver.stopped_partitions(), key=attrgetter("queue", "name", "failed_at", "job_id"))
+    findings = [_describe([*group], now) for _, group in groupby(stopped, attrgetter("queue", "name"))][:_MAX_FINDINGS]
     if waiting > SCANNED and is_leader:
-        notes.write_if_possible(STOPPED_PARTITIONS, {"latest": json.dumps([asdict(finding) for finding in findings])})
+        # Defaults are omitted, because earlier releases reject fields that they do not know.
+        rows = [{field: value for field, value in asdict(finding).items() if value} for finding in findings]
+        notes.write_if_possible(STOPPED_PARTITIONS, {"latest": json.dumps(rows)})
     return findings
 
 
 def check_queue_partitions(driver: Inspectable, queue: QueueStatus, *, now: float) -> list[Finding]:
-    """Return the alert for one queue, if it has blocked partitions."""
+    """Return the alerts for one queue, if it has blocked partitions."""
     if not queue.size.waiting or not isinstance(driver, StoresFailedJobs):
         return []
     # A scan covers the whole store, so whether to reuse the leader's result depends on the sizes of all queues.

@@ -29,6 +29,8 @@ _MAX_LOOKUPS, _MAX_PARTITIONS = 20, 5
 # A job that is put back without a delay is reserved much of the time. It counts as running after this many seconds.
 _STARTED_AFTER = 2.0
 
+_DEPLOY_FAULTS = (HoldCause.UNKNOWN_KEY, HoldCause.NEWER_VERSION, HoldCause.UNKNOWN_JOB, HoldCause.MISSING_TABLE)
+
 _RUN_NOW = "then run the jobs with `flask jobs retries --run-now`."
 
 _ADVICE = {
@@ -85,6 +87,12 @@ class _Stall(NamedTuple):
     hold: HoldCause | None = None
     behind: int = 0
 
+    @property
+    def cause(self) -> str:
+        """Identifies the fault. One faulty deploy affects many job names, but locks and services differ by name."""
+        hold = self.hold.name if self.hold else "PARTITION"
+        return hold if self.hold in _DEPLOY_FAULTS else f"{hold} {self.job.name}"
+
 
 def check_stalls(
     sample: JobSample,
@@ -105,7 +113,7 @@ def check_stalls(
     followers = [job for job in sample.first_in(State.WAITING, with_partitions) if now - job.pushed_at > threshold]
     stalls = [*filter(None, (_find_hold(job, now) for job in jobs))]
     stalls += _blocked_partitions(sample.driver, jobs, followers, running=running, now=now)
-    groups: defaultdict[tuple[str, HoldCause | None], list[_Stall]] = defaultdict(list)
+    groups: defaultdict[tuple[str, str], list[_Stall]] = defaultdict(list)
     for stall in sorted(stalls, key=lambda stall: stall.since):
         queue = active.get(stall.job.envelope.queue)
         if queue is None or now - stall.since <= late_after(queue.name):
@@ -115,7 +123,7 @@ def check_stalls(
             continue
         has_late_line = queue.line is not None and queue.waiting > late_after(queue.name)
         if not (has_late_line and stall.job.envelope.line):  # the queue's own alert names that lock
-            groups[queue.name, stall.hold].append(stall)
+            groups[queue.name, stall.cause].append(stall)
     return (_describe(group[0], len(group), now) for group in groups.values())
 
 
@@ -206,4 +214,6 @@ def _describe(stall: _Stall, count: int, now: float) -> Finding:
     problem = f"{job.name} (job {job.envelope.id}) has been unable to run for {waited}, because {why}."
     problem += f" The same goes for at least {format_job_count(count - 1, 'other')}." if count > 1 else ""
     title = f"Jobs in queue {queue} are not running"
-    return Finding("stalled-jobs", problem, advice, queue, title=title, affected=count, job_name=job.name)
+    return Finding(
+        "stalled-jobs", problem, advice, queue, title=title, affected=count, job_name=job.name, cause=stall.cause
+    )
