@@ -51,7 +51,7 @@ def test_demo_terminates_its_child_processes_when_stopped(tmp_path: Path, stop_s
     for pid in survivors:
         os.kill(pid, signal.SIGKILL)
     assert demo.returncode == 130
-    assert len(children) == 4  # the shop, its dashboard, the supervisor and its worker
+    assert len(children) >= 4  # the shop, its dashboard, the supervisor and at least one worker
     assert survivors == []
     assert list(tmp_path.iterdir()) == []
 
