@@ -15,6 +15,8 @@ from ..driver.holds import booked_limits
 from ..driver.locks import BookedTurn, InspectableStore
 from ..driver.operator_capabilities import Promotable
 from ..driver.stored import State, StoredJob
+from ..job import Job
+from ..middleware import ConcurrencyLimit, FailOnException, RateLimited, Skip, ThrottlesExceptions
 from .formatting import iso
 
 logger = logging.getLogger(__name__)
@@ -121,8 +123,24 @@ class RaisedLimitWatch:
         state = self._bound.state
         try:
             with state.isolated_context():
-                limits = state.registry.limits_of(booked.limiter, state.serializer.decode(job.envelope, restores=True))
+                decoded = state.serializer.decode(job.envelope, restores=True)
+                if _has_lost_limiter(decoded, booked.limiter, state.config.middleware):
+                    return True
+                limits = state.registry.limits_of(booked.limiter, decoded)
         except Exception as error:  # application code: its rows may have been deleted, and a limiter may raise anything
             logger.debug("Could not check the rate limit of job %s: %s", job.envelope.id, type(error).__name__)
             return False
         return booked.is_raised_by(map(str, limits))
+
+
+def _has_lost_limiter(job: Job, limiter: str, shared: Sequence[object]) -> bool:
+    """Whether none of the job's middleware can apply the limiter. The app's own middleware may wrap `RateLimited`."""
+    try:
+        layers = [*shared, *job.middleware()]
+    except Exception:  # middleware() may work only in a worker
+        return False
+    return all(
+        isinstance(layer, ConcurrencyLimit | FailOnException | Skip | ThrottlesExceptions)
+        or (isinstance(layer, RateLimited) and layer.limiter != limiter)
+        for layer in layers
+    )

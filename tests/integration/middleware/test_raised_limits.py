@@ -129,3 +129,19 @@ def test_run_now_wakes_all_matching_jobs_and_the_limit_still_applies(shop):
     assert counts == [0, 0, 0, 1, 5]
     assert len(shop.noted) == 1
     assert {command(shop, "run-now", *words).exit_code for words in ([], ["--all", "x"], ["--name=a", "x"])} == {2}
+
+
+def test_removing_the_middleware_frees_its_backlog(shop, monkeypatch):
+    monkeypatch.setattr("flask_jobs.operations.rate_limits._WORK_FOR", 600)
+    layers = [RateLimited("sms")]
+    shop.jobs.limiter("sms", lambda job: Limit.every(WINDOW, 1))
+    send = shop.jobs.task("sms.send", middleware=lambda: layers)(lambda: note("sent"))
+    shop.jobs.dispatch_many(send() for _ in range(3))
+    shop.work()
+
+    layers.clear()
+    RaisedLimitWatch(connection(shop))()
+    shop.work()
+
+    assert len(shop.noted) == 3
+    assert shop.driver().store.turns() == []
