@@ -25,6 +25,7 @@ from ..operations.health.status import StoreStatus, read_findings
 from ..operations.jobs.browsing import group_new_failures
 from ..operations.locks import SUPERVISOR
 from ..operations.notes.deploys import DeployLog
+from ..operations.notes.heartbeats import read_heartbeats
 from ..operations.notes.kinds import OPEN_FINDINGS
 from ..operations.notes.queue_sizes import QueueSizeRecorder
 from ..operations.notes.stats import roll_up
@@ -151,9 +152,16 @@ class LeaderTasks:
             tasks.append(clock.cached_for(partial(_sweep_records, driver), every=_SWEEP_RECORDS_EVERY))
         # Limits usually change with a deploy, and a worker under cron may exit before its first round.
         first = []
-        if bound.state.registry.has_limiters and isinstance(driver, Inspectable) and isinstance(driver, Promotable):
-            first.append(RaisedLimitWatch(bound))
-        return LeaderElection(driver, [*tasks, *first], first=first, last=self._aggregate)
+        if isinstance(driver, Inspectable) and isinstance(driver, Promotable):
+            tasks.append(raised_limits := RaisedLimitWatch(bound))
+            if bound.state.registry.has_limiters:
+                first.append(raised_limits)
+        return LeaderElection(driver, tasks, first=first, last=self._finish)
+
+    def _finish(self) -> None:
+        self._aggregate()
+        if self._bound.state.config.version is not None:
+            self._deploys.record(read_heartbeats(self._bound.require(KeepsNotes)))
 
     def _aggregate(self) -> None:
         roll_up(self._bound.require(KeepsNotes))

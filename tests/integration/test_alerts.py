@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import json
 import random
 import time
+from dataclasses import asdict
 
 import pytest
 
@@ -15,6 +17,8 @@ from flask_jobs.drivers.memory.driver import MemoryDriver
 from flask_jobs.execution.attempt_log import EndedAttempt
 from flask_jobs.operations.findings import Finding
 from flask_jobs.operations.health.status import read_findings
+from flask_jobs.operations.notes.heartbeats import SupervisorReport
+from flask_jobs.operations.notes.kinds import HEARTBEATS
 from flask_jobs.operations.notes.stats import HOUR, MINUTE, Stats, raw_note
 from flask_jobs.supervisor import leader
 
@@ -245,6 +249,23 @@ def test_an_alert_stays_open_while_its_job_has_not_succeeded(simulation) -> None
         simulation.watch(simulation.findings)
 
     assert simulation.signals == [("opened", "cause")]
+
+
+def test_a_restart_does_not_hide_a_failure_that_is_new_since_the_deploy(open_shop) -> None:
+    shop = open_shop(JOBS_VERSION="v2")
+
+    def write_heartbeat(uptime) -> None:
+        report = SupervisorReport("web-1", 7, ("default",), uptime, version="v2")
+        shop.driver().write_notes([HEARTBEATS.note("web-1:7", json.dumps(asdict(report)))])
+
+    with shop.context():
+        shop.jobs.dispatch(shop.jobs.task("report", max_attempts=1)(lambda: 1 / 0)())
+        runner = shop.app.test_cli_runner()
+        write_heartbeat(uptime=600)
+        runner.invoke(jobs_cli, ["work", "--in-process", "--stop-when-empty"])
+        write_heartbeat(uptime=0)
+
+        assert "New failure in report" in runner.invoke(jobs_cli, ["status"]).stdout
 
 
 def test_schedules_lists_the_stored_outcome_of_a_run(jobs_shop) -> None:

@@ -12,6 +12,7 @@ from ...driver.stored import FailureCause
 from ..findings import Finding
 from ..formatting import duration
 from ..jobs.browsing import read_causes
+from ..notes.deploys import read_deploys
 from ..notes.heartbeats import LONG_RUN, SupervisorReport
 from ..notes.kinds import NoteStore
 from ..notes.stats import HOUR, MINUTE, Stats, read_stats, sum_stats
@@ -63,7 +64,7 @@ def read_anomalies(
     if not recent.causes and max(jobs, default=0.0) < LONG_RUN:
         return []
     hours = read_stats(notes, since=now - _DAY, span=HOUR)
-    deployed = deployed_ago(supervisors)
+    deployed = deployed_ago(supervisors, notes, now=now)
     baseline = compute_baseline(hours, recent, deployed_at=None if deployed is None else now - deployed)
     # The leader groups failed jobs just before it checks for findings.
     causes = read_causes(driver, with_latest=False) if recent.causes else []
@@ -84,13 +85,15 @@ def compute_baseline(hours: Mapping[float, Stats], recent: Stats, *, deployed_at
     return Baseline(day.causes, recent.causes, runs_p95, frozenset(before))
 
 
-def deployed_ago(supervisors: Sequence[SupervisorReport]) -> float | None:
+def deployed_ago(supervisors: Sequence[SupervisorReport], notes: NoteStore, *, now: float) -> float | None:
     """Return the seconds since the last deploy, or None without `JOBS_VERSION`."""
     live = [report for report in supervisors if report.version is not None and not report.is_silent]
     if not live:
         return None
     newest = min(live, key=lambda report: report.started_ago).version
-    return max(report.started_ago for report in live if report.version == newest)
+    # A restart is not a deploy. The uptimes cover a deploy that the leader has not recorded yet.
+    recorded = [now - deploy.at for deploy in read_deploys(notes, limit=1) if deploy.version == newest]
+    return max([*recorded, *(report.started_ago for report in live if report.version == newest)])
 
 
 def check_failures(
