@@ -432,7 +432,7 @@ class Jobs:
         session: Session | scoped_session[Any] | None = None,
         meta: Mapping[str, object] | None = None,
     ) -> Dispatched:
-        """Dispatch jobs that run sequentially. Each job is pushed atomically when the previous one completes.
+        """Dispatch jobs that run sequentially. Each job is pushed atomically when the previous one succeeds.
 
         If a job fails permanently, the chain stops and `catch` runs once. Retrying the failed job resumes the chain.
         `queue` applies to jobs that do not set their own. All jobs use `connection`, which defaults to the first job's
@@ -460,7 +460,7 @@ class Jobs:
     ) -> Batch:
         """Dispatch jobs that run in any order and are tracked as a group.
 
-        Each callback runs once: `then` when all jobs are done, `catch` on the first failure, and `finally_` when no
+        Each callback runs once: `then` when all jobs succeed, `catch` on the first failure, and `finally_` when no
         jobs remain. Unless `allow_failures` is set, the first failure cancels the batch, and jobs that have not started
         are skipped. The remaining options and the errors are the same as for `dispatch`.
         """

@@ -38,7 +38,7 @@ _CHECKED_CALLS = 1_000
 class Middleware(Protocol):
     """Code that runs around a job's `handle()` method.
 
-    If the middleware does not call `call_next()`, the job finishes without an error. If the middleware raises
+    If the middleware does not call `call_next()`, the job is skipped. If the middleware raises
     `ReleaseJob(delay)`, the job is requeued.
     """
 

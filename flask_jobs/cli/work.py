@@ -237,7 +237,7 @@ def work(**options: Any) -> None:
     Starts worker processes and supervises them: when one dies, its jobs are recovered immediately and the process is
     replaced. Without --queue, it runs the pools in JOBS_POOLS, if there are any.
 
-    SIGTERM, Ctrl-C or a closed terminal stops the command when the running jobs are done, or after --grace; another
+    SIGTERM, Ctrl-C or a closed terminal stops the command when the running jobs have ended, or after --grace; another
     signal, at least a second later, interrupts them. An interrupted job returns to its queue without using an attempt.
     SIGUSR2 pauses the workers, SIGCONT resumes them.
 

@@ -24,7 +24,7 @@ class RateLimited(ReleasingMiddleware):
     """Limits how often jobs start, using a named limiter (`Jobs.limiter`).
 
     A job that exceeds the limit reserves the next free slot and is released until then. With `release_after`, the job
-    reserves no slot, and is checked again after that many seconds. With `drop`, it finishes without an error. A job
+    reserves no slot, and is checked again after that many seconds. With `drop`, it is skipped. A job
     that resumes after yielding is not counted again.
 
     Each wake of a waiting job is counted. With `count_checks=False`, a wake that only checks its wait is refunded. Pass

@@ -85,7 +85,7 @@ class Result:
         return instant(self.settlement.due, at) - at
 
     def assert_done(self) -> None:
-        """Assert that the job finished without an error. Skipped jobs also pass."""
+        """Assert that the job succeeded. Skipped jobs also pass."""
         if not isinstance(self.settlement, Ack):
             self._fail(f"is not done: {self}")
 
