@@ -83,10 +83,12 @@ def rate_limit_reason(limiter: str, limit: str, turn: Turn, *, is_booked: bool, 
 
 
 def booked_limits(history: Sequence[Entry]) -> BookedLimits | None:
-    """Return the limits of the turn that the job's latest attempt booked, or None if the history records none."""
-    if not history or history[-1].event is not Event.RELEASED:
+    """Return the limits of the turn that the job still holds, or None if the history records none."""
+    # An attempt that a lock or a circuit held back may not have reached the rate limit.
+    latest = next((entry for entry in reversed(history) if hold_of(entry) is None), None)
+    if latest is None or latest.event is not Event.RELEASED:
         return None
-    if (found := _BOOKED.fullmatch(history[-1].reason)) is None:
+    if (found := _BOOKED.fullmatch(latest.reason)) is None:
         return None
     return BookedLimits(found["limiter"], _amounts_by_window((found["all"] or found["blocker"]).split(", ")))
 

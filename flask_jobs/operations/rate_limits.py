@@ -6,13 +6,14 @@ import logging
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from enum import Enum, auto
 
 from .. import clock
 from ..app_state import BoundConnection
 from ..config import MEMORY
 from ..driver import Inspectable, KeepsLocks
 from ..driver.holds import booked_limits
-from ..driver.locks import BookedTurn, InspectableStore
+from ..driver.locks import BookedTurn, InspectableStore, Store
 from ..driver.operator_capabilities import Promotable
 from ..driver.stored import State, StoredJob
 from ..job import Job
@@ -64,10 +65,15 @@ def group_by_limiter(turns: Iterable[BookedTurn]) -> list[LimiterBacklog]:
     return sorted(backlogs, key=lambda backlog: (-backlog.jobs, backlog.limiter))
 
 
+class _Change(Enum):
+    RAISED = auto()
+    REMOVED = auto()
+
+
 class RaisedLimitWatch:
     """Wakes jobs that booked their turns under a lower limit. Each call continues where the previous one stopped.
 
-    It never changes a booking: the worker does that, so a supervisor with different code cannot exceed a limit.
+    It never books a turn: the worker does that, so a supervisor with different code cannot exceed a limit.
     """
 
     def __init__(self, bound: BoundConnection) -> None:
@@ -87,28 +93,36 @@ class RaisedLimitWatch:
 
     def _check_backlogs(self) -> Iterator[None]:
         """Check the last job of each quota, and the others only if its limit was raised. Yields after each job."""
-        promotable = self._bound.require(Promotable)
         self._skipped_until = {key: until for key, until in self._skipped_until.items() if until > clock.monotonic()}
         for key, ids in self._read_backlogs().items():
-            if key not in self._skipped_until and self._is_raised(self._find_last(ids)):
+            if key not in self._skipped_until and self._find_change(self._find_last(ids)):
                 for job_id in ids:
-                    if self._is_raised(self._find_delayed(job_id)) and promotable.promote(job_id):
-                        self._bound.events.of_connection.promoted(job_id)
+                    if change := self._find_change(self._find_delayed(job_id)):
+                        self._wake(job_id, change)
                     yield
                 self._skipped_until[key] = clock.monotonic() + _WAKE_AGAIN_AFTER
             yield
 
+    def _wake(self, job_id: str, change: _Change) -> None:
+        if change is _Change.REMOVED:  # no middleware is left to cancel the booking
+            for store in self._find_stores():
+                store.give_back(job_id)
+        if self._bound.require(Promotable).promote(job_id):
+            self._bound.events.of_connection.promoted(job_id)
+
     def _read_backlogs(self) -> dict[str, list[str]]:
         """Return the ids of the jobs that wait for each quota, in the order of their turns."""
+        backlogs: dict[str, list[str]] = defaultdict(list)
+        for store in self._find_stores():
+            for turn in store.all_turns() if isinstance(store, InspectableStore) else ():
+                backlogs[turn.key].append(turn.job_id)
+        return backlogs
+
+    def _find_stores(self) -> list[Store]:
         state, drivers = self._bound.state, [self._bound.driver]
         if state.config.store not in (None, MEMORY, self._bound.name):
             drivers.append(state.connections.driver(state.config.store))
-        backlogs: dict[str, list[str]] = defaultdict(list)
-        for driver in drivers:
-            if isinstance(driver, KeepsLocks) and isinstance(driver.store, InspectableStore):
-                for turn in driver.store.all_turns():
-                    backlogs[turn.key].append(turn.job_id)
-        return backlogs
+        return [driver.store for driver in drivers if isinstance(driver, KeepsLocks)]
 
     def _find_last(self, ids: Sequence[str]) -> StoredJob | None:
         return next(filter(None, map(self._find_delayed, reversed(ids[-_MAX_SAMPLED:]))), None)
@@ -117,20 +131,20 @@ class RaisedLimitWatch:
         job = self._bound.require(Inspectable).find(job_id)
         return job if job is not None and job.state is State.DELAYED else None
 
-    def _is_raised(self, job: StoredJob | None) -> bool:
-        if job is None or (booked := booked_limits(job.history)) is None:
-            return False
+    def _find_change(self, job: StoredJob | None) -> _Change | None:
+        if job is None or (booked := booked_limits(job.history[-1:])) is None:
+            return None
         state = self._bound.state
         try:
             with state.isolated_context():
                 decoded = state.serializer.decode(job.envelope, restores=True)
                 if _has_lost_limiter(decoded, booked.limiter, state.config.middleware):
-                    return True
+                    return _Change.REMOVED
                 limits = state.registry.limits_of(booked.limiter, decoded)
         except Exception as error:  # application code: its rows may have been deleted, and a limiter may raise anything
             logger.debug("Could not check the rate limit of job %s: %s", job.envelope.id, type(error).__name__)
-            return False
-        return booked.is_raised_by(map(str, limits))
+            return None
+        return _Change.RAISED if booked.is_raised_by(map(str, limits)) else None
 
 
 def _has_lost_limiter(job: Job, limiter: str, shared: Sequence[object]) -> bool:

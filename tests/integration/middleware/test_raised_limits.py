@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from flask_jobs import Limit, RateLimited
+from flask_jobs import Limit, RateLimited, WithoutOverlapping
 from flask_jobs.app_state import BoundConnection
 from flask_jobs.cli import jobs_cli
 from flask_jobs.driver.locks import Holder
@@ -145,3 +145,24 @@ def test_removing_the_middleware_frees_its_backlog(shop, monkeypatch):
 
     assert len(shop.noted) == 3
     assert shop.driver().store.turns() == []
+
+
+def test_a_woken_job_that_meets_a_lock_first_still_gets_an_earlier_turn(shop):
+    limits = [Limit.every(WINDOW, 1)]
+    shop.jobs.limiter("sms", lambda job: limits)
+    layers = [WithoutOverlapping("key", release_after=600), RateLimited("sms")]
+    send = shop.jobs.task("sms.send", middleware=layers)(lambda: note("sent"))
+    _, delayed = shop.jobs.dispatch_many([send(), send()])
+    shop.work()
+
+    limits[0] = Limit.every(WINDOW, 9)
+    store, lock = shop.driver().store, ("overlap/sms.send/key", Holder("other", "receipt"))
+    store.acquire(*lock, seconds=600)
+    shop.jobs.run_now(delayed.id)
+    shop.work()
+    assert len(shop.noted) == 1
+    store.release(*lock)
+    shop.jobs.run_now(delayed.id)
+    shop.work()
+
+    assert len(shop.noted) == 2
