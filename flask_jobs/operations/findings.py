@@ -47,7 +47,7 @@ class Finding:
     `kind` is the stable name of the rule that found the problem. `subject` is a job name, job id, queue or option.
     `title` is a short headline that defaults to the title for `kind`. `affected` counts the jobs or attempts, if known.
     `job_name` is set if the finding explains why jobs of that name do not succeed. `cause` tells unrelated findings
-    of one kind and subject apart.
+    of one kind and subject apart. `has_recovered` means that the job has succeeded since the reported failures.
     """
 
     kind: str
@@ -59,6 +59,7 @@ class Finding:
     affected: int = 0
     job_name: str | None = None
     cause: str = ""
+    has_recovered: bool = False
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "title", self.title or _TITLES.get(self.kind, "Configuration problem"))

@@ -181,7 +181,10 @@ def check_queues(
     """
     longest_first = sorted(queues, key=lambda queue: -queue.waiting)
     found = [_check_queue(queue, late_after(queue.name), rates.get(queue.name)) for queue in longest_first]
-    return [finding for finding in found if finding is not None]
+    distinct: dict[tuple[str | None, str], Finding] = {}
+    for finding in filter(None, found):
+        distinct.setdefault((finding.subject, finding.cause), finding)
+    return [*distinct.values()]
 
 
 def _check_queue(queue: QueueStatus, late_after: float, rates: QueueRates | None) -> Finding | None:
@@ -223,15 +226,15 @@ def _check_queue(queue: QueueStatus, late_after: float, rates: QueueRates | None
         job = max(blocked, key=lambda job: job.seconds)
         return finding("late-queue", late, DATABASE_LOCK_ADVICE, f" {job.name} (job {job.id}) is {job.lock_wait}.")
     if queue.waiting > late_after and queue.line is not None:
-        line, count = queue.line.line, queue.line.waiting
+        line, count, job_name = queue.line.line, queue.line.waiting, queue.line.next_job.name
         jobs = "1 job is" if count == 1 else f"{count:,} jobs are"
         held = f", held by job {queue.holders[0]}" if queue.holders else ""
-        in_line = f" {jobs} in line for a lock with a limit of {line.limit}{held}."
+        in_line = f" {jobs} in line for a lock with a limit of {line.limit}{held}. The next is {job_name}."
         advice = (
             "`flask jobs locks` shows its holders. Stop any that is stuck with `flask jobs stop`; otherwise the jobs "
             "need to be faster, or the lock a higher limit or a narrower key."
         )
-        return finding("late-queue", late, advice, in_line, count)
+        return replace(finding("late-queue", late, advice, in_line, count), cause=job_name)
     if queue.waiting > late_after:
         advice = f"Start more workers, or look for slow jobs with `flask jobs list --queue {name} --state running`."
         return finding("late-queue", late, advice, _outlook(queue, rates))

@@ -246,7 +246,9 @@ def _keep_unresolved(
         kinds = {finding.kind for finding in found.values() if alert.continues_as(finding)}
         # Follow-ups about single jobs would otherwise accumulate during a long outage.
         is_replaced = alert.is_follow_up and alert.kind in kinds
-        if name in found or (kinds and not is_replaced):
+        if name in found and found[name].has_recovered:  # the job's next problem deserves its own alert
+            kept[name] = alert._replace(job_name=None, missing_since=None)
+        elif name in found or (kinds and not is_replaced):
             kept[name] = alert._replace(missing_since=None)
         elif now - (since := min(now, alert.missing_since or now)) < CLOSE_AFTER:
             kept[name] = alert._replace(missing_since=since)

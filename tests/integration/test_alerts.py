@@ -9,16 +9,18 @@ from dataclasses import asdict
 
 import pytest
 
-from flask_jobs import ReleaseJob, ThrottlesExceptions, finding_closed, finding_opened
+from flask_jobs import ConcurrencyLimit, ReleaseJob, ThrottlesExceptions, finding_closed, finding_opened
 from flask_jobs._internal.ids import new_id
 from flask_jobs.app_state import BoundConnection
 from flask_jobs.cli import jobs_cli
+from flask_jobs.driver.locks import Holder
 from flask_jobs.drivers.memory.driver import MemoryDriver
 from flask_jobs.execution.attempt_log import EndedAttempt
 from flask_jobs.operations.findings import Finding
 from flask_jobs.operations.health.status import read_findings
 from flask_jobs.operations.notes.heartbeats import SupervisorReport
 from flask_jobs.operations.notes.kinds import HEARTBEATS
+from flask_jobs.operations.notes.queue_marks import Marks
 from flask_jobs.operations.notes.stats import HOUR, MINUTE, Stats, raw_note
 from flask_jobs.supervisor import leader
 
@@ -201,6 +203,38 @@ def test_an_open_alert_does_not_hide_the_same_fault_of_another_job(simulation, o
 
     first, second = simulation.problems
     assert ("bank" in first, "carrier" in second) == (True, True)
+
+
+def test_a_stalled_line_does_not_hide_another_in_the_same_queue(simulation) -> None:
+    store = simulation.bound.driver.store
+    for name in ("bank", "carrier"):
+        task = simulation.define(name, 0, middleware=[ConcurrencyLimit("key", 1)])
+        store.acquire(f"concurrency/{name}/key", Holder(new_id(), "receipt"), seconds=9_000)
+        simulation.shop.jobs.dispatch_many([task(), task(), task()])
+        simulation.now += 20 * MINUTE
+        simulation.shop.work()
+        Marks(store).add("default")
+        simulation.watch(simulation.findings)
+
+    first, second = simulation.problems
+    assert ("The next is bank" in first, "The next is carrier" in second) == (True, True)
+
+
+def test_past_failures_do_not_hide_an_outage_after_a_recovery(simulation) -> None:
+    @simulation.shop.jobs.task("fetch", max_attempts=1)
+    def fetch() -> None:
+        if simulation.fault:
+            raise simulation.fault
+
+    for error in (ValueError, None, PermissionError):
+        simulation.fault = error
+        simulation.shop.jobs.dispatch_many(fetch() for _ in range(10))
+        simulation.work()
+        simulation.watch(simulation.findings)
+        simulation.now += 2 * MINUTE
+
+    first, second = simulation.problems
+    assert ("ValueError" in first, "PermissionError" in second) == (True, True)
 
 
 def test_forgetting_the_failed_job_ends_its_finding(simulation) -> None:

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from ...driver import Driver
 from ...driver.causes import place_of
 from ...driver.stored import FailureCause
+from ...execution.attempt_log import DONE
 from ..findings import Finding
 from ..formatting import duration
 from ..jobs.browsing import read_causes
@@ -68,7 +69,17 @@ def read_anomalies(
     baseline = compute_baseline(hours, recent, deployed_at=None if deployed is None else now - deployed)
     # The leader groups failed jobs just before it checks for findings.
     causes = read_causes(driver, with_latest=False) if recent.causes else []
-    return [*check_failures(causes, baseline, deployed=deployed, now=now), *check_runs(supervisors, baseline, overruns)]
+    recovered = {cause.key for cause in causes if _has_succeeded_since(cause, minutes)}
+    failures = [
+        replace(finding, has_recovered=finding.subject in recovered)
+        for finding in check_failures(causes, baseline, deployed=deployed, now=now)
+    ]
+    return [*failures, *check_runs(supervisors, baseline, overruns)]
+
+
+def _has_succeeded_since(cause: FailureCause, minutes: Mapping[float, Stats]) -> bool:
+    later = (stats for begins, stats in minutes.items() if begins > cause.last_at)
+    return any(stats.total(name=cause.name).outcomes[DONE] for stats in later)
 
 
 def compute_baseline(hours: Mapping[float, Stats], recent: Stats, *, deployed_at: float | None) -> Baseline:

@@ -31,33 +31,38 @@ def diagnose_queues(
     notes: NoteStore,
     now: float,
 ) -> list[QueueStatus]:
-    """Return the queues with the causes of their latency. Time in a line that advances does not count as latency."""
+    """Return the queues with the causes of their latency. Time in a line that advances does not count as latency.
+
+    A queue in which the lines of several job names have stalled is returned once for each name.
+    """
     late_after = bound.state.config.queue_is_late_after
     overdue = [queue for queue in queues if queue.is_overdue(late_after(queue.name)) and not queue.is_paused]
     errors = read_load_errors(notes) if overdue else []
     has_late_line = any(queue.line is not None and queue.waiting > late_after(queue.name) for queue in overdue)
     lines = bound.require(RunsLines).lines(limit=_MAX_LINES) if has_late_line else []
 
-    def diagnose(queue: QueueStatus) -> QueueStatus:
+    def diagnose(queue: QueueStatus) -> list[QueueStatus]:
         error = next((error for error in errors if error.concerns(queue.name)), None)
         queue, threshold = replace(queue, load_error=error), late_after(queue.name)
         if queue.waiting <= threshold:
-            return queue
+            return [queue]
         if queue.is_served and queue.name not in served_queues(supervisors):  # standalone workers send no heartbeats
             with suppress(Exception):  # the app's callback may work only in a worker
                 queue = replace(queue, is_in_maintenance=bool(bound.state.config.maintenance()))
         if queue.line is None:
-            return queue
+            return [queue]
         recent = sum_stats(stats for begins, stats in minutes.items() if begins + MINUTE > now - threshold)
         late = [line for line in lines if line.line.queue == queue.name and now - line.since > threshold]
+        stalled: dict[str, QueueStatus] = {}
         for line in sorted(late, key=lambda line: line.since):
             holders = _find_holders(bound, line)
             if not is_advancing(line, holders, supervisors=supervisors, recent=recent, within=threshold):
-                return replace(queue, line=line, holders=holders, waiting=now - line.since)
-        return replace(queue, line=None, waiting=queue.ready_waiting)
+                status = replace(queue, line=line, holders=holders, waiting=now - line.since)
+                stalled.setdefault(line.next_job.name, status)
+        return [*stalled.values()] or [replace(queue, line=None, waiting=queue.ready_waiting)]
 
     diagnosed = {queue.name: diagnose(queue) for queue in overdue}
-    return [diagnosed.get(queue.name, queue) for queue in queues]
+    return [status for queue in queues for status in diagnosed.get(queue.name, [queue])]
 
 
 def is_advancing(
