@@ -62,6 +62,11 @@ class RowSchedule:
     def register(self, registry: Registry) -> Schedule:
         """Register the job that covers a window, and return the ordinary schedule that dispatches it."""
         declared = self.declared
+        if read_or_default(declared.kind, "unique") and declared.kind.unique_id is Job.unique_id:
+            raise InvalidArgument(
+                f"The job of the schedule {declared.name} is unique and has no unique_id, so it would run for only one "
+                "row. Add a unique_id that returns the row's id."
+            )
 
         def dispatch_rows(since: int | None, until: int) -> None:
             window = _Window(self._find_state(), self, since=since, until=until, policy=declared)

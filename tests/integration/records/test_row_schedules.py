@@ -193,6 +193,11 @@ def test_downtime_follows_the_options_of_the_schedule(office, options, expected)
     assert office.run(90 * MINUTE) == expected
 
 
+def test_a_unique_job_whose_rows_would_share_one_key_is_refused(office):
+    with pytest.raises(InvalidArgument, match="would run for only one row"):
+        office.declare({"unique": True})
+
+
 def test_a_unique_job_drops_only_the_tick_of_its_own_row(office):
     office.declare({"unique": True, "unique_id": lambda report: report.number})
     office.jobs.dispatch(office.send(office.add(1)), delay=HOUR)
