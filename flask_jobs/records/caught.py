@@ -36,6 +36,11 @@ _RETRIED_AFTER_FALLBACK = (
     "error and done other work. If that was a fallback, catch the error inside the step, and return a value."
 )
 
+_RETRIED_AFTER_HANDLING = (
+    "It did other work while handling the error of the step {step}, and then raised, so a retry runs that step again. "
+    "If that work undoes something, such as a refund, end the job by returning instead."
+)
+
 
 class _Failure(NamedTuple):
     name: str
@@ -144,8 +149,9 @@ class CaughtErrors:
             retried = set(self._failed_calls)
         retried -= self._record.data.steps.keys()
         self._changes |= {name: [] for name in retried}
-        for name in sorted((retried & self._settled) - self._steps_behind(error)):
-            self._record.warn("fallback", _RETRIED_AFTER_FALLBACK.format(step=quote(name)))
+        for name in sorted(retried & self._settled):
+            message = _RETRIED_AFTER_HANDLING if name in self._steps_behind(error) else _RETRIED_AFTER_FALLBACK
+            self._record.warn("fallback", message.format(step=quote(name)))
 
         if kept := sorted(self._failed_calls.keys() - retried - self._record.data.steps.keys()):
             with suppress(AttributeError):  # the error may be a frozen dataclass

@@ -333,7 +333,7 @@ def test_a_primary_with_a_fallback_is_retried_with_a_warning_but_not_for_one_err
     assert (gateway.calls, "runs the step 'charge' again" in caplog.text) == (calls, calls == 2)
 
 
-def test_a_job_that_alerts_in_a_step_and_raises_again_gets_no_replay_warning(jobs, caplog):
+def test_a_job_that_compensates_in_a_step_and_raises_again_is_retried_with_a_warning(jobs, caplog):
     gateway = Gateway(refusals=1)
 
     @jobs.task("collect", backoff=0)
@@ -341,13 +341,13 @@ def test_a_job_that_alerts_in_a_step_and_raises_again_gets_no_replay_warning(job
         try:
             current_job.step("charge", gateway.charge)
         except Declined:
-            current_job.step("alert", int)
+            current_job.step("release stock", int)
             raise
 
     jobs.dispatch(collect())
     drain(jobs)[-1].assert_done()
 
-    assert [record for record in caplog.records if record.name.startswith("flask_jobs.records")] == []
+    assert caplog.text.count("while handling the error of the step 'charge'") == 1
 
 
 def test_a_retry_after_a_sleep_does_not_replace_a_call_with_other_arguments(jobs, travel):
