@@ -339,15 +339,24 @@ class ConnectionEvents:
         details = {"queues": tuple(queues), "reason": reason}
         self._report(worker_stopping, details, "worker stopping on %s: %s", self.connection, description or reason)
 
-    def finding_opened(self, kind: str, subject: str | None, problem: str, advice: str, *, is_follow_up: bool) -> None:
+    def finding_opened(
+        self, kind: str, subject: str | None, problem: str, advice: str, *, key: str, is_follow_up: bool
+    ) -> None:
         """Report a problem that needs an operator's attention, or a further symptom of one that has been reported."""
-        details = {"kind": kind, "subject": subject, "problem": problem, "advice": advice, "is_follow_up": is_follow_up}
+        details = {
+            "kind": kind,
+            "subject": subject,
+            "problem": problem,
+            "advice": advice,
+            "key": key,
+            "is_follow_up": is_follow_up,
+        }
         message, level = "needs attention on %s: %s %s", logging.INFO if is_follow_up else logging.WARNING
         self._report(finding_opened, details, message, self.connection, problem, advice, level=level)
 
-    def finding_closed(self, kind: str, subject: str | None, problem: str, *, is_follow_up: bool) -> None:
+    def finding_closed(self, kind: str, subject: str | None, problem: str, *, key: str, is_follow_up: bool) -> None:
         """Report that a problem has been resolved."""
-        details = {"kind": kind, "subject": subject, "problem": problem, "is_follow_up": is_follow_up}
+        details = {"kind": kind, "subject": subject, "problem": problem, "key": key, "is_follow_up": is_follow_up}
         self._report(finding_closed, details, "resolved on %s: %s", self.connection, problem)
 
     def paused(self, queue: str, *, seconds: float | None = None) -> None:

@@ -234,7 +234,7 @@ def _check_queue(queue: QueueStatus, late_after: float, rates: QueueRates | None
             "`flask jobs locks` shows its holders. Stop any that is stuck with `flask jobs stop`; otherwise the jobs "
             "need to be faster, or the lock a higher limit or a narrower key."
         )
-        return replace(finding("late-queue", late, advice, in_line, count), cause=job_name)
+        return replace(finding("late-queue", late, advice, in_line, count), job_name=job_name, cause=job_name)
     if queue.waiting > late_after:
         advice = f"Start more workers, or look for slow jobs with `flask jobs list --queue {name} --state running`."
         return finding("late-queue", late, advice, _outlook(queue, rates))

@@ -205,11 +205,13 @@ class FindingWatch:
         for name in opened:
             finding, is_follow_up = found[name], alerts[name].is_follow_up
             self._events.finding_opened(
-                finding.kind, finding.subject, finding.problem, finding.advice, is_follow_up=is_follow_up
+                finding.kind, finding.subject, finding.problem, finding.advice, key=name, is_follow_up=is_follow_up
             )
         for name, alert in before.items():
             if name not in alerts:
-                self._events.finding_closed(alert.kind, alert.subject, alert.problem, is_follow_up=alert.is_follow_up)
+                self._events.finding_closed(
+                    alert.kind, alert.subject, alert.problem, key=name, is_follow_up=alert.is_follow_up
+                )
 
     def _load_open(self) -> Mapping[str, _OpenAlert]:
         note = self._driver.find_note(OPEN_FINDINGS.name, _KEY)

@@ -41,6 +41,7 @@ class Simulation:
     def __init__(self, shop) -> None:
         self.shop, self.now, self.fault, self.signals = shop, time.time(), None, []
         self.follow_ups, self.problems = [], []
+        self.keys = {"opened": [], "closed": []}
         self.random = random.Random(7)
         self.bound = BoundConnection(shop.state, shop.state.connections.settings("database"), shop.driver())
         self.mail = self.define("mail", 0.02, max_attempts=1)
@@ -84,7 +85,8 @@ class Simulation:
         result = self.shop.app.test_cli_runner().invoke(jobs_cli, command)
         assert result.exit_code == 0, result.output
 
-    def receive(self, event, sender, *, kind, subject, problem, is_follow_up, **facts) -> None:
+    def receive(self, event, sender, *, kind, subject, problem, key, is_follow_up, **facts) -> None:
+        self.keys[event].append(key)
         if is_follow_up:
             self.follow_ups.append((event, kind))
         else:
@@ -130,6 +132,7 @@ def assert_one_alert(simulation, fault, *, hours, load) -> None:
     simulation.fault = None
     simulation.run(hours[2], load=load)
     assert [event for event, _ in simulation.signals] == ["opened", "closed"]
+    assert sorted(simulation.keys["opened"]) == sorted(simulation.keys["closed"])
     assert all(fault in problem for problem in simulation.problems)
     assert len(set(simulation.follow_ups)) == len(simulation.follow_ups)
 
@@ -218,6 +221,9 @@ def test_a_stalled_line_does_not_hide_another_in_the_same_queue(simulation) -> N
 
     first, second = simulation.problems
     assert ("The next is bank" in first, "The next is carrier" in second) == (True, True)
+    assert len(set(simulation.keys["opened"])) == 2
+    simulation.watch(lambda: [Finding("stalled-jobs", "Locked.", subject="default", job_name="bank")])
+    assert simulation.follow_ups == [("opened", "stalled-jobs")]
 
 
 def test_past_failures_do_not_hide_an_outage_after_a_recovery(simulation) -> None:

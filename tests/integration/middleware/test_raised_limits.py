@@ -166,3 +166,14 @@ def test_a_woken_job_that_meets_a_lock_first_still_gets_an_earlier_turn(shop):
     shop.work()
 
     assert len(shop.noted) == 2
+
+
+def test_run_now_frees_a_backlog_after_only_its_key_has_changed(shop):
+    limits = [Limit.every(WINDOW, 2)]
+    build_backlog(shop, limits)
+
+    limits[0] = Limit.every(WINDOW, 2).by("tenant")
+    command(shop, "run-now", "--all", "--name", "sms.send")
+    shop.work()
+
+    assert len(shop.noted) == 4
