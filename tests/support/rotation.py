@@ -13,7 +13,7 @@ import pytest
 VARIABLE = "JOBS_TEST_ROTATION"
 
 SLOW_SHARE = 1 / 16
-"""The share of the slow tests of each file or class in the sample, rounded up."""
+"""The share of the slow tests of each folder or class in the sample, rounded up."""
 
 OFTEN_SAMPLED_SHARE = 1 / 8
 """The same for the slow tests that are marked `often_sampled`. `-k sampled` selects all of them, as noxfile.py does."""
@@ -71,11 +71,12 @@ def _group_variants(items: Iterable[pytest.Item]) -> dict[str, list[pytest.Item]
 
 
 def _group_slow_tests(items: Iterable[pytest.Item]) -> dict[tuple[str, float], list[pytest.Item]]:
-    """Group the slow tests that can run in parallel by their class or file, and by their share in the sample."""
+    """Group the slow tests that can run in parallel by their class or folder, and by their share in the sample."""
     groups = defaultdict(list)
     for item in items:
         markers = {marker.name for marker in item.iter_markers()}
         if "slow" in markers and not markers & {"alone", "volume"}:
             share = OFTEN_SAMPLED_SHARE if "often_sampled" in markers else SLOW_SHARE
-            groups[item.parent.nodeid, share].append(item)
+            group = item.parent.nodeid if item.getparent(pytest.Class) else item.parent.nodeid.rpartition("/")[0]
+            groups[group, share].append(item)
     return groups
