@@ -67,7 +67,8 @@ class PushContract(Contract):
 
         popped: list[str] = []
         while len(popped) < len(ids) and (found := pop(driver, room=room_for(500)).reservations):
-            # If the loop takes longer than a lease, the first jobs are popped again.
+            # On a slow machine, expired leases would otherwise be popped again for ever.
+            driver.settle([Ack(one) for one in found])
             popped += id_list([one for one in found if one.counters.interruptions == 0])
 
         assert popped == ids

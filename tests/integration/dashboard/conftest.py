@@ -120,3 +120,11 @@ def browser(ops: InProcessShop) -> Browser:
     """A browser signed in with the `act` role."""
     ops.app.register_blueprint(ops.jobs.dashboard(authorize=lambda: Access("ada@shop", "act")), url_prefix="/ops")
     return Browser(ops.app, "/ops/")
+
+
+@pytest.fixture(autouse=True)
+def _no_search_time_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let searches reach their row limits, even on a busy machine."""
+    monkeypatch.setattr("flask_jobs.dashboard.search_views._SECONDS", 60)
+    monkeypatch.setattr("flask_jobs.dashboard.timeline._SECONDS", 60)
+    monkeypatch.setattr("flask_jobs.operations.jobs.browsing._SEARCH_SECONDS", 60)

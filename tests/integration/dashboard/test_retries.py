@@ -18,9 +18,8 @@ from .conftest import Browser
 
 
 @pytest.fixture(autouse=True)
-def outage(ops: InProcessShop, monkeypatch: pytest.MonkeyPatch) -> None:
+def outage(ops: InProcessShop) -> None:
     """Three retries with two causes, next to a delayed job that has never run."""
-    monkeypatch.setattr("flask_jobs.operations.jobs.browsing._SEARCH_SECONDS", 60)
 
     @ops.jobs.task("crm.push", max_attempts=5, backoff=600)
     def push(n: int) -> None:

@@ -20,12 +20,6 @@ from tests.support.searches import any_search
 from .conftest import Browser
 
 
-@pytest.fixture(autouse=True)
-def no_time_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("flask_jobs.dashboard.search_views._SECONDS", 60)
-    monkeypatch.setattr("flask_jobs.operations.jobs.browsing._SEARCH_SECONDS", 60)
-
-
 def count_matches(browser: Browser, search: str, page: str = "jobs", *, state: str = "") -> int:
     """Return the number of jobs that match the search."""
     document = json.loads(browser.open(f"{page}?q={quote(search)}&state={state}&json").html)
