@@ -49,7 +49,7 @@ class Recording:
     def driver(self, settings: ConnectionSettings) -> FakeDriver:
         """Return the fake driver of this connection."""
         if settings.name not in self.drivers:
-            self.drivers[settings.name] = FakeDriver(settings, self)
+            self.drivers.setdefault(settings.name, FakeDriver(settings, self))  # another thread may have been first
         return self.drivers[settings.name]
 
     def store_of(self, settings: ConnectionSettings | None) -> MemoryStore:
