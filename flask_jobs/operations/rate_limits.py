@@ -7,6 +7,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
+from itertools import chain
 
 from .. import clock
 from ..app_state import BoundConnection
@@ -78,7 +79,8 @@ class RaisedLimitWatch:
 
     def __init__(self, bound: BoundConnection) -> None:
         self._bound = bound
-        self._steps: Iterator[None] | None = None
+        # A deploy may have changed the limit of only some jobs, so a new supervisor checks all of them once.
+        self._steps: Iterator[None] | None = chain(self._check_backlogs(), self._check_backlogs(in_full=True))
         self._next_pass_at = float("-inf")
         self._skipped_until: dict[str, float] = {}
 
@@ -91,16 +93,16 @@ class RaisedLimitWatch:
                 return
         self._steps, self._next_pass_at = None, clock.monotonic() + _PASS_EVERY
 
-    def _check_backlogs(self) -> Iterator[None]:
-        """Check the last job of each quota, and the others only if its limit was raised. Yields after each job."""
+    def _check_backlogs(self, *, in_full: bool = False) -> Iterator[None]:
+        """Check each quota's last job, and the others if its limit was raised or `in_full`. Yields after each job."""
         self._skipped_until = {key: until for key, until in self._skipped_until.items() if until > clock.monotonic()}
         for key, ids in self._read_backlogs().items():
-            if key not in self._skipped_until and self._find_change(self._find_last(ids)):
+            if key not in self._skipped_until and (in_full or self._find_change(self._find_last(ids))):
                 for job_id in ids:
                     if change := self._find_change(self._find_delayed(job_id)):
                         self._wake(job_id, change)
+                        self._skipped_until[key] = clock.monotonic() + _WAKE_AGAIN_AFTER
                     yield
-                self._skipped_until[key] = clock.monotonic() + _WAKE_AGAIN_AFTER
             yield
 
     def _wake(self, job_id: str, change: _Change) -> None:

@@ -177,3 +177,18 @@ def test_run_now_frees_a_backlog_after_only_its_key_has_changed(shop):
     shop.work()
 
     assert len(shop.noted) == 4
+
+
+def test_a_new_supervisor_wakes_an_exempted_job_in_the_middle_of_a_backlog(shop, monkeypatch):
+    monkeypatch.setattr("flask_jobs.operations.rate_limits._WORK_FOR", 600)
+    exempt = set()
+    shop.jobs.limiter("sms", lambda job: None if job.arguments["to"] in exempt else Limit.every(WINDOW, 1))
+    send = shop.jobs.task("sms.send", middleware=[RateLimited("sms")])(lambda to: note(to))
+    shop.jobs.dispatch_many(map(send, "abcd"))
+    shop.work()
+
+    exempt.add("c")
+    RaisedLimitWatch(connection(shop))()
+    shop.work()
+
+    assert shop.noted == ["a", "c"]
