@@ -49,6 +49,11 @@ class RowSchedule:
         return bool(self.query.columns)
 
     @property
+    def holds_unique_keys(self) -> bool:
+        """Whether a row's job keeps its unique key while it retries."""
+        return read_or_default(self.declared.kind, "unique") in (True, "until_finished")
+
+    @property
     def covers_downtime(self) -> bool:
         """Whether the next window makes up for the minutes that were missed."""
         return self.has_columns and self.declared.missed != NONE and self.declared.grace is None

@@ -131,7 +131,7 @@ def check_dropped_runs(
     sample: JobSample, schedules: Sequence[ScheduleStatus], *, late_after: Callable[[str], float], now: float
 ) -> Iterator[Finding]:
     """Yield an alert for each schedule whose runs are dropped as duplicates of an earlier run that keeps failing."""
-    dropped = {one.name: one.last[0].at for one in schedules if one.last and one.last[0].result is TickResult.DROPPED}
+    dropped = {one.name: one.last[0].at for one in schedules if one.last and _may_have_dropped_run(one)}
     for job in sample.jobs(lambda job: job.is_retry) if dropped else ():
         tick, since = tick_of(job.envelope), history.failing_since(job.history) or now
         if tick is not None and dropped.get(tick.schedule, 0) - since > late_after(job.envelope.queue):
@@ -139,6 +139,13 @@ def check_dropped_runs(
             problem = f"{title}: job {job.envelope.id} has been failing for {duration(now - since)}, and is unique."
             advice = f"New runs are dropped until that job ends. Fix the error, {_RUN_NOW}"
             yield Finding("schedule", problem, advice, tick.schedule, title=title, job_name=job.name)
+
+
+def _may_have_dropped_run(status: ScheduleStatus) -> bool:
+    """Whether the latest tick was dropped, or was due for every row, including any whose unique key is held."""
+    if status.schedule is not None and (rows := status.schedule.rows) is not None:
+        return not rows.has_columns and rows.holds_unique_keys
+    return status.last[0].result is TickResult.DROPPED
 
 
 def has_stranded_jobs(driver: Inspectable, late_after: Callable[[str], float], report: SupervisorReport) -> bool:

@@ -198,6 +198,19 @@ def test_a_unique_job_whose_rows_would_share_one_key_is_refused(office):
         office.declare({"unique": True})
 
 
+@pytest.mark.parametrize("unique", [True, False])
+def test_status_reports_a_row_whose_failing_unique_job_drops_its_later_runs(office, unique):
+    options = {"unique": unique, "unique_id": lambda report: report.number, "backoff": 3_000}
+    office.declare(options, cron="*/10 * * * *", timezone=None)
+    office.add(1)
+    office.runs = None  # makes the job raise
+    for after in (MINUTE, 10 * MINUTE):
+        office.fire(after)
+        drain(office.jobs)
+
+    assert ("New runs are dropped" in command(office.shop, "status")) is unique
+
+
 def test_a_unique_job_drops_only_the_tick_of_its_own_row(office):
     office.declare({"unique": True, "unique_id": lambda report: report.number})
     office.jobs.dispatch(office.send(office.add(1)), delay=HOUR)
