@@ -36,7 +36,7 @@ def waiting(ops: InProcessShop) -> str:
     def fulfil() -> None:
         current_job.progress(3, 12, "<i>rows")
         current_job.step("invoice", int)
-        current_job.wait_until("paid", bool, timeout=86_400)
+        current_job.wait_until("paid", bool, timeout=86_400, every=600)
 
     job_id = ops.jobs.dispatch(fulfil()).id
     for _ in range(3):

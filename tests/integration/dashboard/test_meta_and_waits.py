@@ -26,7 +26,7 @@ def create_job(shop: InProcessShop, state: str) -> str:
         current_job.update_meta(stage=UPDATED)
         if state == "failed":
             raise ValueError("out of stock")
-        current_job.wait_until("paid", lambda: state == "finished", timeout=3600)
+        current_job.wait_until("paid", lambda: state == "finished", timeout=3600, every=600)
 
     job_id = shop.jobs.dispatch(fulfil(), queue="orders", meta={"owner": DISPATCHED}).id
     if state != "queued":
