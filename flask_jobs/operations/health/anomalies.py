@@ -118,7 +118,7 @@ def check_failures(
         is_new = deployed is not None and cause.first_at >= now - deployed and cause.key not in baseline.known_before
         if recent and is_new:
             times = "once" if cause.count == 1 else f"{cause.count:,} times"
-            yield _failure("new-failure", cause, f"{times} since the last deploy, {duration(deployed or 0.0)} ago,")
+            yield _failure("new-failure", cause, f"{times} in the {duration(deployed or 0.0)} since the last deploy")
         elif recent >= MANY_FAILURES and recent >= TIMES_USUAL * usual:
             yield _failure("rising-failure", cause, f"{recent:,} times in the last ten minutes")
 
