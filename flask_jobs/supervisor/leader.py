@@ -17,7 +17,7 @@ from ..driver import PORTION, Inspectable, KeepsLocks, KeepsNotes, KeepsRecords,
 from ..driver.locks import Held, Holder
 from ..driver.notes import LONGEST_NOTE
 from ..driver.operator_capabilities import Promotable
-from ..errors import SchemaMissing
+from ..errors import SchemaMissing, StoreError
 from ..events import ConnectionEvents
 from ..operations.findings import UNSUCCESSFUL, Finding
 from ..operations.health.checks import check_server
@@ -100,7 +100,14 @@ class LeaderElection(RunsPeriodically):
         )
 
     def _round(self) -> None:
-        tasks, self._first = self._first or self._tasks, ()
+        first, self._first = self._first, ()
+        if not first:
+            self._run_as_leader(self._tasks)
+            return
+        with suppress(StoreError):  # the next round reports it, if it persists
+            self._run_as_leader(first)
+
+    def _run_as_leader(self, tasks: Sequence[Callable[[], object]]) -> None:
         with suppress(SchemaMissing):  # already reported at startup
             if self._has_lock():
                 for task in tasks:

@@ -3,6 +3,7 @@ from __future__ import annotations
 import pytest
 
 from flask_jobs.drivers.memory.driver import MemoryDriver
+from flask_jobs.errors import ConnectionLost
 from flask_jobs.supervisor import leader
 from flask_jobs.supervisor.leader import LeaderElection
 from tests.support.processes import wait_until
@@ -34,3 +35,18 @@ def test_final_task_runs_even_if_the_supervisor_exits_before_the_first_round() -
         pass
 
     assert done == ["last"]
+
+
+def test_a_brief_outage_during_the_startup_tasks_is_not_logged(monkeypatch, caplog) -> None:
+    monkeypatch.setattr(leader, "ROUND_EVERY", 0.001)
+    done = list[str]()
+
+    def lose_connection() -> None:
+        done.append("first")
+        raise ConnectionLost("The store is unavailable.")
+
+    with LeaderElection(MemoryDriver(), [lambda: done.append("round")], first=[lose_connection], last=list):
+        wait_until(lambda: "round" in done, what="the next round")
+
+    assert done[:2] == ["first", "round"]
+    assert "Leader maintenance" not in caplog.text
