@@ -28,7 +28,7 @@ _OPERATIONS = "flask_jobs.operations"
 
 SHORT_THRESHOLDS = {
     "flask_jobs.supervisor.leader.ROUND_EVERY": 0.5,
-    "flask_jobs.supervisor.leader.CLOSE_AFTER": 0.5,
+    "flask_jobs.supervisor.alerts.CLOSE_AFTER": 0.5,
     f"{_OPERATIONS}.queues.UNSERVED_AFTER": 1.0,
     f"{_OPERATIONS}.queues.PAUSED_AFTER": 1.0,
     f"{_OPERATIONS}.notes.heartbeats.SILENT_AFTER": 5.0,
@@ -108,7 +108,7 @@ def test_a_failure_that_is_new_since_the_deploy_is_reported(fast_site: Site) -> 
 
 @pytest.mark.alone
 def test_reporting_and_clearing_a_new_failure_each_take_under_15_seconds(site: Site) -> None:
-    site.environment["FAULTS_CONSTANTS"] = json.dumps({"flask_jobs.supervisor.leader.CLOSE_AFTER": 0})
+    site.environment["FAULTS_CONSTANTS"] = json.dumps({"flask_jobs.supervisor.alerts.CLOSE_AFTER": 0})
     site.config["JOBS_VERSION"] = "second"
     site.supervise().started()
     site.dispatch(Broken())

@@ -22,7 +22,7 @@ from flask_jobs.operations.notes.heartbeats import SupervisorReport
 from flask_jobs.operations.notes.kinds import HEARTBEATS
 from flask_jobs.operations.notes.queue_marks import Marks
 from flask_jobs.operations.notes.stats import HOUR, MINUTE, Stats, raw_note
-from flask_jobs.supervisor import leader
+from flask_jobs.supervisor import alerts
 
 STEP = 10 * MINUTE
 
@@ -63,7 +63,7 @@ class Simulation:
         return read_findings(self.bound, [], is_leader=True).findings
 
     def watch(self, read) -> None:
-        leader.FindingWatch(self.bound.driver, self.bound.events.of_connection, read)()
+        alerts.FindingWatch(self.bound.driver, self.bound.events.of_connection, read)()
 
     def run(self, hours: float, *, load: int) -> None:
         jobs = self.shop.jobs

@@ -39,7 +39,7 @@ from flask_jobs.operations.notes.queue_sizes import read_queue_sizes
 from flask_jobs.operations.notes.stats import read_rows, read_stats, sum_rows, sum_stats
 from flask_jobs.scheduling.scheduler import read_notes
 from flask_jobs.scheduling.state import StoredSchedule, Tick, TickResult
-from flask_jobs.supervisor.leader import FindingWatch
+from flask_jobs.supervisor.alerts import FindingWatch
 
 NOTES = [json.loads(line) for line in Path(__file__).with_name("notes.jsonl").read_text().splitlines()]
 NOW = 1_800_000_000
@@ -114,7 +114,7 @@ def test_stored_deploy_is_readable(driver: MemoryDriver) -> None:
 
 
 def test_stored_open_finding_can_be_closed(driver: MemoryDriver, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("flask_jobs.supervisor.leader.CLOSE_AFTER", 0.0)
+    monkeypatch.setattr("flask_jobs.supervisor.alerts.CLOSE_AFTER", 0.0)
     app, closed = Flask(__name__), []
 
     with finding_closed.connected_to(lambda sender, **finding: closed.append(finding)):

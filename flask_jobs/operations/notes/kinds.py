@@ -46,7 +46,7 @@ FINISHED_BODIES = NoteKind("finished-bodies", _HOUR)  # likewise
 LOAD_ERRORS = NoteKind("load-errors", _DAY, keep=100)  # load_errors
 HEARTBEATS = NoteKind("roster", _HOUR, keep=1_000_000)  # heartbeats; trimming would hide silent hosts
 LAST_OUTCOMES = NoteKind("last-outcomes", 400 * _DAY)  # last_outcomes
-OPEN_FINDINGS = NoteKind("findings", 30 * _DAY)  # supervisor.leader
+OPEN_FINDINGS = NoteKind("findings", 30 * _DAY)  # supervisor.alerts
 POSTPONED_JOBS = NoteKind("postponed", _HOUR)  # postponed, which sets the retention of each note
 QUEUE_SIZES = NoteKind("levels", 6 * _HOUR)  # queue_sizes
 REMOVED_IDS = NoteKind("removals", 7 * _DAY, keep=100)  # audit_log

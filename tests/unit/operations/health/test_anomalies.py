@@ -16,8 +16,8 @@ from flask_jobs.operations.health.anomalies import Baseline, check_failures, che
 from flask_jobs.operations.notes.heartbeats import RunningJob, SupervisorReport, WorkerReport
 from flask_jobs.operations.notes.kinds import NoteStore
 from flask_jobs.operations.notes.stats import HOUR, Stats
-from flask_jobs.supervisor import leader
-from flask_jobs.supervisor.leader import FindingWatch
+from flask_jobs.supervisor import alerts
+from flask_jobs.supervisor.alerts import FindingWatch
 
 NOW = 100 * HOUR
 
@@ -102,8 +102,8 @@ def test_baseline_is_computed_from_stats() -> None:
 def test_each_finding_is_opened_and_closed_once_even_if_the_leader_changes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(leader, "_BACKOFF_FACTOR", 0.0)
-    monkeypatch.setattr(leader, "CLOSE_AFTER", 0.0)
+    monkeypatch.setattr(alerts, "_BACKOFF_FACTOR", 0.0)
+    monkeypatch.setattr(alerts, "CLOSE_AFTER", 0.0)
     app, received, driver = SimpleNamespace(), list[tuple[str, Any]](), MemoryDriver()
     late, silent = (Finding(kind, f"{kind}!", "Act.", "mail") for kind in ("late-queue", "silent-host"))
 

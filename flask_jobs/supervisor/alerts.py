@@ -1,0 +1,124 @@
+"""Turns the leader's findings into alerts that open once and resolve once."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Mapping, Sequence
+from typing import NamedTuple
+
+from .. import clock
+from ..driver import KeepsNotes
+from ..driver.notes import LONGEST_NOTE
+from ..events import ConnectionEvents
+from ..operations.findings import UNSUCCESSFUL, Finding
+from ..operations.notes.kinds import OPEN_FINDINGS
+
+CLOSE_AFTER = 120.0
+"""Seconds for which a finding must be absent before its alert is resolved."""
+
+_KEY = "open"
+
+# Slow checks back off by this multiple of their duration.
+_BACKOFF_FACTOR = 10.0
+
+_MAX_FINDINGS = 100
+
+# Leaves room to add a timestamp to each alert.
+_MAX_NOTE = LONGEST_NOTE - 20 * _MAX_FINDINGS
+
+
+class FindingWatch:
+    """Sends a signal when an alert fires or resolves. Alerts are stored so that a new leader does not resend them."""
+
+    def __init__(self, driver: KeepsNotes, events: ConnectionEvents, read: Callable[[], Sequence[Finding]]) -> None:
+        self._driver = driver
+        self._events = events
+        self._read = read
+        self._due = clock.monotonic()
+
+    def __call__(self) -> None:
+        if (began := clock.monotonic()) < self._due:
+            return
+        found = {_name(finding): finding for finding in self._read()}
+        self._due = began + _BACKOFF_FACTOR * (clock.monotonic() - began)
+        before = self._load_open()
+        alerts = _keep_unresolved(before, found, now=clock.now())
+        opened = _add_alerts(alerts, found)
+        if alerts == before:
+            return
+        self._driver.write_notes([OPEN_FINDINGS.note(_KEY, json.dumps(alerts))])
+        for name in opened:
+            finding, is_follow_up = found[name], alerts[name].is_follow_up
+            self._events.finding_opened(
+                finding.kind, finding.subject, finding.problem, finding.advice, key=name, is_follow_up=is_follow_up
+            )
+        for name, alert in before.items():
+            if name not in alerts:
+                self._events.finding_closed(
+                    alert.kind, alert.subject, alert.problem, key=name, is_follow_up=alert.is_follow_up
+                )
+
+    def _load_open(self) -> Mapping[str, _OpenAlert]:
+        note = self._driver.find_note(OPEN_FINDINGS.name, _KEY)
+        try:
+            rows = {} if note is None else json.loads(note.text)
+            return {name: _OpenAlert(*row[:6]) for name, row in rows.items()}
+        except (ValueError, TypeError, KeyError, AttributeError):  # written by another release
+            return {}
+
+
+class _OpenAlert(NamedTuple):
+    """A finding that has been signalled. `missing_since` is set while the checks no longer find it.
+
+    `is_follow_up` means that its job already had an alert.
+    """
+
+    kind: str
+    subject: str | None
+    problem: str
+    job_name: str | None = None
+    missing_since: float | None = None
+    is_follow_up: bool = False
+
+    def continues_as(self, finding: Finding) -> bool:
+        """Whether the two are symptoms of the same job's problem."""
+        return self.job_name == finding.job_name is not None
+
+
+def _keep_unresolved(
+    alerts: Mapping[str, _OpenAlert], found: Mapping[str, Finding], *, now: float
+) -> dict[str, _OpenAlert]:
+    kept = {}
+    for name, alert in alerts.items():
+        kinds = {finding.kind for finding in found.values() if alert.continues_as(finding)}
+        # Follow-ups about single jobs would otherwise accumulate during a long outage.
+        is_replaced = alert.is_follow_up and alert.kind in kinds
+        if name in found and found[name].has_recovered:  # the job's next problem deserves its own alert
+            kept[name] = alert._replace(job_name=None, missing_since=None)
+        elif name in found or (kinds and not is_replaced):
+            kept[name] = alert._replace(missing_since=None)
+        elif now - (since := min(now, alert.missing_since or now)) < CLOSE_AFTER:
+            kept[name] = alert._replace(missing_since=since)
+    return kept
+
+
+def _add_alerts(alerts: dict[str, _OpenAlert], found: Mapping[str, Finding]) -> list[str]:
+    """Add the new findings for which there is room, and return their names. None displaces an open alert."""
+    opened = []
+    for name, finding in found.items():
+        is_follow_up = any(alert.continues_as(finding) for alert in alerts.values())
+        # Receivers may filter by kind, so only the general finding is omitted.
+        if name in alerts or (is_follow_up and finding.kind == UNSUCCESSFUL):
+            continue
+        problem = finding.problem[:200]
+        alert = _OpenAlert(finding.kind, finding.subject, problem, finding.job_name, is_follow_up=is_follow_up)
+        if len(alerts) >= _MAX_FINDINGS or len(json.dumps({**alerts, name: alert})) > _MAX_NOTE:
+            break
+        alerts[name] = alert
+        opened.append(name)
+    return opened
+
+
+def _name(finding: Finding) -> str:
+    name = f"{finding.kind} {(finding.subject or '')[:100]}"
+    return f"{name} {finding.cause[:100]}" if finding.cause else name
