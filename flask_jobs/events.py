@@ -351,8 +351,8 @@ class ConnectionEvents:
             "key": key,
             "is_follow_up": is_follow_up,
         }
-        message, level = "needs attention on %s: %s %s", logging.INFO if is_follow_up else logging.WARNING
-        self._report(finding_opened, details, message, self.connection, problem, advice, level=level)
+        message = "needs attention on %s: %s %s"
+        self._report(finding_opened, details, message, self.connection, problem, advice, level=logging.WARNING)
 
     def finding_closed(self, kind: str, subject: str | None, problem: str, *, key: str, is_follow_up: bool) -> None:
         """Report that a problem has been resolved."""

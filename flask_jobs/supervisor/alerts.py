@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Mapping, Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from .. import clock
 from ..driver import KeepsNotes
@@ -41,7 +41,7 @@ class FindingWatch:
             return
         found = {_name(finding): finding for finding in self._read()}
         self._due = began + _BACKOFF_FACTOR * (clock.monotonic() - began)
-        before = self._load_open()
+        before = self._load_open(found)
         alerts = _keep_unresolved(before, found, now=clock.now())
         opened = _add_alerts(alerts, found)
         if alerts == before:
@@ -58,11 +58,11 @@ class FindingWatch:
                     alert.kind, alert.subject, alert.problem, key=name, is_follow_up=alert.is_follow_up
                 )
 
-    def _load_open(self) -> Mapping[str, _OpenAlert]:
+    def _load_open(self, found: Mapping[str, Finding]) -> Mapping[str, _OpenAlert]:
         note = self._driver.find_note(OPEN_FINDINGS.name, _KEY)
         try:
             rows = {} if note is None else json.loads(note.text)
-            return {name: _OpenAlert(*row[:6]) for name, row in rows.items()}
+            return dict(_read_alert(name, row, found) for name, row in rows.items())
         except (ValueError, TypeError, KeyError, AttributeError):  # written by another release
             return {}
 
@@ -83,6 +83,16 @@ class _OpenAlert(NamedTuple):
     def continues_as(self, finding: Finding) -> bool:
         """Whether the two are symptoms of the same job's problem."""
         return self.job_name == finding.job_name is not None
+
+
+def _read_alert(name: str, row: Sequence[Any], found: Mapping[str, Finding]) -> tuple[str, _OpenAlert]:
+    """Parse a stored alert. Versions up to 0.3 stored neither its job nor its cause, so its finding supplies them."""
+    alert = _OpenAlert(*row[: len(_OpenAlert._fields)])
+    if len(row) < len(_OpenAlert._fields):
+        for current_name, finding in found.items():
+            if (finding.kind, finding.subject) == (alert.kind, alert.subject):
+                return current_name, alert._replace(job_name=finding.job_name)
+    return name, alert
 
 
 def _keep_unresolved(
@@ -106,7 +116,7 @@ def _add_alerts(alerts: dict[str, _OpenAlert], found: Mapping[str, Finding]) -> 
     """Add the new findings for which there is room, and return their names. None displaces an open alert."""
     opened = []
     for name, finding in found.items():
-        is_follow_up = any(alert.continues_as(finding) for alert in alerts.values())
+        is_follow_up = any(alert.continues_as(finding) and not alert.is_follow_up for alert in alerts.values())
         # Receivers may filter by kind, so only the general finding is omitted.
         if name in alerts or (is_follow_up and finding.kind == UNSUCCESSFUL):
             continue

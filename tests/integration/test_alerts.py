@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import random
 import time
-from dataclasses import asdict
+from dataclasses import asdict, replace
 
 import pytest
 
@@ -19,7 +19,7 @@ from flask_jobs.execution.attempt_log import EndedAttempt
 from flask_jobs.operations.findings import Finding
 from flask_jobs.operations.health.status import read_findings
 from flask_jobs.operations.notes.heartbeats import SupervisorReport
-from flask_jobs.operations.notes.kinds import HEARTBEATS
+from flask_jobs.operations.notes.kinds import HEARTBEATS, OPEN_FINDINGS
 from flask_jobs.operations.notes.queue_marks import Marks
 from flask_jobs.operations.notes.stats import HOUR, MINUTE, Stats, raw_note
 from flask_jobs.supervisor import alerts
@@ -241,6 +241,32 @@ def test_past_failures_do_not_hide_an_outage_after_a_recovery(simulation) -> Non
 
     first, second = simulation.problems
     assert ("ValueError" in first, "PermissionError" in second) == (True, True)
+
+
+@pytest.mark.parametrize("kind", ["stalled-jobs", "late-queue"])
+def test_an_alert_that_an_earlier_release_opened_is_neither_repeated_nor_resolved(simulation, kind) -> None:
+    stored = {f"{kind} default": [kind, "default", "Stalled."]}
+    simulation.bound.driver.write_notes([OPEN_FINDINGS.note("open", json.dumps(stored))])
+    for _ in range(4):
+        simulation.watch(lambda: [Finding(kind, "Stalled.", subject="default", job_name="bank", cause="LOCK bank")])
+        simulation.now += MINUTE
+    assert simulation.signals == []
+
+    for _ in range(4):
+        simulation.watch(list)
+        simulation.now += MINUTE
+    assert simulation.signals == [("closed", "default")]
+
+
+def test_a_lingering_follow_up_does_not_hide_the_next_outage(simulation, caplog) -> None:
+    first = Finding("new-failure", "New.", subject="first", job_name="bank")
+    recovered = replace(first, has_recovered=True)
+    retrying = Finding("failing-attempts", "Retrying.", subject="bank", job_name="bank")
+    for findings in ([first, retrying], [recovered], [recovered, replace(first, subject="second")]):
+        simulation.watch(findings.copy)
+
+    assert simulation.signals == [("opened", "first"), ("opened", "second")]
+    assert [record.levelname for record in caplog.records if "Retrying." in record.message] == ["WARNING"]
 
 
 def test_forgetting_the_failed_job_ends_its_finding(simulation) -> None:
