@@ -27,7 +27,8 @@ from sybil.parsers.markdown import CodeBlockParser
 from .sandbox import ID, Sandbox
 
 ROOT = Path(__file__).resolve().parents[2]
-PAGES = sorted([ROOT / "README.md", ROOT / "CONTRIBUTING.md", ROOT / "tests/README.md", *(ROOT / "docs").rglob("*.md")])
+_OUTSIDE_MANUAL = ("README.md", "CONTRIBUTING.md", "example_app/README.md", "tests/README.md")
+PAGES = sorted([*(ROOT / name for name in _OUTSIDE_MANUAL), *(ROOT / "docs").rglob("*.md")])
 
 _FILE = re.compile(r"<!-- (file|change|append): (\S+) -->\n\s*$")
 _VARYING = (
