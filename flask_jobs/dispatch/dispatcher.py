@@ -79,6 +79,7 @@ class Dispatcher:
         on_missing_commit: OnMissingCommit,
     ) -> None:
         self._on_missing_commit = on_missing_commit
+        self._serializer = serializer
         self._sessions = sessions
         self._events = events
         self._connections = connections
@@ -279,18 +280,22 @@ class Dispatcher:
         # A released job has not ended. It repeats its dispatches when it runs again.
         setting = "discard" if uncommitted.is_released else self._on_missing_commit
         may_store = setting == "store" and not (uncommitted.has_failed_commit or uncommitted.aborted_by)
-        stored = [cast("Pending", job.item) for job in uncommitted.jobs if may_store and not job.needs_commit]
-        discarded = [job for job in uncommitted.jobs if not may_store or job.needs_commit]
+        orphans = missing_commit.find_orphans(uncommitted, self._serializer)
+        stored, discarded = [], []
+        for job in uncommitted.jobs:
+            if may_store and not job.needs_commit and job.item not in orphans:
+                stored.append(cast("Pending", job.item))
+            else:
+                discarded.append(job)
         if discarded:
-            explanation = missing_commit.explain(replace(uncommitted, jobs=discarded))
+            explanation = missing_commit.explain(replace(uncommitted, jobs=discarded), has_orphans=bool(orphans))
             items = [cast("Pending", job.item) for job in discarded]
             self._discard(items, Reason.CLOSED, explanation)
             if not uncommitted.is_released:
                 for group in _by_connection(separate(items)[0]):
-                    missing_commit.record_discarded(group, self._connections)
+                    missing_commit.record_discarded(group, self._connections, orphans)
         if stored:
-            message = '%s Its jobs are stored, because JOBS_ON_MISSING_COMMIT is "store".'
-            log.write(logger, logging.INFO, message, missing_commit.describe(uncommitted))
+            missing_commit.log_stored(uncommitted, logger)
             self.store_after_commit(stored)
         if setting == "raise":
             raise missing_commit.new_error(uncommitted)

@@ -5,18 +5,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import logging
+from collections.abc import Callable, Container, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from flask import Flask, has_request_context, request
 
+from .._internal import log
 from ..config import OnMissingCommit
 from ..control import running
-from ..driver import KeepsHistory
+from ..driver import Driver, KeepsHistory
 from ..driver.pushes import pushes_in
 from ..drivers.connections import Connections
 from ..errors import JobsError, MissingCommit
+from ..serializer.serializer import Serializer
 from ..sessions import transactions
 from ..sessions.commit_queue import Uncommitted
 from .pusher import PendingPush
@@ -42,6 +46,18 @@ def find_origin() -> str:
     return "The command or script"
 
 
+def find_orphans(uncommitted: Uncommitted, serializer: Callable[[Driver], Serializer]) -> set[PendingPush]:
+    """Return the jobs, chains and batches that may refer to a row whose id SQLite is about to reuse."""
+    if (inserted := uncommitted.inserted_rows) is None:
+        return set()
+    orphans = set()
+    for pending in (job.item for job in uncommitted.jobs if isinstance(job.item, PendingPush)):
+        rows_of = serializer(pending.connection.driver).rows_of
+        if any(inserted.may_include(*row) for push in pushes_in(pending.package) for row in rows_of(push.envelope)):
+            orphans.add(pending)
+    return orphans
+
+
 def describe(uncommitted: Uncommitted) -> str:
     """Say who did not commit what. Names models, columns and tables, but never values."""
     if uncommitted.has_failed_commit:
@@ -51,7 +67,7 @@ def describe(uncommitted: Uncommitted) -> str:
     return f"{uncommitted.origin} neither committed nor rolled back its changes: {_list(uncommitted.changes)}."
 
 
-def explain(uncommitted: Uncommitted) -> str:
+def explain(uncommitted: Uncommitted, *, has_orphans: bool = False) -> str:
     """Say why the jobs were discarded, and what to do about it."""
     if uncommitted.has_failed_commit:
         advice = "Roll back and repeat the transaction. JOBS_ON_MISSING_COMMIT stores no job after a failed commit."
@@ -64,6 +80,11 @@ def explain(uncommitted: Uncommitted) -> str:
             "Call commit(), or rollback() to drop the jobs. They were deferred with after_commit, so "
             "JOBS_ON_MISSING_COMMIT does not store them."
         )
+    elif has_orphans:
+        advice = (
+            "Call commit(), or rollback() to drop the jobs. JOBS_ON_MISSING_COMMIT stores no job that may refer to "
+            "an unsaved row, because SQLite gives its id to the next row."
+        )
     else:
         advice = (
             "Call commit() if these changes are meant to be saved, or rollback() to drop the jobs with them. To store "
@@ -72,20 +93,34 @@ def explain(uncommitted: Uncommitted) -> str:
     return f"{describe(uncommitted)} {advice}"
 
 
+def log_stored(uncommitted: Uncommitted, logger: logging.Logger) -> None:
+    """Log that jobs are stored without their changes. An id that was passed as a number cannot be checked, so warn."""
+    level, message = logging.INFO, '%s Its jobs are stored, because JOBS_ON_MISSING_COMMIT is "store".'
+    if uncommitted.inserted_rows is not None:
+        level = logging.WARNING
+        message += " SQLite reuses the ids of the unsaved rows, so a job that was given one can load the wrong row."
+    log.write(logger, level, message, describe(uncommitted))
+
+
 def new_error(uncommitted: Uncommitted) -> MissingCommit:
     """Return the error that the setting ``"raise"`` asks for."""
     return MissingCommit(f"Deferred jobs were not stored. {explain(uncommitted)}")
 
 
-def record_discarded(pending: Sequence[PendingPush], connections: Connections) -> None:
+def record_discarded(pending: Sequence[PendingPush], connections: Connections, orphans: Container[PendingPush]) -> None:
     """Store in a connection's history that these jobs were lost for lack of a commit."""
     driver = pending[0].connection.driver
     if not isinstance(driver, KeepsHistory) or (driver.durable and not connections.is_open(driver)):
         return
-    pushes = (push for each in pending for push in pushes_in(each.package))
     with suppress(JobsError):  # the loss has been logged
-        # An id that the app has chosen may be that of an earlier job, which keeps its outcome.
-        new = [push.envelope for push in pushes if push.has_new_id or driver.find_outcome(push.envelope.id) is None]
+        new = [
+            # Without a body, a job is not indexed, so the next row with that id does not inherit it.
+            replace(push.envelope, body="") if each in orphans else push.envelope
+            for each in pending
+            for push in pushes_in(each.package)
+            # An id that the app has chosen may be that of an earlier job, which keeps its outcome.
+            if push.has_new_id or driver.find_outcome(push.envelope.id) is None
+        ]
         driver.record_discarded(new)
 
 

@@ -5,10 +5,9 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 
-from ..driver.envelope import Envelope
 from ..errors import InvalidArgument, UnserializableJob
 from ..serializer.codec import JSON
-from ..serializer.metadata import Metadata, options_of
+from ..serializer.metadata import META_OPTION, Metadata
 from ..serializer.records import ValueSerializer, size_of
 
 MAX_META = 4_096
@@ -16,9 +15,6 @@ MAX_META = 4_096
 
 STATUS_RETENTION = 3_600.0
 """How long the metadata and status of an ended job are kept unless it sets `keep_result`, in seconds."""
-
-# The dispatch option that holds the metadata. It is JSON text, so that its keys cannot be mistaken for the body's.
-_OPTION = "data"
 
 
 def encode_meta(values: ValueSerializer, meta: object, *, besides: Mapping[str, JSON]) -> dict[str, JSON]:
@@ -40,18 +36,9 @@ def meta_option(values: ValueSerializer, meta: object) -> Metadata:
 
 def encoded_meta_option(meta: Mapping[str, JSON]) -> Metadata:
     """Like `meta_option`, for metadata that is already encoded."""
-    return {_OPTION: json.dumps(meta)}
+    return {META_OPTION: json.dumps(meta)}
 
 
 def tracks_status(options: Metadata) -> bool:
     """Whether a dispatch with these options asked for the job's status to outlive the job."""
-    return _OPTION in options or "keep_result" in options
-
-
-def dispatched_meta(envelope: Envelope) -> dict[str, JSON]:
-    """Return the encoded metadata of the job's dispatch, without verifying the signature."""
-    try:
-        meta = json.loads(options_of(envelope).get(_OPTION, "{}"))
-    except (ValueError, TypeError, RecursionError):
-        return {}
-    return meta if type(meta) is dict else {}
+    return META_OPTION in options or "keep_result" in options

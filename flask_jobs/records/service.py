@@ -25,7 +25,7 @@ from ..serializer.signing import Signing
 from ..sessions.write_tracker import current_tracker
 from .atomic import AtomicRequirements, keep_transaction_open
 from .context import RecordContext
-from .meta import dispatched_meta, tracks_status
+from .meta import tracks_status
 from .step_values import restore_dispatches
 
 _CLAIMS_PER_SWEEP, _SWEEP_LIMIT = 100, 200
@@ -79,7 +79,7 @@ class AppRecords:
 
     def meta_of(self, envelope: Envelope) -> dict[str, JSON]:
         """Return the encoded metadata of the job's dispatch. It is empty if the job's signature is invalid."""
-        meta = dispatched_meta(envelope)
+        meta = metadata.dispatched_meta(envelope)
         return meta if meta and self._signed_options(envelope) else {}
 
     def decode_meta(self, meta: Mapping[str, JSON], load: LoadRows | None = None) -> dict[str, object]:

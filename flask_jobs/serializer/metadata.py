@@ -15,6 +15,10 @@ from typing import Any, NamedTuple
 from ..driver.envelope import Envelope
 from ..errors import UnserializableJob
 from ..job import Job
+from .codec import JSON
+
+# The dispatch option that holds the app's `meta`. It is JSON text, so that its keys cannot be mistaken for the body's.
+META_OPTION = "data"
 
 Metadata = Mapping[str, Any]
 
@@ -96,6 +100,15 @@ def options_of(envelope: Envelope) -> Mapping[str, Any]:
         return {}
     options = read_metadata(envelope.body).get("options")
     return options if type(options) is dict else {}
+
+
+def dispatched_meta(envelope: Envelope) -> dict[str, JSON]:
+    """Return the encoded metadata of the job's dispatch, without verifying the signature."""
+    try:
+        meta = json.loads(options_of(envelope).get(META_OPTION, "{}"))
+    except (ValueError, TypeError, RecursionError):
+        return {}
+    return meta if type(meta) is dict else {}
 
 
 def tick_of(envelope: Envelope) -> JobTick | None:

@@ -26,7 +26,7 @@ from .describing import readable
 from .encoding import Encoder
 from .index_keys import row_key, start_body, tag_key
 from .late_references import LateReferences
-from .metadata import JobTick, Metadata, metadata_of, options_of
+from .metadata import JobTick, Metadata, dispatched_meta, metadata_of, options_of
 from .sensitive import hidden_fields, redactor_for, warn_of_unmatched
 from .signing import Signing
 
@@ -233,6 +233,12 @@ class Serializer:
         except (MalformedEnvelope, UnknownJob):
             return {}
         return {field: raw for field, raw in stored.items() if field not in hidden}
+
+    def rows_of(self, envelope: Envelope) -> list[tuple[type, tuple[object, ...]]]:
+        """Return the model and primary key of each row in the job's arguments and metadata."""
+        payload = self.read_payload(envelope)
+        references = references_in([payload["fields"], *dispatched_meta(envelope).values()])
+        return [(self._registry.model_named(row.model).cls, row.identity) for row in references]
 
     def retry_options(self, envelope: Envelope) -> Mapping[str, object]:
         """Return `max_attempts` and `backoff` as set by the dispatch, instance or class, without decoding the job."""

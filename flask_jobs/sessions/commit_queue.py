@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Protocol, TypeVar
 
 from ..errors import PushFailed
 from .connections import is_in_transaction
+from .inserted_rows import InsertedRows
 from .transaction_state import Frame, TransactionState
 
 if TYPE_CHECKING:
@@ -188,6 +189,7 @@ class CommitQueue:
             has_failed_commit=state.is_committing,
             is_released=self._is_released,
             aborted_by=self.aborted_by,
+            inserted_rows=state.inserted_rows if state.has_changed_data else None,
         )
 
     def _end_by_storing(self) -> None:
@@ -326,6 +328,7 @@ class Uncommitted:
     has_failed_commit: bool
     is_released: bool
     aborted_by: str | None
+    inserted_rows: InsertedRows | None
 
     @property
     def origin(self) -> str:

@@ -16,7 +16,7 @@ from typing import Any
 
 import sqlalchemy as sa
 from sqlalchemy import event
-from sqlalchemy.orm import Session, SessionTransaction, scoped_session, sessionmaker
+from sqlalchemy.orm import InstanceState, Session, SessionTransaction, scoped_session, sessionmaker
 
 from ..errors import CheckpointError, StoreRefused
 from .autocommit import execute_in_autocommit
@@ -143,6 +143,7 @@ def _listen_to_sessions() -> None:
         event.listen(Session, "after_transaction_create", _on_transaction_create)
         event.listen(Session, "after_begin", _on_connection_begin)
         event.listen(Session, "before_flush", _before_flush)
+        event.listen(Session, "pending_to_persistent", _on_new_row, raw=True)
         event.listen(Session, "before_commit", _before_commit)
         # Run before other listeners: the transaction has ended even if one of them raises.
         event.listen(Session, "after_commit", _on_commit, insert=True)
@@ -223,6 +224,13 @@ def _before_flush(session: Session, *_: object) -> None:
     # Applies to any session, because a job may merge a row into a session that it created.
     if (tracker := current_tracker.get()) is not None and tracker.has_detached_rows:
         tracker.on_save((*session.dirty, *session.deleted))
+    if (queue := _queue_in_transaction(session)) is not None and queue.state.inserted_rows is not None:
+        queue.state.inserted_rows.begin_flush()
+
+
+def _on_new_row(session: Session, row: InstanceState[object]) -> None:
+    if (queue := _queue_in_transaction(session)) is not None and queue.state.inserted_rows is not None:
+        queue.state.inserted_rows.record_flushed(row)
 
 
 def _before_commit(session: Session) -> None:

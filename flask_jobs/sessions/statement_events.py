@@ -90,6 +90,8 @@ def _on_write(queue: CommitQueue, cursor: object, statement: str, context: Defau
         tracker.on_write(statement)
     record_sqlite_write(connection, cursor)
     state.record_write(connection.engine, write.description)
+    if write.inserts_into is not None and connection.dialect.name == "sqlite":
+        state.record_sqlite_insert(write.inserts_into)
     if statements.commits_itself(write, connection):
         state.record_implicit_commit(connection.engine)
     elif not context.executemany and write.reports_row_count:

@@ -18,11 +18,12 @@ from .connections import autocommits
 
 
 class Write(NamedTuple):
-    """What the text of a write shows. See `first_word`, `_describe_write` and `_reports_row_count`."""
+    """What the text of a write shows. See `parse_write`."""
 
     verb: str
     description: str
     reports_row_count: bool
+    inserts_into: str | None
 
 
 class Effect(NamedTuple):
@@ -76,6 +77,8 @@ _WRITTEN_TABLE = re.compile(
     r"""\s*(?P<verb>UPDATE|DELETE\s+FROM|(?:INSERT|REPLACE)(?:\s+\w+){0,2}?\s+INTO)\s+(?P<table>[\w."`]+)""",
     re.IGNORECASE,
 )
+
+_INSERTED_TABLE = re.compile(r"""\bINTO\s+(?:[\w"`]+\.)?(?P<table>"[^"]+"|`[^`]+`|\[[^\]]+\]|\w+)""", re.IGNORECASE)
 
 _RETURNING = re.compile("RETURNING", re.IGNORECASE)
 
@@ -169,7 +172,14 @@ def first_word(statement: str) -> str:
 @_cached
 def parse_write(statement: str) -> Write:
     """Describe a statement whose effect is a write."""
-    return Write(first_word(statement), _describe_write(statement[:200]), _reports_row_count(statement))
+    description = _describe_write(statement[:200])
+    return Write(first_word(statement), description, _reports_row_count(statement), _inserted_table(statement))
+
+
+def _inserted_table(statement: str) -> str | None:
+    """Return the table of an INSERT or REPLACE in lower case, without its schema and quotes."""
+    found = _INSERTED_TABLE.search(statement)
+    return None if found is None else found["table"].strip('"`[]').lower()
 
 
 def _describe_write(statement: str) -> str:

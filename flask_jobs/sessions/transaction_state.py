@@ -10,6 +10,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from .connections import has_hidden_write, is_aborted, is_in_transaction, is_stream_open
+from .inserted_rows import InsertedRows
 
 if TYPE_CHECKING:
     import sqlalchemy as sa
@@ -54,6 +55,7 @@ class TransactionState:
     - `streams`: the streamed queries.
     - `error`: the latest statement error.
     - `unflushed_changes`: descriptions of the changes that were still in the session when it was closed.
+    - `inserted_rows`: set once the transaction inserts rows on SQLite.
     - `has_merged_deleted_row`: a commit would recreate a row that was deleted while the job waited.
     - `is_committing`: the app has called `commit()`.
     """
@@ -64,6 +66,7 @@ class TransactionState:
     streams: Sequence[weakref.ref[DefaultExecutionContext]] = ()
     error: BaseException | None = None
     unflushed_changes: Sequence[str] = ()
+    inserted_rows: InsertedRows | None = None
     has_merged_deleted_row = False
     is_committing = False
     _write_awaiting_row_count: tuple[sa.Engine, DefaultExecutionContext] | None = None
@@ -173,6 +176,12 @@ class TransactionState:
         self._check_row_count()
         self.frames[-1].write_counts[engine] += 1
         self.frames[-1].write_statements.add((engine, description))
+
+    def record_sqlite_insert(self, table: str) -> None:
+        """Record an INSERT that is about to run on SQLite."""
+        if self.inserted_rows is None:
+            self.inserted_rows = InsertedRows()
+        self.inserted_rows.record_insert(table)
 
     def await_row_count(self, engine: sa.Engine, context: DefaultExecutionContext) -> None:
         """Stop counting the write that was just recorded if it turns out to match no row."""

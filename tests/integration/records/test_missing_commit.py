@@ -11,7 +11,7 @@ from sqlalchemy.orm import Session
 
 from flask_jobs import ConfigurationError, Jobs, MissingCommit, current_job
 from tests.integration.records.conftest import EVERYWHERE, SETTINGS, add, committed, drain, on
-from tests.support.apps import KINDS, Note, Order
+from tests.support.apps import KINDS, Note, Order, Ship
 
 VALUES = ["discard", "store", "raise"]
 
@@ -179,6 +179,93 @@ def test_no_job_is_stored_after_a_failed_commit(open_with, caplog, connection, v
 
     assert (post(shop, view), shop.noted) == (status, [])
     assert "commit(), which failed" in errors(caplog)
+
+
+def insert_by_flush(session):
+    session.add(order := Order())
+    session.flush()
+    return order
+
+
+def insert_in_savepoint(session):
+    with session.begin_nested():
+        return session.merge(Order())
+
+
+def insert_returning(session):
+    return session.scalar(sa.insert(Order).returning(Order))
+
+
+def insert_by_text(session):
+    statement = "with new as (select 'new') insert into main.[Orders] (state) select * from new"
+    return session.get(Order, session.execute(sa.text(statement)).lastrowid)
+
+
+def insert_in_bulk(session):
+    session.bulk_save_objects([Order()])
+    insert_by_flush(session)
+    return session.get(Order, 2)
+
+
+def insert_mappings(session):
+    session.execute(sa.insert(Order), [{"state": "new"}, {"state": "new"}])
+    return session.get(Order, 2)
+
+
+USES_OF_A_ROW = {
+    "argument": lambda jobs, order: jobs.dispatch(Ship(order)),
+    "nested": lambda jobs, order: jobs.dispatch(Note({"orders": [order]})),
+    "metadata": lambda jobs, order: jobs.dispatch(Note("first"), meta={"order": order}),
+    "link": lambda jobs, order: jobs.chain([Note("first"), Ship(order)]),
+    "callback": lambda jobs, order: jobs.batch([Note("first")], then=Ship(order)),
+}
+
+INSERTS = [insert_by_flush, insert_in_savepoint, insert_returning, insert_by_text, insert_in_bulk, insert_mappings]
+
+
+@pytest.mark.parametrize(
+    ("insert", "use"),
+    [*((insert, "argument") for insert in INSERTS[1:]), *((insert_by_flush, use) for use in USES_OF_A_ROW)],
+)
+def test_store_discards_a_job_whose_row_id_sqlite_would_reuse(open_with, caplog, insert, use):
+    shop = open_with("store")
+    first_order(shop).state = "never saved"
+    shop.session.flush()  # sqlite3 would commit a savepoint or WITH … INSERT that begins the transaction
+    order = insert(shop.session)
+    USES_OF_A_ROW[use](shop.jobs, order)
+    shop.jobs.dispatch(Note("unrelated"))
+    shop.session.close()
+
+    assert insert_by_flush(shop.session).id == order.id
+    shop.session.commit()
+    drain(shop.jobs)
+
+    assert shop.noted == ["unrelated"]
+    assert "SQLite gives its id to the next row" in errors(caplog)
+
+
+def test_store_keeps_the_job_of_a_saved_row_and_warns_about_reused_ids(open_with, caplog):
+    shop = open_with("store")
+
+    post(shop, lambda: (insert_by_flush(shop.session), shop.jobs.dispatch(Ship(first_order(shop)))))
+
+    assert (shop.noted, errors(caplog)) == (["ship new"], "")
+    assert [record.levelname for record in caplog.records if "reuses the ids" in record.message] == ["WARNING"]
+
+
+@on("sqlite", "redis", "fake")
+@pytest.mark.parametrize("value", ["discard", "store"])
+def test_the_next_row_does_not_inherit_the_history_of_an_unsaved_row(open_with, value):
+    shop = open_with(value)
+    shop.jobs.dispatch(Note("opens the store"))
+    lost = shop.jobs.dispatch(Ship(insert_by_flush(shop.session)))
+    shop.session.close()
+
+    successor = insert_by_flush(shop.session)
+    shop.session.commit()
+
+    assert shop.jobs.find_job(lost.id).outcome == "discarded"
+    assert list(shop.jobs.find_jobs(successor)) == []
 
 
 def test_store_applies_a_deferred_cancellation(open_with):
