@@ -10,12 +10,14 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Mapping
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ..driver.envelope import Envelope
 from ..errors import UnserializableJob
 from ..job import Job
-from .codec import JSON
+
+if TYPE_CHECKING:
+    from .codec import JSON
 
 # The dispatch option that holds the app's `meta`. It is JSON text, so that its keys cannot be mistaken for the body's.
 META_OPTION = "data"
