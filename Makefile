@@ -57,7 +57,7 @@ types: $(READY)
 docs: $(READY)
 	$(BIN)/sphinx-build -W --keep-going -b html docs docs/_build/html
 
-bench: $(READY)  ## Compare with peers on the shop workload, RUNS times; about half an hour on an idle machine
+bench: $(READY)  ## Compare with peers on the shop workload, RUNS times; about an hour on an idle machine
 	$(BIN)/python -m benchmarks.shop --install --runs $(RUNS) --write benchmarks/RESULTS.md
 
 bench-quick: $(READY)  ## Compare with the same work without a queue
