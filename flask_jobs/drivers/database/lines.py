@@ -41,6 +41,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
+from functools import cached_property
 from itertools import takewhile
 from typing import Any
 
@@ -61,36 +62,47 @@ _IS_WAITING = (jobs.c.state == constant(WAITING), jobs.c.queue == _QUEUE)
 _OF_LINE = (partitions.c.number >= _NUMBER, partitions.c.number < _NUMBER + constant(LINE_NUMBERS.step))
 
 
-class Lines:
-    """Adds jobs to lines, and moves the oldest waiting jobs into their queues when a line has room."""
+class _Statements:
+    """The SQL of `Lines`, which is built on first use so that a worker starts sooner."""
 
-    def __init__(self, compile_: Compiler, notifier: QueueNotifier) -> None:
+    def __init__(self, compile_: Compiler) -> None:
         dialect, not_before = compile_.dialect, parameter("not_before", sa.Double)
-        self._notifier = notifier
-        self.is_used = False
         row = {"number": _NUMBER, "queue": _QUEUE}
-        self._lock = compile_(dialect.insert_or_replace(partitions, row))
-        self._set_head = compile_(
+        self.lock = compile_(dialect.insert_or_replace(partitions, row))
+        self.set_head = compile_(
             dialect.insert_or_replace(partitions, {**row, "first": parameter("job_id", sa.String)})
         )
-        self._remove_head = compile_(sa.delete(partitions).where(partitions.c.number == _NUMBER))
-        self._heads = compile_(
+        self.remove_head = compile_(sa.delete(partitions).where(partitions.c.number == _NUMBER))
+        self.heads = compile_(
             sa.select(partitions.c.number, _of_head(jobs.c.id), _of_head(jobs.c.state)).where(*_OF_LINE)
         )
-        self._room = compile_(_select_room())
+        self.room = compile_(_select_room())
         # Order is not guaranteed, so skip a job that an open transaction of the app is cancelling.
-        self._waiting = compile_(dialect.skip_locked(limited(_select_waiting(jobs.c.seq, jobs.c.id, jobs.c.ties))))
-        self._enqueue = compile_(
+        self.waiting = compile_(dialect.skip_locked(limited(_select_waiting(jobs.c.seq, jobs.c.id, jobs.c.ties))))
+        self.enqueue = compile_(
             sa.update(jobs)
             .where(_OF_JOB)
             .values(state=constant(DELAYED), at=sa.case((not_before > compile_.now, not_before), else_=compile_.now))
         )
-        self._make_ready = compile_(sa.update(jobs).where(_OF_JOB).values(state=constant(READY), at=constant(0)))
-        self._find_jobs = compile_.for_each_size(_select_by_id)
-        self._lock_jobs = compile_.for_each_size(lambda size: dialect.skip_locked(_select_by_id(size)))
-        self._dequeue = compile_(sa.update(jobs).where(_OF_JOB).values(state=constant(WAITING), at=_NUMBER))
-        self._join = compile_(start_waiting())
-        self._oldest = compile_(_select_oldest(compile_))
+        self.make_ready = compile_(sa.update(jobs).where(_OF_JOB).values(state=constant(READY), at=constant(0)))
+        self.find_jobs = compile_.for_each_size(_select_by_id)
+        self.lock_jobs = compile_.for_each_size(lambda size: dialect.skip_locked(_select_by_id(size)))
+        self.dequeue = compile_(sa.update(jobs).where(_OF_JOB).values(state=constant(WAITING), at=_NUMBER))
+        self.join = compile_(start_waiting())
+        self.oldest = compile_(_select_oldest(compile_))
+
+
+class Lines:
+    """Adds jobs to lines, and moves the oldest waiting jobs into their queues when a line has room."""
+
+    def __init__(self, compile_: Compiler, notifier: QueueNotifier) -> None:
+        self._compile = compile_
+        self._notifier = notifier
+        self.is_used = False
+
+    @cached_property
+    def _statements(self) -> _Statements:
+        return _Statements(self._compile)
 
     def settled(self, transaction: Transaction, settlements: Sequence[Ack | Fail | Release]) -> None:
         """Update the lines of jobs whose settlements this transaction has applied."""
@@ -127,14 +139,14 @@ class Lines:
         """Return the lines that have waiting jobs and fewer heads than their limit."""
         found = []
         for number in numbers:
-            heads, next_ties = transaction.rows(self._room, _parameters(number, queue))[0]
+            heads, next_ties = transaction.rows(self._statements.room, _parameters(number, queue))[0]
             if next_ties is not None and heads < _stored_limit(next_ties):
                 found.append(number)
         return found
 
     def oldest(self, transaction: Transaction, limit: int) -> list[StoredLine]:
         """Return each queue's oldest lines that have waiting jobs."""
-        rows = transaction.rows(self._oldest, {"limit": limit})
+        rows = transaction.rows(self._statements.oldest, {"limit": limit})
         found = [(job_row(row).stored_job(now), waiting) for now, waiting, *row in rows]
         return [StoredLine(job.envelope.line, waiting, job) for job, waiting in found if job.envelope.line]
 
@@ -142,7 +154,9 @@ class Lines:
         envelope = release.reservation.envelope
         ties = dump_waiting_ties(replace(envelope.ties or Ties(), line=line), instant(release.due, release.entry.at))
         run_for_each(
-            transaction, self._join, [{"partition": float(line.number), "job_id": envelope.id, "ties_now": ties}]
+            transaction,
+            self._statements.join,
+            [{"partition": float(line.number), "job_id": envelope.id, "ties_now": ties}],
         )
 
     def _advance(
@@ -158,8 +172,8 @@ class Lines:
         """Enqueue waiting jobs until the line has `limit` heads. The default is the limit stored with the next job."""
         self.is_used = True
         line = _parameters(number, queue)
-        run_for_each(transaction, self._lock, [line])
-        rows = transaction.rows(self._heads, line)
+        run_for_each(transaction, self._statements.lock, [line])
+        rows = transaction.rows(self._statements.heads, line)
         heads = {int(place): job_id for place, job_id, _ in rows}
         taken = {place: job_id for place, job_id in heads.items() if job_id is not None and job_id not in released}
         if committed:
@@ -172,17 +186,17 @@ class Lines:
             for place, (seq, job_id, ties) in zip(_free_places(number, taken), waiting, strict=False)
         }
         if promoted:
-            run_for_each(transaction, self._set_head, list(promoted.values()))
+            run_for_each(transaction, self._statements.set_head, list(promoted.values()))
             self._enqueue_heads(transaction, list(promoted.values()))
             self._notifier.wake_after_commit(transaction, {queue})
         if vacant := sorted(heads.keys() - taken.keys() - promoted.keys()):
-            run_for_each(transaction, self._remove_head, [_parameters(place, queue) for place in vacant])
+            run_for_each(transaction, self._statements.remove_head, [_parameters(place, queue) for place in vacant])
 
     def _enqueue_heads(self, transaction: Transaction, heads: Sequence[Mapping[str, object]]) -> None:
         if new := [head for head in heads if head["job_id"] in transaction.new_in_line]:
-            run_for_each(transaction, self._make_ready, new)
+            run_for_each(transaction, self._statements.make_ready, new)
         if waited := [head for head in heads if head["job_id"] not in transaction.new_in_line]:
-            run_for_each(transaction, self._enqueue, waited)
+            run_for_each(transaction, self._statements.enqueue, waited)
 
     def _confirm_heads(
         self, transaction: Transaction, committed: Sequence[Envelope], heads: Mapping[int, str]
@@ -193,7 +207,7 @@ class Lines:
         head_ids = set(heads.values())
         # Read all the jobs, because each push in the transaction had its own provisional heads.
         job_ids = {envelope.id for envelope in committed}
-        rows = rows_in_chunks(transaction, self._find_jobs, "id", sorted(job_ids))
+        rows = rows_in_chunks(transaction, self._statements.find_jobs, "id", sorted(job_ids))
         # A worker may have taken a job since the commit, and the id of a duplicate may belong to an unrelated job.
         queued = [
             job_id
@@ -204,12 +218,12 @@ class Lines:
         confirmed = dict(zip(_free_places(line.number, heads), queued[:room], strict=False))
         if confirmed:
             places = [{**_parameters(place, line.queue), "job_id": job_id} for place, job_id in confirmed.items()]
-            run_for_each(transaction, self._set_head, places)
+            run_for_each(transaction, self._statements.set_head, places)
             self._notifier.wake_after_commit(transaction, {line.queue})
-        excess = rows_in_chunks(transaction, self._lock_jobs, "id", queued[room:])
+        excess = rows_in_chunks(transaction, self._statements.lock_jobs, "id", queued[room:])
         ready = [{"row_seq": seq, "partition": float(line.number)} for seq, _, state, _ in excess if state == READY]
         if ready:
-            run_for_each(transaction, self._dequeue, ready)
+            run_for_each(transaction, self._statements.dequeue, ready)
         return confirmed
 
     def _room_for(self, transaction: Transaction, line: WaitingLine, job_ids: set[str], head_ids: set[str]) -> int:
@@ -218,18 +232,18 @@ class Lines:
         room = line.limit - len(head_ids - job_ids)
         if room <= 0:
             return 0
-        first = transaction.rows(self._waiting, {**_parameters(line.number, line.queue), "limit": 1})
+        first = transaction.rows(self._statements.waiting, {**_parameters(line.number, line.queue), "limit": 1})
         return 0 if first and first[0][1] not in job_ids else room
 
     def _next_jobs(
         self, transaction: Transaction, line: Mapping[str, object], limit: int | None, heads: int
     ) -> Sequence[tuple[Any, ...]]:
         if limit is None:
-            first = transaction.rows(self._waiting, {**line, "limit": 1})
+            first = transaction.rows(self._statements.waiting, {**line, "limit": 1})
             limit = _stored_limit(first[0][2]) if first else 0
             if limit == heads + 1:
                 return first
-        return transaction.rows(self._waiting, {**line, "limit": limit - heads}) if limit > heads else ()
+        return transaction.rows(self._statements.waiting, {**line, "limit": limit - heads}) if limit > heads else ()
 
 
 def provisional_heads(envelopes: Sequence[Envelope]) -> list[str]:

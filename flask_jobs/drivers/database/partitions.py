@@ -11,6 +11,7 @@ process can die between the app's commit and the advance. Drivers that pop there
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import cached_property
 from typing import Any
 
 import sqlalchemy as sa
@@ -33,34 +34,45 @@ _OF_PARTITION = (
 )
 
 
+class _Statements:
+    """The SQL of `Partitions`, which is built on first use so that a worker starts sooner."""
+
+    def __init__(self, compile_: Compiler) -> None:
+        row = {"number": parameter("partition", sa.Double), "queue": parameter("queue", sa.String)}
+        self.lock = compile_(compile_.dialect.insert_or_replace(partitions, row))
+        self.vacant = compile_.for_each_size(_vacant)
+        not_before = parameter("not_before", sa.Double)
+        self.run = compile_(
+            sa.update(jobs)
+            .where(jobs.c.seq == parameter("row_seq", sa.BigInteger), jobs.c.state == constant(WAITING))
+            .values(state=constant(DELAYED), at=sa.case((not_before > compile_.now, not_before), else_=compile_.now))
+        )
+        self.set_first = compile_(update_columns(partitions, "first", "stops").where(_NUMBER))
+        self.remove = compile_(sa.delete(partitions).where(_NUMBER))
+        is_first = partitions.c.first == parameter("job_id", sa.String)
+        self.replace_first = compile_(update_columns(partitions, "first").where(_NUMBER, is_first))
+        self.wait = compile_(start_waiting())
+        self.position = compile_(_select_position())
+        is_later = jobs.c.queue > parameter("after", sa.String)
+        self.next_queue = compile_(sa.select(lowest(jobs.c.queue, jobs.c.state == constant(WAITING), is_later)))
+        self.stopped = compile_(_stopped(compile_))
+        self.next_rows = compile_(_next_rows())
+
+
 class Partitions:
     """Moves each partition's next job into its queue."""
 
     def __init__(self, compile_: Compiler, notifier: QueueNotifier) -> None:
         self._notifier = notifier
         self.lines = Lines(compile_, notifier)
-        row = {"number": parameter("partition", sa.Double), "queue": parameter("queue", sa.String)}
-        self._lock = compile_(compile_.dialect.insert_or_replace(partitions, row))
-        self._vacant = compile_.for_each_size(_vacant)
-        not_before = parameter("not_before", sa.Double)
-        self._run = compile_(
-            sa.update(jobs)
-            .where(jobs.c.seq == parameter("row_seq", sa.BigInteger), jobs.c.state == constant(WAITING))
-            .values(state=constant(DELAYED), at=sa.case((not_before > compile_.now, not_before), else_=compile_.now))
-        )
-        self._set_first = compile_(update_columns(partitions, "first", "stops").where(_NUMBER))
-        self._remove = compile_(sa.delete(partitions).where(_NUMBER))
-        is_first = partitions.c.first == parameter("job_id", sa.String)
-        self._replace_first = compile_(update_columns(partitions, "first").where(_NUMBER, is_first))
-        self._wait = compile_(start_waiting())
-        self._position = compile_(_select_position())
-        is_later = jobs.c.queue > parameter("after", sa.String)
-        self._next_queue = compile_(sa.select(lowest(jobs.c.queue, jobs.c.state == constant(WAITING), is_later)))
-        self._stopped = compile_(_stopped(compile_))
-        self._next_rows = compile_(_next_rows())
+        self._compile = compile_
         # The last partition numbers that `find_stopped` has scanned. Both are 0 at the start of a scan.
         self._scan_cursor = self._row_cursor = 0.0
         self._is_used = False
+
+    @cached_property
+    def _statements(self) -> _Statements:
+        return _Statements(self._compile)
 
     def advance(self, transaction: Transaction) -> None:
         """Enqueue the next jobs of the partitions and lines that the transaction changed, if they have room."""
@@ -74,7 +86,7 @@ class Partitions:
     def job_removed(self, transaction: Transaction, partition: Partition) -> None:
         """Schedule the partition to advance if the deleted job was its first job."""
         # No lock needed: a transaction that tries to enqueue the deleted job waits for its row, which is locked here.
-        if transaction.rows(self._vacant(1), {"number0": float(partition.number)}):
+        if transaction.rows(self._statements.vacant(1), {"number0": float(partition.number)}):
             transaction.partitions[partition.number] = partition.queue
 
     def job_retried(self, transaction: Transaction, ties: Ties, *, old_id: str, new_id: str, due: object) -> None:
@@ -82,14 +94,14 @@ class Partitions:
         if (partition := ties.partition) is None:
             return
         row = {"partition": float(partition.number), "job_id": old_id, "first_now": new_id}
-        if not transaction.run(self._replace_first, row):
+        if not transaction.run(self._statements.replace_first, row):
             waiting = {"partition": float(partition.number), "job_id": new_id, "ties_now": dump_waiting_ties(ties, due)}
-            transaction.run(self._wait, waiting)
+            transaction.run(self._statements.wait, waiting)
             transaction.partitions[partition.number] = partition.queue
 
     def position(self, transaction: Transaction, job_id: str) -> PlaceInLine | None:
         """Return the waiting job's position in its partition."""
-        rows = transaction.rows(self._position, {"job_id": job_id})
+        rows = transaction.rows(self._statements.position, {"job_id": job_id})
         if not rows:
             return None
         first, waiting_ahead, has_failed = rows[0]
@@ -101,8 +113,10 @@ class Partitions:
         self._scan_cursor = 0.0
         queue = ""
         stopped: dict[int, str] = {}
-        while (queue := transaction.rows(self._next_queue, {"after": queue})[0][0]) is not None:
-            rows = transaction.rows(self._stopped, {"queue": queue, "number_after": after, "limit": _SCAN_CHUNK_SIZE})
+        while (queue := transaction.rows(self._statements.next_queue, {"after": queue})[0][0]) is not None:
+            rows = transaction.rows(
+                self._statements.stopped, {"queue": queue, "number_after": after, "limit": _SCAN_CHUNK_SIZE}
+            )
             lines = [int(number) for number, _ in rows if is_line_number(number)]
             stopped |= dict.fromkeys(self.lines.with_room(transaction, lines, queue), str(queue))
             stopped |= {int(number): queue for number, has_first in rows if not (has_first or is_line_number(number))}
@@ -110,19 +124,21 @@ class Partitions:
                 self._scan_cursor = min(self._scan_cursor or rows[-1][0], rows[-1][0])
         # Also scan partitions without waiting jobs. Their table may not exist until partitions are first used.
         if stopped or self._is_used or self.lines.is_used:
-            rows = transaction.rows(self._next_rows, {"number_after": self._row_cursor, "limit": _SCAN_CHUNK_SIZE})
+            rows = transaction.rows(
+                self._statements.next_rows, {"number_after": self._row_cursor, "limit": _SCAN_CHUNK_SIZE}
+            )
             stopped |= {int(number): of_queue for number, of_queue, has_first in rows if not has_first}
             self._row_cursor = rows[-1][0] if len(rows) == _SCAN_CHUNK_SIZE else 0.0
         return stopped, bool(self._scan_cursor or self._row_cursor)
 
     def _advance(self, transaction: Transaction, changed: dict[int, str]) -> None:
         rows = [{"partition": float(number), "queue": queue} for number, queue in changed.items()]
-        run_for_each(transaction, self._lock, rows)
+        run_for_each(transaction, self._statements.lock, rows)
         remaining = list(map(float, changed))
         while remaining:
-            found = rows_in_chunks(transaction, self._vacant, "number", remaining)
+            found = rows_in_chunks(transaction, self._statements.vacant, "number", remaining)
             if ended := [{"partition": number} for number, seq, *_ in found if seq is None]:
-                run_for_each(transaction, self._remove, ended)
+                run_for_each(transaction, self._statements.remove, ended)
             following = [_first_parameters(*row) for row in found if row[1] is not None]
             # If another transaction has deleted the next job meanwhile, the partition must advance again.
             all_exist = self._enqueue(transaction, following)
@@ -133,10 +149,10 @@ class Partitions:
         """Move the waiting jobs into their queues. Return whether all of them still existed."""
         if not rows:
             return True
-        run_for_each(transaction, self._set_first, rows)
+        run_for_each(transaction, self._statements.set_first, rows)
         if len(rows) == 1:
-            return transaction.run(self._run, rows[0]) == 1
-        return transaction.run_many(self._run, rows) == len(rows)
+            return transaction.run(self._statements.run, rows[0]) == 1
+        return transaction.run_many(self._statements.run, rows) == len(rows)
 
 
 # Partitions read per `find_stopped` query.
