@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -16,9 +17,13 @@ class InsertedRows:
         # Tables with rows whose keys are unknown, from before and after the start of the latest flush.
         self._earlier_tables: set[str] = set()
         self._recent_tables: set[str] = set()
+        # For each of those tables, the keys of the rows that were in the session before the insert.
+        self._older_keys: dict[str, tuple[object, ...]] = {}
 
-    def record_insert(self, table: str) -> None:
-        """Record an INSERT statement, which may be part of a flush."""
+    def record_insert(self, table: str, loaded_keys: Iterable[object]) -> None:
+        """Record an INSERT statement, which may be part of a flush, and rows that are known to predate it."""
+        if table not in self._earlier_tables and table not in self._recent_tables:
+            self._older_keys[table] = tuple(loaded_keys)
         self._recent_tables.add(table)
 
     def begin_flush(self) -> None:
@@ -32,15 +37,15 @@ class InsertedRows:
             self._recent_tables -= _table_names(row.mapper)
 
     def may_include(self, model: type, identity: tuple[object, ...]) -> bool:
-        """Whether the row with this primary key is, or could be, one of the inserted rows."""
+        """Whether the row with this primary key is, or could be, an inserted row with a generated id."""
         from sqlalchemy import inspect  # an app without sessions never imports SQLAlchemy
 
         mapper: Mapper[object] | None = inspect(model, raiseerr=False)
-        if mapper is None:
+        if mapper is None or not any(isinstance(part, int) for part in identity):
             return False
-        if mapper.identity_key_from_primary_key(identity) in self._keys:
-            return True
-        return bool(_table_names(mapper) & (self._earlier_tables | self._recent_tables))
+        key = mapper.identity_key_from_primary_key(identity)
+        tables = _table_names(mapper) & (self._earlier_tables | self._recent_tables)
+        return key in self._keys or any(key not in self._older_keys[table] for table in tables)
 
 
 def _table_names(mapper: Mapper[object]) -> set[str]:

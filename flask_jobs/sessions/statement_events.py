@@ -91,7 +91,7 @@ def _on_write(queue: CommitQueue, cursor: object, statement: str, context: Defau
     record_sqlite_write(connection, cursor)
     state.record_write(connection.engine, write.description)
     if write.inserts_into is not None and connection.dialect.name == "sqlite":
-        state.record_sqlite_insert(write.inserts_into)
+        state.record_sqlite_insert(write.inserts_into, is_flush=internals.is_flushing(state.session))
     if statements.commits_itself(write, connection):
         state.record_implicit_commit(connection.engine)
     elif not context.executemany and write.reports_row_count:

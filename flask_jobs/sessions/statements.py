@@ -78,7 +78,11 @@ _WRITTEN_TABLE = re.compile(
     re.IGNORECASE,
 )
 
-_INSERTED_TABLE = re.compile(r"""\bINTO\s+(?:[\w"`]+\.)?(?P<table>"[^"]+"|`[^`]+`|\[[^\]]+\]|\w+)""", re.IGNORECASE)
+# Also matches comments and quoted text, so that a search skips them. Unlike `_WRITTEN_TABLE`, it looks past a WITH.
+_INSERTED_TABLE = re.compile(
+    _COMMENT_OR_QUOTED.pattern + r"""|\bINTO\s+(?:[\w"`]+\.)?(?P<table>"[^"]+"|`[^`]+`|\[[^\]]+\]|\w+)""",
+    re.IGNORECASE | re.DOTALL,
+)
 
 _RETURNING = re.compile("RETURNING", re.IGNORECASE)
 
@@ -178,8 +182,10 @@ def parse_write(statement: str) -> Write:
 
 def _inserted_table(statement: str) -> str | None:
     """Return the table of an INSERT or REPLACE in lower case, without its schema and quotes."""
-    found = _INSERTED_TABLE.search(statement)
-    return None if found is None else found["table"].strip('"`[]').lower()
+    for found in _INSERTED_TABLE.finditer(statement):
+        if found["table"]:
+            return found["table"].strip('"`[]').lower()
+    return None
 
 
 def _describe_write(statement: str) -> str:

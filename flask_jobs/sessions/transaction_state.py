@@ -177,11 +177,11 @@ class TransactionState:
         self.frames[-1].write_counts[engine] += 1
         self.frames[-1].write_statements.add((engine, description))
 
-    def record_sqlite_insert(self, table: str) -> None:
+    def record_sqlite_insert(self, table: str, *, is_flush: bool) -> None:
         """Record an INSERT that is about to run on SQLite."""
         if self.inserted_rows is None:
             self.inserted_rows = InsertedRows()
-        self.inserted_rows.record_insert(table)
+        self.inserted_rows.record_insert(table, () if is_flush else self.session.identity_map.keys())
 
     def await_row_count(self, engine: sa.Engine, context: DefaultExecutionContext) -> None:
         """Stop counting the write that was just recorded if it turns out to match no row."""

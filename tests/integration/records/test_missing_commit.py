@@ -7,9 +7,9 @@ import pytest
 import sqlalchemy as sa
 from flask import Flask, abort
 from flask.cli import with_appcontext
-from sqlalchemy.orm import Session
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
-from flask_jobs import ConfigurationError, Jobs, MissingCommit, current_job
+from flask_jobs import ConfigurationError, Jobs, MissingCommit, Status, current_job
 from tests.integration.records.conftest import EVERYWHERE, SETTINGS, add, committed, drain, on
 from tests.support.apps import KINDS, Note, Order, Ship
 
@@ -197,7 +197,7 @@ def insert_returning(session):
 
 
 def insert_by_text(session):
-    statement = "with new as (select 'new') insert into main.[Orders] (state) select * from new"
+    statement = "/* into x */ with new as (select 'into y') insert into main.[Orders] (state) select * from new"
     return session.get(Order, session.execute(sa.text(statement)).lastrowid)
 
 
@@ -251,6 +251,49 @@ def test_store_keeps_the_job_of_a_saved_row_and_warns_about_reused_ids(open_with
 
     assert (shop.noted, errors(caplog)) == (["ship new"], "")
     assert [record.levelname for record in caplog.records if "reuses the ids" in record.message] == ["WARNING"]
+
+
+@pytest.mark.parametrize("insert", [insert_returning, insert_by_text, insert_mappings])
+def test_store_keeps_the_job_of_a_row_that_was_loaded_before_an_insert(open_with, caplog, insert):
+    shop = open_with("store")
+
+    def view():
+        insert_by_flush(shop.session)
+        order = first_order(shop)
+        insert(shop.session)
+        shop.jobs.dispatch(Ship(order))
+
+    post(shop, view)
+
+    assert (shop.noted, errors(caplog)) == (["ship new"], "")
+
+
+def test_store_keeps_the_job_of_an_unsaved_row_whose_key_sqlite_did_not_generate(open_with, caplog):
+    class Base(DeclarativeBase):
+        pass
+
+    class Coupon(Base):
+        __tablename__ = "coupons"
+        code: Mapped[str] = mapped_column(primary_key=True)
+
+    shop = open_with("store")
+    shop.jobs.model("coupon")(Coupon)
+    Base.metadata.create_all(shop.session.get_bind())
+    shop.session.add(coupon := Coupon(code="spring"))
+    shop.session.flush()
+    sent = shop.jobs.dispatch(Note(coupon))
+    shop.session.close()
+
+    assert (sent.status, errors(caplog)) == (Status.PUSHED, "")
+
+
+def test_a_string_literal_is_not_mistaken_for_an_insert(open_with, caplog):
+    shop = open_with("store")
+    update = sa.text("update orders set state = 'merged into orders'")
+
+    post(shop, lambda: (shop.session.execute(update), shop.jobs.dispatch(Ship(first_order(shop)))))
+
+    assert (shop.noted, errors(caplog)) == (["ship new"], "")
 
 
 @on("sqlite", "redis", "fake")
