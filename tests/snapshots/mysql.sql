@@ -1086,7 +1086,7 @@ DELETE FROM flask_jobs_planned
 WHERE flask_jobs_planned.owner = :owner;
 
 -- push, settle and all that ends a job of a partition: locks the partition, or adds it.
--- [Partitions._lock]
+-- [_PartitionStatements.lock]
 --   :partition  number of the partition
 --   :queue      name of the queue
 INSERT INTO flask_jobs_partitions (number, queue)
@@ -1094,7 +1094,7 @@ VALUES (:partition, :queue)
 ON DUPLICATE KEY UPDATE queue = VALUES(queue);
 
 -- The same: finds the partitions whose first job has gone, and the next job of each.
--- [Partitions._vacant]
+-- [_PartitionStatements.vacant]
 --   :number0  number of a partition; as many as there are, the last one repeated up to a power of two
 --   :number1  number of a partition; as many as there are, the last one repeated up to a power of two
 SELECT flask_jobs_partitions.number, (
@@ -1137,7 +1137,7 @@ WHERE flask_jobs_partitions.number IN (:number0, :number1)
     )));
 
 -- The same: notes which job is the first.
--- [Partitions._set_first]
+-- [_PartitionStatements.set_first]
 --   :first_now  id of the first job of the partition
 --   :stops_now  whether a failure of that job stops the partition
 --   :partition  number of the partition
@@ -1146,7 +1146,7 @@ SET first=:first_now, stops=:stops_now
 WHERE flask_jobs_partitions.number = :partition;
 
 -- The same: puts the first job into its queue.
--- [Partitions._run]
+-- [_PartitionStatements.run]
 --   :not_before  the due time of a retried job that waited in its partition; otherwise 0
 --   :row_seq     number of the row
 UPDATE flask_jobs
@@ -1158,13 +1158,13 @@ WHERE flask_jobs.seq = :row_seq
     AND flask_jobs.state = 3;
 
 -- The same: removes a partition without jobs.
--- [Partitions._remove]
+-- [_PartitionStatements.remove]
 --   :partition  number of the partition
 DELETE FROM flask_jobs_partitions
 WHERE flask_jobs_partitions.number = :partition;
 
 -- retry, retry_many: lets the retried job take the place of the failed one.
--- [Partitions._replace_first]
+-- [_PartitionStatements.replace_first]
 --   :first_now  id of the first job of the partition
 --   :partition  number of the partition
 --   :job_id     id of the job
@@ -1174,7 +1174,7 @@ WHERE flask_jobs_partitions.number = :partition
     AND flask_jobs_partitions.first = :job_id;
 
 -- retry, retry_many: lets the retried job wait at the end of its partition.
--- [Partitions._wait]
+-- [_PartitionStatements.wait]
 --   :partition  number of the partition
 --   :ties_now   the ties of the job, with its due time if it has one
 --   :job_id     id of the job
@@ -1228,7 +1228,7 @@ FROM flask_jobs
 WHERE flask_jobs.id IN (:job_id0, :job_id1);
 
 -- find: tells which job is the first of the partition, and how many jobs are in between.
--- [Partitions._position]
+-- [_PartitionStatements.position]
 --   :job_id  id of the job
 SELECT flask_jobs_partitions.first, (
     SELECT count(*) AS count_1
@@ -1249,7 +1249,7 @@ WHERE flask_jobs.id = :job_id
     AND flask_jobs_partitions.number = flask_jobs.at;
 
 -- pop, every 5 seconds: gives the next queue in which a job waits for its partition.
--- [Partitions._next_queue]
+-- [_PartitionStatements.next_queue]
 --   :after  the last id or name of the page before, '' for the first page
 SELECT (
     SELECT flask_jobs.queue
@@ -1261,7 +1261,7 @@ SELECT (
 ) AS anon_1;
 
 -- pop, every 5 seconds, if there have been partitions: reads whether each has a first job.
--- [Partitions._next_rows]
+-- [_PartitionStatements.next_rows]
 --   :number_after  number of the last partition of the look before, 0 for the first
 --   :limit         how many rows at most
 SELECT flask_jobs_partitions.number, flask_jobs_partitions.queue, CASE WHEN ((EXISTS (
@@ -1281,7 +1281,7 @@ ORDER BY flask_jobs_partitions.number
 LIMIT 0, :limit;
 
 -- pop, every 5 seconds, if such a job waits: reads whether each partition has a first job.
--- [Partitions._stopped]
+-- [_PartitionStatements.stopped]
 --   :queue         name of the queue
 --   :number_after  number of the last partition of the look before, 0 for the first
 --   :limit         how many rows at most
@@ -1315,7 +1315,7 @@ WHERE found.number IS NOT NULL
 ORDER BY found.number;
 
 -- The same: reads the heads of the line, and whether their jobs still exist.
--- [Lines._heads]
+-- [_LineStatements.heads]
 --   :partition  number of the partition
 SELECT flask_jobs_partitions.number, (
     SELECT flask_jobs.id
@@ -1333,7 +1333,7 @@ WHERE flask_jobs_partitions.number >= :partition
     AND flask_jobs_partitions.number < :partition + 1024;
 
 -- The same: finds the oldest waiting jobs.
--- [Lines._waiting]
+-- [_LineStatements.waiting]
 --   :queue      name of the queue
 --   :partition  number of the partition
 --   :limit      how many rows at most
@@ -1348,7 +1348,7 @@ LIMIT 0, :limit
 FOR UPDATE SKIP LOCKED;
 
 -- The same: records a new head.
--- [Lines._set_head]
+-- [_LineStatements.set_head]
 --   :partition  number of the partition
 --   :queue      name of the queue
 --   :job_id     id of the job
@@ -1357,7 +1357,7 @@ VALUES (:partition, :queue, :job_id)
 ON DUPLICATE KEY UPDATE queue = VALUES(queue), first = VALUES(first);
 
 -- The same: puts a new head into its queue.
--- [Lines._enqueue]
+-- [_LineStatements.enqueue]
 --   :not_before  the due time of a retried job that waited in its partition; otherwise 0
 --   :row_seq     number of the row
 UPDATE flask_jobs
@@ -1368,14 +1368,14 @@ SET state=1,
 WHERE flask_jobs.seq = :row_seq;
 
 -- The same, for a head that has just been pushed: makes it an ordinary ready job.
--- [Lines._make_ready]
+-- [_LineStatements.make_ready]
 --   :row_seq  number of the row
 UPDATE flask_jobs
 SET state=0, at=0
 WHERE flask_jobs.seq = :row_seq;
 
 -- After an app transaction has pushed to a line: finds its provisional heads.
--- [Lines._find_jobs]
+-- [_LineStatements.find_jobs]
 --   :id0  id of the job
 --   :id1  id of the job
 SELECT flask_jobs.seq, flask_jobs.id, flask_jobs.state, flask_jobs.ties
@@ -1383,7 +1383,7 @@ FROM flask_jobs
 WHERE flask_jobs.id IN (:id0, :id1);
 
 -- The same: locks those for which the line has no room.
--- [Lines._lock_jobs]
+-- [_LineStatements.lock_jobs]
 --   :id0  id of the job
 --   :id1  id of the job
 SELECT flask_jobs.seq, flask_jobs.id, flask_jobs.state, flask_jobs.ties
@@ -1392,7 +1392,7 @@ WHERE flask_jobs.id IN (:id0, :id1)
 FOR UPDATE SKIP LOCKED;
 
 -- The same: lets such a job wait in the line.
--- [Lines._dequeue]
+-- [_LineStatements.dequeue]
 --   :partition  number of the partition
 --   :row_seq    number of the row
 UPDATE flask_jobs
@@ -1400,7 +1400,7 @@ SET state=3, at=:partition
 WHERE flask_jobs.seq = :row_seq;
 
 -- pop, every 5 seconds, for each line with waiting jobs: reads whether it has room for another head.
--- [Lines._room]
+-- [_LineStatements.room]
 --   :partition  number of the partition
 --   :queue      name of the queue
 SELECT (
@@ -1426,7 +1426,7 @@ SELECT (
 ) AS anon_2;
 
 -- lines: counts the waiting jobs of each queue's oldest lines.
--- [Lines._oldest]
+-- [_LineStatements.oldest]
 --   :limit  how many rows at most
 SELECT (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6), counted.waiting, flask_jobs.seq,
     flask_jobs.state, flask_jobs.at, flask_jobs.alone, flask_jobs.progress, flask_jobs.id, flask_jobs.name,

@@ -3075,7 +3075,7 @@ WHERE seq = ANY (ARRAY (SELECT seq FROM vacant))
 RETURNING queue;
 
 -- The same: finds the partitions whose first job has gone, and the next job of each.
--- [Partitions._vacant]
+-- [_PartitionStatements.vacant]
 --   :number0  number of a partition; as many as there are, the last one repeated up to a power of two
 --   :number1  number of a partition; as many as there are, the last one repeated up to a power of two
 SELECT flask_jobs_partitions.number, (
@@ -3123,7 +3123,7 @@ WHERE flask_jobs_partitions.number IN (:number0, :number1)
     )));
 
 -- retry, retry_many: lets the retried job take the place of the failed one.
--- [Partitions._replace_first]
+-- [_PartitionStatements.replace_first]
 --   :first_now  id of the first job of the partition
 --   :partition  number of the partition
 --   :job_id     id of the job
@@ -3133,7 +3133,7 @@ WHERE flask_jobs_partitions.number = :partition
     AND flask_jobs_partitions.first = :job_id::VARCHAR;
 
 -- retry, retry_many: lets the retried job wait at the end of its partition.
--- [Partitions._wait]
+-- [_PartitionStatements.wait]
 --   :partition  number of the partition
 --   :ties_now   the ties of the job, with its due time if it has one
 --   :job_id     id of the job
@@ -3188,7 +3188,7 @@ FROM flask_jobs
 WHERE flask_jobs.id IN (:job_id0::VARCHAR, :job_id1::VARCHAR);
 
 -- find: tells which job is the first of the partition, and how many jobs are in between.
--- [Partitions._position]
+-- [_PartitionStatements.position]
 --   :job_id  id of the job
 SELECT flask_jobs_partitions.first, (
     SELECT count(*) AS count_1
@@ -3210,7 +3210,7 @@ WHERE flask_jobs.id = :job_id::VARCHAR
     AND flask_jobs_partitions.number = flask_jobs.at;
 
 -- pop, every 5 seconds: gives the next queue in which a job waits for its partition.
--- [Partitions._next_queue]
+-- [_PartitionStatements.next_queue]
 --   :after  the last id or name of the page before, '' for the first page
 SELECT (
     SELECT flask_jobs.queue
@@ -3223,7 +3223,7 @@ SELECT (
 ) AS anon_1;
 
 -- pop, every 5 seconds, if there have been partitions: reads whether each has a first job.
--- [Partitions._next_rows]
+-- [_PartitionStatements.next_rows]
 --   :number_after  number of the last partition of the look before, 0 for the first
 --   :limit         how many rows at most
 SELECT flask_jobs_partitions.number, flask_jobs_partitions.queue, CASE WHEN ((EXISTS (
@@ -3246,7 +3246,7 @@ LIMIT :limit::INTEGER
 OFFSET 0;
 
 -- pop, every 5 seconds, if such a job waits: reads whether each partition has a first job.
--- [Partitions._stopped]
+-- [_PartitionStatements.stopped]
 --   :queue         name of the queue
 --   :number_after  number of the last partition of the look before, 0 for the first
 --   :limit         how many rows at most
@@ -3301,7 +3301,7 @@ WHERE walk.number IS NOT NULL
 ORDER BY walk.number;
 
 -- push, settle and all that ends a job of a line: locks the line.
--- [Lines._lock]
+-- [_LineStatements.lock]
 --   :partition  number of the partition
 --   :queue      name of the queue
 INSERT INTO flask_jobs_partitions (number, queue)
@@ -3310,7 +3310,7 @@ ON CONFLICT (number) DO UPDATE
 SET queue = excluded.queue;
 
 -- The same: reads the heads of the line, and whether their jobs still exist.
--- [Lines._heads]
+-- [_LineStatements.heads]
 --   :partition  number of the partition
 SELECT flask_jobs_partitions.number, (
     SELECT flask_jobs.id
@@ -3330,7 +3330,7 @@ WHERE flask_jobs_partitions.number >= :partition
     AND flask_jobs_partitions.number < :partition + 1024;
 
 -- The same: finds the oldest waiting jobs.
--- [Lines._waiting]
+-- [_LineStatements.waiting]
 --   :queue      name of the queue
 --   :partition  number of the partition
 --   :limit      how many rows at most
@@ -3346,7 +3346,7 @@ OFFSET 0
 FOR UPDATE SKIP LOCKED;
 
 -- The same: records a new head.
--- [Lines._set_head]
+-- [_LineStatements.set_head]
 --   :partition  number of the partition
 --   :queue      name of the queue
 --   :job_id     id of the job
@@ -3356,7 +3356,7 @@ ON CONFLICT (number) DO UPDATE
 SET queue = excluded.queue, first = excluded.first;
 
 -- The same: puts a new head into its queue.
--- [Lines._enqueue]
+-- [_LineStatements.enqueue]
 --   :not_before  the due time of a retried job that waited in its partition; otherwise 0
 --   :row_seq     number of the row
 UPDATE flask_jobs
@@ -3366,20 +3366,20 @@ SET state=1,
 WHERE flask_jobs.seq = :row_seq::BIGINT;
 
 -- The same, for a head that has just been pushed: makes it an ordinary ready job.
--- [Lines._make_ready]
+-- [_LineStatements.make_ready]
 --   :row_seq  number of the row
 UPDATE flask_jobs
 SET state=0, at=0
 WHERE flask_jobs.seq = :row_seq::BIGINT;
 
 -- The same: removes a head that has left and has no successor.
--- [Lines._remove_head]
+-- [_LineStatements.remove_head]
 --   :partition  number of the partition
 DELETE FROM flask_jobs_partitions
 WHERE flask_jobs_partitions.number = :partition;
 
 -- After an app transaction has pushed to a line: finds its provisional heads.
--- [Lines._find_jobs]
+-- [_LineStatements.find_jobs]
 --   :id0  id of the job
 --   :id1  id of the job
 SELECT flask_jobs.seq, flask_jobs.id, flask_jobs.state, flask_jobs.ties
@@ -3387,7 +3387,7 @@ FROM flask_jobs
 WHERE flask_jobs.id IN (:id0::VARCHAR, :id1::VARCHAR);
 
 -- The same: locks those for which the line has no room.
--- [Lines._lock_jobs]
+-- [_LineStatements.lock_jobs]
 --   :id0  id of the job
 --   :id1  id of the job
 SELECT flask_jobs.seq, flask_jobs.id, flask_jobs.state, flask_jobs.ties
@@ -3396,7 +3396,7 @@ WHERE flask_jobs.id IN (:id0::VARCHAR, :id1::VARCHAR)
 FOR UPDATE SKIP LOCKED;
 
 -- The same: lets such a job wait in the line.
--- [Lines._dequeue]
+-- [_LineStatements.dequeue]
 --   :partition  number of the partition
 --   :row_seq    number of the row
 UPDATE flask_jobs
@@ -3404,7 +3404,7 @@ SET state=3, at=:partition
 WHERE flask_jobs.seq = :row_seq::BIGINT;
 
 -- pop, every 5 seconds, for each line with waiting jobs: reads whether it has room for another head.
--- [Lines._room]
+-- [_LineStatements.room]
 --   :partition  number of the partition
 --   :queue      name of the queue
 SELECT (
@@ -3432,7 +3432,7 @@ SELECT (
 ) AS anon_2;
 
 -- lines: counts the waiting jobs of each queue's oldest lines.
--- [Lines._oldest]
+-- [_LineStatements.oldest]
 --   :limit  how many rows at most
 SELECT CAST(EXTRACT(epoch FROM statement_timestamp()) AS DOUBLE PRECISION) AS anon_1, counted.waiting,
     flask_jobs.seq, flask_jobs.state, flask_jobs.at, flask_jobs.alone, flask_jobs.progress, flask_jobs.id,

@@ -118,36 +118,48 @@ STATEMENTS: Mapping[str, str] = {
     "PlannedJobs._take": "settle: removes the push that is next, in the transaction that stores its job.",
     "PlannedJobs._drop": "settle, cancel, prune_batches: removes all that is kept for a chain or batch.",
     # partitions
-    "Partitions._lock": "push, settle and all that ends a job of a partition: locks the partition, or adds it.",
+    "_PartitionStatements.lock": (
+        "push, settle and all that ends a job of a partition: locks the partition, or adds it."
+    ),
     "PostgresqlPartitions.lock_all": "push, settle and all that ends a job of a partition: locks or adds partitions.",
     "PostgresqlPartitions.advance_all": "The same: queues the next job of each vacant partition, or removes it.",
-    "Partitions._vacant": "The same: finds the partitions whose first job has gone, and the next job of each.",
-    "Partitions._set_first": "The same: notes which job is the first.",
-    "Partitions._run": "The same: puts the first job into its queue.",
-    "Partitions._remove": "The same: removes a partition without jobs.",
-    "Partitions._replace_first": "retry, retry_many: lets the retried job take the place of the failed one.",
-    "Partitions._wait": "retry, retry_many: lets the retried job wait at the end of its partition.",
+    "_PartitionStatements.vacant": "The same: finds the partitions whose first job has gone, and the next job of each.",
+    "_PartitionStatements.set_first": "The same: notes which job is the first.",
+    "_PartitionStatements.run": "The same: puts the first job into its queue.",
+    "_PartitionStatements.remove": "The same: removes a partition without jobs.",
+    "_PartitionStatements.replace_first": "retry, retry_many: lets the retried job take the place of the failed one.",
+    "_PartitionStatements.wait": "retry, retry_many: lets the retried job wait at the end of its partition.",
     "_DiagnosticStatements.stopped": "stopped_partitions: finds failed jobs that block waiting jobs.",
     "_DiagnosticStatements.behind": "waiting_behind: counts the jobs behind the first job of a partition.",
     "_DiagnosticStatements.states": "job_states: tells which jobs are waiting (0), running (1) or failed (2).",
-    "Partitions._position": "find: tells which job is the first of the partition, and how many jobs are in between.",
-    "Partitions._next_queue": "pop, every 5 seconds: gives the next queue in which a job waits for its partition.",
-    "Partitions._next_rows": "pop, every 5 seconds, if there have been partitions: reads whether each has a first job.",
-    "Partitions._stopped": "pop, every 5 seconds, if such a job waits: reads whether each partition has a first job.",
+    "_PartitionStatements.position": (
+        "find: tells which job is the first of the partition, and how many jobs are in between."
+    ),
+    "_PartitionStatements.next_queue": (
+        "pop, every 5 seconds: gives the next queue in which a job waits for its partition."
+    ),
+    "_PartitionStatements.next_rows": (
+        "pop, every 5 seconds, if there have been partitions: reads whether each has a first job."
+    ),
+    "_PartitionStatements.stopped": (
+        "pop, every 5 seconds, if such a job waits: reads whether each partition has a first job."
+    ),
     # lines
-    "Lines._lock": "push, settle and all that ends a job of a line: locks the line.",
-    "Lines._heads": "The same: reads the heads of the line, and whether their jobs still exist.",
-    "Lines._waiting": "The same: finds the oldest waiting jobs.",
-    "Lines._set_head": "The same: records a new head.",
-    "Lines._enqueue": "The same: puts a new head into its queue.",
-    "Lines._make_ready": "The same, for a head that has just been pushed: makes it an ordinary ready job.",
-    "Lines._remove_head": "The same: removes a head that has left and has no successor.",
-    "Lines._find_jobs": "After an app transaction has pushed to a line: finds its provisional heads.",
-    "Lines._lock_jobs": "The same: locks those for which the line has no room.",
-    "Lines._dequeue": "The same: lets such a job wait in the line.",
-    "Lines._join": "settle: lets a blocked job wait in a line.",
-    "Lines._room": "pop, every 5 seconds, for each line with waiting jobs: reads whether it has room for another head.",
-    "Lines._oldest": "lines: counts the waiting jobs of each queue's oldest lines.",
+    "_LineStatements.lock": "push, settle and all that ends a job of a line: locks the line.",
+    "_LineStatements.heads": "The same: reads the heads of the line, and whether their jobs still exist.",
+    "_LineStatements.waiting": "The same: finds the oldest waiting jobs.",
+    "_LineStatements.set_head": "The same: records a new head.",
+    "_LineStatements.enqueue": "The same: puts a new head into its queue.",
+    "_LineStatements.make_ready": "The same, for a head that has just been pushed: makes it an ordinary ready job.",
+    "_LineStatements.remove_head": "The same: removes a head that has left and has no successor.",
+    "_LineStatements.find_jobs": "After an app transaction has pushed to a line: finds its provisional heads.",
+    "_LineStatements.lock_jobs": "The same: locks those for which the line has no room.",
+    "_LineStatements.dequeue": "The same: lets such a job wait in the line.",
+    "_LineStatements.join": "settle: lets a blocked job wait in a line.",
+    "_LineStatements.room": (
+        "pop, every 5 seconds, for each line with waiting jobs: reads whether it has room for another head."
+    ),
+    "_LineStatements.oldest": "lines: counts the waiting jobs of each queue's oldest lines.",
     # batches
     "_BatchStatements.insert": "push_batch: stores a batch.",
     "_BatchStatements.find": "batch: reads a batch.",
@@ -279,7 +291,12 @@ NOT_SENT: Mapping[str, set[str]] = {
     "postgresql": {"EndedJobs._expired", "EndedJobs._forget", "JobReserver._next_queue"}
     | {"_LeaseStatements.expiry"}
     | _NEVER_ALONE
-    | {"Partitions._lock", "Partitions._set_first", "Partitions._run", "Partitions._remove"},
+    | {
+        "_PartitionStatements.lock",
+        "_PartitionStatements.set_first",
+        "_PartitionStatements.run",
+        "_PartitionStatements.remove",
+    },
 }
 """Statements of shared classes that a dialect never sends, because it has a better alternative."""
 

@@ -62,7 +62,7 @@ _IS_WAITING = (jobs.c.state == constant(WAITING), jobs.c.queue == _QUEUE)
 _OF_LINE = (partitions.c.number >= _NUMBER, partitions.c.number < _NUMBER + constant(LINE_NUMBERS.step))
 
 
-class _Statements:
+class _LineStatements:
     """The SQL of `Lines`, which is built on first use so that a worker starts sooner."""
 
     def __init__(self, compile_: Compiler) -> None:
@@ -101,8 +101,8 @@ class Lines:
         self.is_used = False
 
     @cached_property
-    def _statements(self) -> _Statements:
-        return _Statements(self._compile)
+    def _statements(self) -> _LineStatements:
+        return _LineStatements(self._compile)
 
     def settled(self, transaction: Transaction, settlements: Sequence[Ack | Fail | Release]) -> None:
         """Update the lines of jobs whose settlements this transaction has applied."""

@@ -34,7 +34,7 @@ _OF_PARTITION = (
 )
 
 
-class _Statements:
+class _PartitionStatements:
     """The SQL of `Partitions`, which is built on first use so that a worker starts sooner."""
 
     def __init__(self, compile_: Compiler) -> None:
@@ -71,8 +71,8 @@ class Partitions:
         self._is_used = False
 
     @cached_property
-    def _statements(self) -> _Statements:
-        return _Statements(self._compile)
+    def _statements(self) -> _PartitionStatements:
+        return _PartitionStatements(self._compile)
 
     def advance(self, transaction: Transaction) -> None:
         """Enqueue the next jobs of the partitions and lines that the transaction changed, if they have room."""
