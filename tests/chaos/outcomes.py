@@ -23,7 +23,9 @@ def _allowed_outcomes(timeline: Timeline, trace: JobTrace | None) -> list[str | 
         return ["cancelled"]
     if trace is None or (trace.made.get("expires") and not trace.begins):
         # A worker may be killed before it has noted why it skipped the job.
-        return ["expired", "skipped", None] if timeline.old_workers else ["expired", "skipped"]
+        unstarted = ["expired", "skipped", None] if timeline.old_workers else ["expired", "skipped"]
+        # A job can be stopped in its middleware, before it begins or expires.
+        return [*unstarted, "failed"] if trace is not None and trace.stops else unstarted
     if not trace.ends:
         return ["failed"]
     allowed: list[str | None] = ["succeeded"]

@@ -5,8 +5,9 @@ from __future__ import annotations
 import pytest
 
 from tests.chaos.app import NAP, PAGES
-from tests.chaos.check import Check
+from tests.chaos.check import Check, Findings
 from tests.chaos.ledger import Line
+from tests.chaos.outcomes import check_outcomes
 from tests.chaos.test_check import line
 from tests.chaos.timeline import Timeline
 
@@ -60,3 +61,13 @@ def test_a_job_may_expire_only_before_it_begins() -> None:
 
     assert violations([expiring], []) == []
     assert "lost" in violations([expiring, *events])[0]
+
+
+@pytest.mark.parametrize("is_stopped", [True, False])
+def test_an_expiring_job_may_fail_before_it_begins_only_if_it_was_stopped(is_stopped: bool) -> None:
+    lines = [{**FINISHED[0], "expires": 5}, line("taken", 1), *([line("stopped", 2)] if is_stopped else [])]
+    findings = Findings()
+
+    check_outcomes(Timeline(lines), lambda _: "failed", findings)
+
+    assert len(findings.violations) == (0 if is_stopped else 1)
