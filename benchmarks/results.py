@@ -19,8 +19,8 @@ _MAX_BUSY_PERCENT, _LOAD_SAMPLES = 10, 4
 INTRODUCTION = """\
 # Benchmark results
 
-Each timing is the median of the runs, followed by half their range. Compare values only within a section. A section
-that was measured separately ends with its own command, machine and versions."""
+Each timing is the median of the runs, followed by half their range. Compare values only within a section, because
+sections may come from separate runs."""
 
 
 def describe_setup(runs: int, versions: Mapping[str, str]) -> str:
