@@ -14,6 +14,7 @@ from tests.support.processes import wait_until
 PYTHONS = {"old": os.environ["OLD_PYTHON"], "new": sys.executable}
 HAS_RECORDS = os.environ["OLD_RELEASE"] != "0.1.0"
 HAS_WAITS = os.environ["OLD_RELEASE"] not in ("0.1.0", "0.2.0")
+HAS_HISTORY = os.environ["OLD_RELEASE"] not in ("0.1.0", "0.2.0", "0.3.0")
 
 pytestmark = [pytest.mark.timeout(300), pytest.mark.usefixtures("_store")]
 
@@ -174,7 +175,7 @@ def test_the_old_release_runs_the_jobs_of_a_schedule_for_rows(monkeypatch):
     assert sorted(read_logs()["shipped"]) == sorted(orders)
 
 
-def test_jobs_with_rows_run_once_and_only_the_new_release_records_success(monkeypatch):
+def test_jobs_with_rows_run_once_and_releases_with_a_history_record_success(monkeypatch):
     monkeypatch.setenv("FLASK_APP", "rolling_history")
     ids = {}
 
@@ -194,6 +195,7 @@ def test_jobs_with_rows_run_once_and_only_the_new_release_records_success(monkey
 
     outcomes = dict(zip(ids, json.loads(run("new", f"outcomes {' '.join(ids.values())}")), strict=True))
     assert sorted(read_logs()["shipped"]) == sorted(ids)
-    assert {outcome for label, outcome in outcomes.items() if label.endswith("to-old")} == {None}
+    on_old_worker = {outcome for label, outcome in outcomes.items() if label.endswith("to-old")}
+    assert on_old_worker == {"succeeded" if HAS_HISTORY else None}
     assert outcomes["after-old-to-new"] == outcomes["after-new-to-new"] == "succeeded"
     assert listed("new", "list") == listed("new", "failed") == []
