@@ -328,7 +328,7 @@ def test_a_batch_can_finish_after_a_job_retries_an_interrupted_add(driver, proxi
 
 
 def test_an_interrupted_add_from_outside_a_job_keeps_the_batch_open_for_one_lease(open_driver, proxy):
-    with time_machine.travel(dt.datetime.now(dt.UTC), tick=True) as traveller:
+    with time_machine.travel(dt.datetime.now(dt.UTC), tick=False) as traveller:
         driver, proxied = open_driver(clock="local"), open_driver(proxy.url, clock="local")
         plan = batch(1)
         driver.push_batch(plan)

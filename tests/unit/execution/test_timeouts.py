@@ -143,7 +143,7 @@ def test_very_short_timeout_is_still_raised_inside_the_timed_region(alarm: Signa
 
 def test_alarm_after_the_job_finishes_is_ignored(alarm: SignalTimer):
     with pytest.raises(JobTimeout):
-        alarm(0.001, lambda: spin(1))
+        alarm(0.001, lambda: time.sleep(10))
     before = signal.getitimer(signal.ITIMER_REAL)
 
     os.kill(os.getpid(), signal.SIGALRM)
