@@ -7,6 +7,7 @@ raises the nth error, and the call after the last runs the step, or returns its 
 from __future__ import annotations
 
 import inspect
+import sys
 from collections import Counter, deque
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -14,6 +15,7 @@ from functools import cached_property, partial
 from typing import Any, NamedTuple
 
 from ..control import FailJob, ReleaseJob
+from ..errors import ConnectionLost
 from ..serializer.codec import JSON
 from ..serializer.records import MAX_CHECKPOINTS, size_of
 from .replay import quote
@@ -142,6 +144,8 @@ class CaughtErrors:
             retried = {*self.failed_in_a_row, *self._steps_behind(error)}
         elif not (has_resumed or is_explicit):  # such as a lost connection, in one of hundreds of replays
             retried = self._steps_behind(error)
+        elif not is_explicit and self._is_new_outage(error):  # like a crash, it says nothing about a fallback
+            retried = self._failed_calls.keys() - self._settled
         elif self._record.data.waits and is_first_try and not is_explicit:  # the error may well be transient
             spared = self._settled & self._record.claimed.errors.keys()
             retried = (self._failed_calls.keys() - spared) | self._steps_behind(error)
@@ -166,6 +170,15 @@ class CaughtErrors:
     def _steps_behind(self, error: BaseException | None) -> set[str]:
         """Return the steps whose caught errors have led to this one."""
         return {each.name for cause in _causes(error) for each in self._recent if each.error is cause}
+
+    def _is_new_outage(self, error: BaseException) -> bool:
+        """Whether a lost connection has led to this error, other than one that a step raised and the job caught."""
+        for cause in _causes(error):
+            if any(each.error is cause for each in self._recent):
+                return False
+            if _is_connection_error(cause):
+                return True
+        return False
 
     @cached_property
     def _room(self) -> int:
@@ -196,6 +209,14 @@ def _is_same_call(description: list[object], call: partial[Any]) -> bool:
     with suppress(Exception):  # an argument's `__eq__` may raise anything
         return description == _describe_call(call)
     return False
+
+
+def _is_connection_error(error: BaseException) -> bool:
+    """Whether the store or a database was unreachable. A failure to connect has no statement."""
+    errors = sys.modules.get("sqlalchemy.exc")  # an app without sessions never imports SQLAlchemy
+    if errors is not None and isinstance(error, errors.DBAPIError):
+        return error.connection_invalidated or (isinstance(error, errors.OperationalError) and error.statement is None)
+    return isinstance(error, ConnectionLost)
 
 
 def _causes(error: BaseException | None) -> Iterator[BaseException]:

@@ -8,7 +8,7 @@ from contextlib import suppress
 import pytest
 import sqlalchemy as sa
 
-from flask_jobs import JobInterrupted, current_job
+from flask_jobs import ConnectionLost, JobInterrupted, current_job
 from tests.integration.records.conftest import DAY, QUEUED, SQL, drain, on, wait_for_ever, wake, warnings_in
 from tests.support.apps import Note, Order
 
@@ -277,6 +277,58 @@ def test_an_unrelated_error_during_a_replay_retries_no_step(jobs):
     wake(jobs, jobs.dispatch(collect()), 3)
 
     assert gateway.calls == 1
+
+
+def lose_connection(session):
+    session.connection().connection.dbapi_connection.close()
+    session.execute(sa.select(Order))
+
+
+def fail_to_connect(session):
+    sa.create_engine(session.get_bind().url.set(database="/missing/database")).connect()
+
+
+def lose_store(session):
+    raise RuntimeError("could not dispatch") from ConnectionLost("The store is down.")
+
+
+@on(*SQL)
+@pytest.mark.parametrize("atomic", [False, True])
+@pytest.mark.parametrize("outage", [lose_connection, fail_to_connect, lose_store])
+def test_an_outage_after_a_fallback_does_not_rerun_the_primary(shop, atomic, outage):
+    gateway, outages = Gateway(refusals=1), [outage]
+
+    @shop.jobs.task("collect", keep_result=60, backoff=0, atomic=atomic)
+    def collect():
+        try:
+            payment = current_job.step("charge", gateway.charge)
+        except Declined:
+            payment = current_job.step("fallback", lambda: "invoiced")
+        if outages:
+            outages.pop()(shop.session)
+        return payment
+
+    shop.jobs.dispatch(collect())
+    first, second = drain(shop.jobs)
+
+    assert first.error is not None
+    assert (second.value, gateway.calls) == ("invoiced", 1)
+
+
+def test_a_step_is_retried_if_the_job_reraises_its_outage(jobs):
+    outages = [ConnectionLost("The store is down.")]
+
+    @jobs.task("collect", keep_result=60, backoff=0)
+    def collect():
+        try:
+            return current_job.step("charge", lambda: fail_with(outages.pop()) if outages else "charged")
+        except ConnectionLost:
+            current_job.step("report", lambda: None)
+            raise
+
+    jobs.dispatch(collect())
+
+    assert drain(jobs)[-1].value == "charged"
 
 
 def test_a_step_is_retried_if_a_deploy_has_removed_its_handler(jobs):
