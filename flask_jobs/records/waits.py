@@ -168,17 +168,22 @@ class CheckpointsWithWaits(CheckpointsWithSteps):
         if self._simulation.is_dry_run:
             self._replay.judge(f"wait for {quote(name)}")
         stored, now = None if self._is_another_back_off(name) else self._data.waits.get(name), self._run.store_time()
+        if stored is not None and _has_changed_kind(stored, kind):
+            stored = self._new_wait(kind, length, start=stored.start)
         if stored is not None and kind is WaitKind.SLEEP:
             self._replay.resume_sleep(name, stored)
         self._yield_if_due(name)
         if stored is not None and (kind is WaitKind.SLEEP or name == self._data.pending_wait or stored.deadline > now):
             return stored
+        return self._new_wait(kind, length, start=now)
+
+    def _new_wait(self, kind: WaitKind, length: object, *, start: float) -> StoredWait:
         try:
-            deadline = self._find_deadline(length, now, what="duration" if kind is WaitKind.SLEEP else "timeout")
+            deadline = self._find_deadline(length, start, what="duration" if kind is WaitKind.SLEEP else "timeout")
         except InvalidArgument as error:
             self._record.fail(error)
         retries = sorted(set(self._caught.failed_in_a_row)) if kind is WaitKind.SLEEP else []
-        return StoredWait(now, deadline, kind=kind, retries=retries)
+        return StoredWait(start, deadline, kind=kind, retries=retries)
 
     def _find_deadline(self, length: object, now: float, *, what: str) -> float:
         """Return the end of a wait on the store's clock. A negative `length` has passed."""
@@ -257,6 +262,11 @@ class CheckpointsWithWaits(CheckpointsWithSteps):
         self.steps_run.append(name)
         only = self._only_after(Only.SLEPT if function is None else Only.WAITED)
         self._complete_step(name, function, value, only=None if self._has_uncommitted_work() else only)
+
+
+def _has_changed_kind(stored: StoredWait, kind: WaitKind) -> bool:
+    """Whether a deploy has swapped `sleep` and `wait_until`. The duration of one is no timeout for the other."""
+    return stored.kind is not None and (stored.kind == WaitKind.SLEEP) != (kind is WaitKind.SLEEP)
 
 
 def _numbered(name: str, count: int) -> str:

@@ -630,3 +630,39 @@ def test_an_over_long_name_gets_a_short_error(jobs):
 
     result.assert_failed_with(CheckpointError, "Keep names short")
     assert len(str(result.error)) < 400
+
+
+def sleeping(days):
+    return lambda: current_job.sleep("payment", days * DAY)
+
+
+def checking(days):
+    return lambda: current_job.wait_until("payment", bool, timeout=days and days * DAY)
+
+
+@on(*QUEUED)
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        pytest.param(checking(None), sleeping(3), id="endless check to sleep"),
+        pytest.param(checking(1), sleeping(3), id="check to longer sleep"),
+        pytest.param(sleeping(1), checking(3), id="sleep to longer check"),
+        pytest.param(sleeping(3), checking(3), id="sleep to equal check"),
+    ],
+)
+def test_a_wait_that_changes_its_kind_counts_its_new_length_from_its_start(jobs, travel, before, after):
+    versions = [before]
+
+    @jobs.task("collect")
+    def collect():
+        versions[-1]()
+
+    wake(jobs, sent := jobs.dispatch(collect()))
+    versions.append(after)
+    outcomes = []
+    for days in (2, 0.9, 0.2):
+        travel(days * DAY)
+        wake(jobs, sent)
+        outcomes.append(jobs.find_job(sent.id).outcome)
+
+    assert outcomes == [None, None, "succeeded"]
