@@ -144,7 +144,7 @@ class CaughtErrors:
             retried = {*self.failed_in_a_row, *self._steps_behind(error)}
         elif not (has_resumed or is_explicit):  # such as a lost connection, in one of hundreds of replays
             retried = self._steps_behind(error)
-        elif not is_explicit and self._is_new_outage(error):  # like a crash, it says nothing about a fallback
+        elif not is_explicit and self.is_new_outage(error):  # like a crash, it says nothing about a fallback
             retried = self._failed_calls.keys() - self._settled
         elif self._record.data.waits and is_first_try and not is_explicit:  # the error may well be transient
             spared = self._settled & self._record.claimed.errors.keys()
@@ -171,7 +171,7 @@ class CaughtErrors:
         """Return the steps whose caught errors have led to this one."""
         return {each.name for cause in _causes(error) for each in self._recent if each.error is cause}
 
-    def _is_new_outage(self, error: BaseException) -> bool:
+    def is_new_outage(self, error: BaseException) -> bool:
         """Whether a lost connection has led to this error, other than one that a step raised and the job caught."""
         for cause in _causes(error):
             if any(each.error is cause for each in self._recent):
@@ -216,6 +216,8 @@ def _is_connection_error(error: BaseException) -> bool:
     errors = sys.modules.get("sqlalchemy.exc")  # an app without sessions never imports SQLAlchemy
     if errors is not None and isinstance(error, errors.DBAPIError):
         return error.connection_invalidated or (isinstance(error, errors.OperationalError) and error.statement is None)
+    if errors is not None and isinstance(error, errors.PendingRollbackError):
+        return bool(error.code == "8s2b")  # the job has ignored a lost connection, and used it again
     return isinstance(error, ConnectionLost)
 
 

@@ -155,8 +155,10 @@ def roll_back(session: Session | None) -> None:
         return  # an async session needs its event loop, and is closed with the app context
     try:
         session.rollback()
-    except Exception:  # the connection is lost, or a timeout interrupted the commit
-        session.invalidate()
+    except Exception as error:  # the connection is lost, or a timeout interrupted the commit
+        # SQLAlchemy discards a lost connection itself. Invalidating the session would also detach the job's rows.
+        if session.in_transaction() or not getattr(error, "connection_invalidated", False):
+            session.invalidate()
 
 
 def _require_live(record: StoredRecord | None) -> StoredRecord:

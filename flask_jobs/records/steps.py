@@ -9,8 +9,10 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, NoReturn
 
-from ..control import Cursor, Only, running
+from ..control import Cursor, FailJob, Only, running
+from ..errors import StoreRefused
 from ..execution.coroutines import close_coroutine
+from ..execution.outcome import Raised
 from ..job import Job, Task
 from ..serializer.records import RecordData
 from ..sessions import transactions
@@ -247,6 +249,15 @@ class CheckpointsWithSteps(Checkpoints):
         if inspect.isawaitable(value):
             close_coroutine(value)
             self._reject(f"The step {name!r} returned an awaitable. Pass the async function itself to step().")
+        try:
+            self._store_step(name, function, value, is_blocking=is_blocking, only=only)
+        except Exception as error:
+            # The function has succeeded, so the job must not catch this error and run a fallback.
+            if isinstance(error, StoreRefused) or self._caught.is_new_outage(error):
+                self._record.end(Raised(error), FailJob(error))
+            raise
+
+    def _store_step(self, name: str, function: object, value: object, *, is_blocking: bool, only: Only | None) -> None:
         what, before = f"the step {name!r}", self._data
         is_wait = name != self._latest_step
         rows = None if is_wait else self._rows_of_step

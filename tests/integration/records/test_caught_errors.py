@@ -279,8 +279,19 @@ def test_an_unrelated_error_during_a_replay_retries_no_step(jobs):
     assert gateway.calls == 1
 
 
-def lose_connection(session):
+def disconnect(session):
+    session.execute(sa.select(Order))
     session.connection().connection.dbapi_connection.close()
+
+
+def lose_connection(session):
+    disconnect(session)
+    session.execute(sa.select(Order))
+
+
+def ignore_lost_connection(session):
+    with suppress(Exception):
+        lose_connection(session)
     session.execute(sa.select(Order))
 
 
@@ -294,7 +305,7 @@ def lose_store(session):
 
 @on(*SQL)
 @pytest.mark.parametrize("atomic", [False, True])
-@pytest.mark.parametrize("outage", [lose_connection, fail_to_connect, lose_store])
+@pytest.mark.parametrize("outage", [lose_connection, ignore_lost_connection, fail_to_connect, lose_store])
 def test_an_outage_after_a_fallback_does_not_rerun_the_primary(shop, atomic, outage):
     gateway, outages = Gateway(refusals=1), [outage]
 
@@ -313,6 +324,72 @@ def test_an_outage_after_a_fallback_does_not_rerun_the_primary(shop, atomic, out
 
     assert first.error is not None
     assert (second.value, gateway.calls) == ("invoiced", 1)
+
+
+@on("postgresql", "mariadb")
+@pytest.mark.parametrize(("atomic", "writes"), [(False, True), (True, True), (True, False)])
+def test_an_outage_at_the_checkpoint_of_a_step_does_not_run_its_fallback(shop, atomic, writes):
+    outages = [disconnect]
+
+    def charge():
+        if outages:
+            outages.pop()(shop.session)
+        if writes:
+            shop.session.add(Order())
+        return "charged"
+
+    @shop.jobs.task("collect", keep_result=60, backoff=0, atomic=atomic)
+    def collect():
+        try:
+            return current_job.step("charge", charge)
+        except Exception:
+            return current_job.step("fallback", lambda: "invoiced")
+
+    shop.jobs.dispatch(collect())
+
+    assert drain(shop.jobs)[-1].value == "charged"
+
+
+@on("postgresql", "mariadb")
+@pytest.mark.parametrize("atomic", [False, True])
+def test_rows_stay_usable_if_a_step_raises_after_an_unnoticed_disconnect(shop, atomic):
+    def charge():
+        disconnect(shop.session)
+        raise Declined(402)
+
+    @shop.jobs.task("collect", keep_result=60, backoff=0, atomic=atomic)
+    def collect(order):
+        with suppress(Declined):
+            current_job.step("charge", charge)
+        current_job.step("fallback", setattr, order, "state", "invoiced")
+        return order.state
+
+    shop.session.add(order := Order())
+    shop.session.flush()
+    shop.jobs.dispatch(collect(order))
+    shop.session.commit()
+
+    assert [(result.error, result.value) for result in drain(shop.jobs)] == [(None, "invoiced")]
+
+
+@on("postgresql")
+def test_a_refused_checkpoint_does_not_run_the_fallback_of_its_step(shop):
+    statements, fallbacks = ["SET TRANSACTION READ ONLY"], []
+
+    def charge():
+        if statements:
+            shop.session.execute(sa.text(statements.pop()))
+
+    @shop.jobs.task("collect", backoff=0, atomic=True)
+    def collect():
+        try:
+            current_job.step("charge", charge)
+        except Exception:
+            current_job.step("fallback", fallbacks.append, "invoiced")
+
+    shop.jobs.dispatch(collect())
+
+    assert (drain(shop.jobs)[-1].error, fallbacks) == (None, [])
 
 
 def test_a_step_is_retried_if_the_job_reraises_its_outage(jobs):
