@@ -74,7 +74,7 @@ class Checkpoints:
         # The latest cursor is back at its start, as after the last page token. A resumed job would repeat the loop.
         self._is_rewound = False
         self._has_committed = False
-        self._page_error: BaseException | None = None
+        self._checkpoint_error: BaseException | None = None
         self._returned: object = _NOT_RETURNED
         self.steps_run: list[str] = []
 
@@ -200,7 +200,7 @@ class Checkpoints:
             return
         if isinstance(outcome, Done) and self._returned is not _NOT_RETURNED:
             self._reject_unawaited()
-            self._reject_lost_page()
+            self._reject_lost_checkpoint()
             record.finish(self._finished_with(self._returned))
         elif isinstance(outcome, TimedOut) and record.unsaved is not None:
             record.write_after_time_limit(record.unsaved)  # its work is committed, so it must not be repeated
@@ -317,7 +317,7 @@ class Checkpoints:
     def _session_for_checkpoint(self) -> Session | None:
         if self._record.ending is not None:
             raise self._record.ending[1]
-        self._reject_lost_page()
+        self._reject_lost_checkpoint()
         session = self._context.sessions.existing()
         self._reject_if(rules.find_commit_blocker(session, self._atomic_session))
         return session
@@ -362,7 +362,7 @@ class Checkpoints:
             self._roll_back_sessions()
             # A job may skip a failed step, but not a failed cursor page: the next checkpoint would skip the lost work.
             has_lost_page = is_page and isinstance(error, Exception) and self._writes.find_losses(None)
-            self._page_error = error if has_lost_page else None
+            self._checkpoint_error = error if has_lost_page or error is self._checkpoint_error else None
             self._writes.reset()
             self._restore_settings()
             raise
@@ -377,9 +377,9 @@ class Checkpoints:
         for session in {self._context.sessions.existing(), *self._writes.open_sessions}:
             roll_back(session)
 
-    def _reject_lost_page(self) -> None:
-        if self._page_error is not None:
-            self._record.end(Raised(self._page_error), FailJob(self._page_error))
+    def _reject_lost_checkpoint(self) -> None:
+        if self._checkpoint_error is not None:
+            self._record.end(Raised(self._checkpoint_error), FailJob(self._checkpoint_error))
 
     def _log_late_error(self, error: BaseException | None) -> None:
         if error is not None:

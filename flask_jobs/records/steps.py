@@ -9,10 +9,9 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, NoReturn
 
-from ..control import Cursor, FailJob, Only, running
+from ..control import Cursor, Only, running
 from ..errors import StoreRefused
 from ..execution.coroutines import close_coroutine
-from ..execution.outcome import Raised
 from ..job import Job, Task
 from ..serializer.records import RecordData
 from ..sessions import transactions
@@ -252,9 +251,9 @@ class CheckpointsWithSteps(Checkpoints):
         try:
             self._store_step(name, function, value, is_blocking=is_blocking, only=only)
         except Exception as error:
-            # The function has succeeded, so the job must not catch this error and run a fallback.
+            # The function has succeeded, so a job that catches this error must not go on to a fallback step.
             if isinstance(error, StoreRefused) or self._caught.is_new_outage(error):
-                self._record.end(Raised(error), FailJob(error))
+                self._checkpoint_error = error
             raise
 
     def _store_step(self, name: str, function: object, value: object, *, is_blocking: bool, only: Only | None) -> None:

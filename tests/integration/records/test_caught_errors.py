@@ -8,7 +8,7 @@ from contextlib import suppress
 import pytest
 import sqlalchemy as sa
 
-from flask_jobs import ConnectionLost, JobInterrupted, current_job
+from flask_jobs import ConnectionLost, FailOnException, JobInterrupted, current_job
 from tests.integration.records.conftest import DAY, QUEUED, SQL, drain, on, wait_for_ever, wake, warnings_in
 from tests.support.apps import Note, Order
 
@@ -390,6 +390,26 @@ def test_a_refused_checkpoint_does_not_run_the_fallback_of_its_step(shop):
     shop.jobs.dispatch(collect())
 
     assert (drain(shop.jobs)[-1].error, fallbacks) == (None, [])
+
+
+@on("postgresql", "mariadb")
+@pytest.mark.parametrize("atomic", [False, True])
+def test_middleware_sees_the_error_of_a_failed_checkpoint(shop, atomic):
+    gateway = Gateway(refusals=0)
+
+    def charge():
+        gateway.charge()
+        disconnect(shop.session)
+        shop.session.add(Order())
+
+    @shop.jobs.task("collect", backoff=0, atomic=atomic, middleware=[FailOnException(Exception)])
+    def collect():
+        current_job.step("charge", charge)
+
+    sent = shop.jobs.dispatch(collect())
+    drain(shop.jobs)
+
+    assert (shop.jobs.find_job(sent.id).outcome, gateway.calls) == ("failed", 1)
 
 
 def test_a_step_is_retried_if_the_job_reraises_its_outage(jobs):
