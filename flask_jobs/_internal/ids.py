@@ -78,6 +78,6 @@ def _next_sequence() -> int:
     global _last
     with _lock:
         now = int(clock.now() * 1000) << _COUNTER_BITS
-        is_later = now > _last or now < _last - (_MAX_CLOCK_SETBACK << _COUNTER_BITS)
+        is_later = now > _last or (_last - now) >> _COUNTER_BITS > _MAX_CLOCK_SETBACK
         _last = now if is_later else _last + 1
         return _last

@@ -70,6 +70,15 @@ def test_ids_follow_the_real_clock_after_time_was_frozen_in_the_future() -> None
     assert new_id() < frozen
 
 
+def test_ids_keep_their_order_when_the_clock_is_set_back_by_exactly_the_limit() -> None:
+    with freeze_time("2001-02-03 04:05:10"):
+        created = [new_id()]
+    with freeze_time("2001-02-03 04:05:00"):
+        created += [new_id() for _ in range(3)]
+
+    assert created == sorted(created)
+
+
 def test_the_history_keeps_the_latest_entries() -> None:
     entries = [Entry(Event.ERROR, float(n), n, "x") for n in range(50)]
 
