@@ -253,7 +253,8 @@ class Run:
             for line in self._lines
             if line.get("guard") in _LOCKS
         }
-        findings.violations += [f"still held: {key}" for key in held_locks(driver.store, locks)]
+        removed = {line["id"] for line in self._lines if line["event"] in ("cancelled", "stopped")}
+        findings.violations += [f"still held: {key}" for key in held_locks(driver.store, locks, removed=removed)]
         left = (what for what in left_behind(self._connection) if "record" not in what)  # records outlive their jobs
         findings.violations += [f"left in the store: {what}" for what in left]
         return findings

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
 from flask_jobs.driver.locks import Holder, Store, Taken
+from flask_jobs.middleware.lock_holders import holders_by_key, kept_holder
 from tests.faults.stores import common_store, own_server, store_on
 from tests.faults.workers import Site
 from tests.support.leftovers import keys_left, tables_left
@@ -56,11 +57,19 @@ def has_heads(connection: Connection) -> bool:
     return any(what.endswith("partitions") for what in left_behind(connection))
 
 
-def held_locks(store: Store, keys: Iterable[str]) -> list[str]:
-    """Return the locks that are still held. Those that a dead holder left behind are removed."""
+def held_locks(store: Store, keys: Iterable[str], *, removed: Container[str]) -> list[str]:
+    """Return the locks that are still held, each with its holder.
+
+    Like the next job would, this frees those of dead holders, and those that the `removed` jobs kept at a yield.
+    """
     probe, held = Holder("the look at the end", "none"), []
     for key in keys:
-        if isinstance(store.acquire(key, probe, places=1, seconds=5), Taken):
-            held.append(key)
+        if isinstance(taken := store.acquire(key, probe, places=1, seconds=5), Taken):
+            kept = kept_holder(taken.job_id, shares_connection=True)
+            if taken.holder == kept.id and taken.job_id in removed:
+                for each, holder in holders_by_key(key, kept, 1).items():
+                    store.release(each, holder)
+            else:
+                held.append(f"{key} by {taken.holder}")
         store.release(key, probe)
     return held

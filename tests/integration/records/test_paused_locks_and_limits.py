@@ -11,6 +11,7 @@ from flask_jobs.driver.stored import State
 from flask_jobs.errors import ConnectionLost
 from flask_jobs.execution.inline import InlineWorker
 from flask_jobs.middleware import kept_locks
+from tests.chaos.stores import held_locks
 from tests.integration.records.conftest import QUEUED, command, drain, on
 from tests.support.apps import note
 
@@ -148,6 +149,18 @@ def test_a_delayed_job_loses_its_lock_after_ten_minutes(jobs, layers, start, tra
 
     (warning,) = warnings()
     assert "did not keep its lock" in warning
+
+
+@on(*QUEUED)
+@pytest.mark.parametrize("action", ["cancel", "stop"])
+def test_the_chaos_check_accepts_a_kept_lock_only_if_its_job_was_removed(shop, jobs, start, action):
+    getattr(jobs, action)(job_id := start())
+    drain(jobs)
+    store, keys = shop.driver().store, ["overlap/account"]
+
+    assert held_locks(store, keys, removed=()) == [f"overlap/account by {job_id}/yielded"]
+    assert held_locks(store, keys, removed={job_id}) == []
+    assert store.holds() == []
 
 
 @on(*QUEUED)
