@@ -211,6 +211,12 @@ def _is_same_call(description: list[object], call: partial[Any]) -> bool:
     return False
 
 
+def is_operational_error(error: BaseException) -> bool:
+    """Whether the database has failed, as in a deadlock or lock timeout, rather than rejected the job's data."""
+    errors = sys.modules.get("sqlalchemy.exc")
+    return errors is not None and isinstance(error, errors.OperationalError)
+
+
 def _is_connection_error(error: BaseException) -> bool:
     """Whether the store or a database was unreachable. A failure to connect has no statement."""
     errors = sys.modules.get("sqlalchemy.exc")  # an app without sessions never imports SQLAlchemy

@@ -297,7 +297,7 @@ class Checkpoints:
 
     def _finished_with(self, value: object) -> RecordData:
         self._replay.judge("return")
-        data = replace(self._data, finished=True, errors={}, step_rows={}, batch_ids={})
+        data = replace(self._data, finished=True, errors={}, step_rows={}, batch_ids={}, sleeps=())
         if self._options.keep_result is None:
             return data
         encoded = self._encode(value, body_of(self._context.registry.job_class(self._name)), "the result")

@@ -112,7 +112,7 @@ class Replay:
     def judge(self, action: str, *, is_stuck: bool = False) -> None:
         """Report it if the job is about to return or pause without having retraced its path."""
         claimed = self._record.claimed
-        skipped = self._find_skipped_step()
+        skipped = self.find_skipped_step()
         has_retraced = not self.visited.isdisjoint([*claimed.steps, *claimed.cursors, *claimed.errors])
         has_abandoned_work = claimed.only is None and (self._simulation.is_dry_run or not has_retraced)
         if self.unreached is not None and (skipped or is_stuck or has_abandoned_work or not self._may_bypass()):
@@ -151,7 +151,8 @@ class Replay:
         sleep = self._unreached_sleep()
         return sleep is not None and (self._simulation.is_dry_run or self.has_elapsed(sleep))
 
-    def _find_skipped_step(self) -> str | None:
+    def find_skipped_step(self) -> str | None:
+        """Return a completed step that this attempt has not reached, or None."""
         data = self._record.data
         names = list(data.steps)
         if not self.visited.isdisjoint(data.cursors):  # a loop resumes after the steps of its earlier pages

@@ -16,6 +16,7 @@ from ..job import Job, Task
 from ..serializer.records import RecordData
 from ..sessions import transactions
 from . import rules, step_values
+from .caught import is_operational_error
 from .checkpoints import Checkpoints
 from .replay import quote
 
@@ -25,6 +26,11 @@ _PAGES_TO_BE_SURE, _PAGES_BEFORE_YIELD = 10, 3
 _AFTER_COMMIT = (
     "It seems to run a step, commit or dispatch after each commit of the cursor {cursor}. After a yield or crash, it "
     "resumes past that work. Make cursor.commit() the last statement of the loop."
+)
+
+_NOT_COMMITTED = (
+    "The step {step} returned, but its commit failed, and the job caught that error and went on. The step's effects "
+    "outside the database remain. Catch only the errors that the step's function raises."
 )
 
 
@@ -55,6 +61,8 @@ class CheckpointsWithSteps(Checkpoints):
     _latest_step: str | None = None
     _rows_of_step: int | None = None
     _steps_reached = 0
+    # The step that has just returned, if the database then failed to commit it.
+    _uncommitted_step: str | None = None
 
     def step(self, name: str, function: object, *, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         """Return the step's stored value, or call the function and store its result."""
@@ -98,6 +106,7 @@ class CheckpointsWithSteps(Checkpoints):
 
         def commit(value: object) -> None:
             before = self._data.cursors
+            self._warn_of_uncommitted_step()
             with self._rolling_back(is_page=True):
                 self._reject_unawaited()
                 self._reject_if(rules.find_open_stream(self._context.sessions.existing(), name))
@@ -119,6 +128,11 @@ class CheckpointsWithSteps(Checkpoints):
 
         stored = self._data.cursors
         return Cursor(self._decode(stored[name], source, what) if name in stored else start, commit)
+
+    def body_returned(self, value: object) -> None:
+        """Hold the return value of `handle()` until the middleware has also returned."""
+        self._warn_of_uncommitted_step()
+        super().body_returned(value)
 
     def _has_uncommitted_work(self) -> bool:
         session = self._context.sessions.existing()
@@ -160,7 +174,10 @@ class CheckpointsWithSteps(Checkpoints):
     def _has_completed(self, name: str, call: partial[Any] | None = None) -> bool:
         """Whether the step or wait has a stored value. Raises its stored error, if the job has moved on from one."""
         self._reject_overlap(name)
+        if name == self._uncommitted_step:
+            self._allow_retry()
         self._declare(name)
+        self._warn_of_uncommitted_step()
         if (error := self._find_known_error(name, call)) is not None:
             self._used_names.discard(name)
             raise error
@@ -169,6 +186,16 @@ class CheckpointsWithSteps(Checkpoints):
         self._pass(name)
         return True
 
+    def _allow_retry(self) -> None:
+        """Let a job that has caught a failed commit go on, because it is about to try that step again."""
+        if self._uncommitted_step is not None:
+            self._uncommitted_step = self._checkpoint_error = None
+
+    def _warn_of_uncommitted_step(self) -> None:
+        if self._uncommitted_step is not None:
+            self.warn("commit", _NOT_COMMITTED.format(step=quote(self._uncommitted_step)))
+            self._uncommitted_step = None
+
     def _find_known_error(self, name: str, call: partial[Any] | None) -> BaseException | None:
         """Return the error that this call raises without running, or None."""
         if not self._caught.has_failed_before(name):
@@ -176,7 +203,7 @@ class CheckpointsWithSteps(Checkpoints):
         if self._replay.is_due_for_retry(name) and self._caught.begin_retry(name, call):
             return None
         if (error := self._caught.restore(name, partial(self._restart_for_attribute, name))) is None:
-            self._warn_of_rerun(name, "that cannot be stored")
+            self._warn_of_rerun(name, "that cannot be restored, such as one whose class is local or was renamed")
         return error
 
     def _restart_for_attribute(self, name: str, attribute: str) -> NoReturn:
@@ -185,7 +212,7 @@ class CheckpointsWithSteps(Checkpoints):
             raise AttributeError(f"The attribute {attribute!r} of this error was not stored.")
         if self._record.ending is None:
             self._replay.end_dry_run()
-            self._warn_of_rerun(name, f"whose attribute {attribute!r} cannot be stored")
+            self._warn_of_rerun(name, f"whose attribute {attribute!r} cannot be restored")
             self._caught.give_up(name)
             self._roll_back_sessions()
             self._record.write(self._with_caught_errors(self._data))
@@ -253,7 +280,9 @@ class CheckpointsWithSteps(Checkpoints):
         except Exception as error:
             # The function has succeeded, so a job that catches this error must not go on to a fallback step.
             if isinstance(error, StoreRefused) or self._caught.is_new_outage(error):
-                self._checkpoint_error = error
+                self._uncommitted_step, self._checkpoint_error = name, error
+            elif is_operational_error(error):  # such as a deadlock; jobs have always been able to skip such a step
+                self._uncommitted_step = name
             raise
 
     def _store_step(self, name: str, function: object, value: object, *, is_blocking: bool, only: Only | None) -> None:
@@ -268,6 +297,7 @@ class CheckpointsWithSteps(Checkpoints):
             blocking=[*before.blocking, name] if is_blocking else before.blocking,
             step_times=[*before.step_times, round(self._run.store_time(), 3)],
             step_rows=before.step_rows if rows is None else {**before.step_rows, name: rows},
+            sleeps=[*before.sleeps, name] if function is None else before.sleeps,
             batch_ids=step_values.add_batch_ids(before.batch_ids, value),
             only=only,
         )

@@ -61,6 +61,7 @@ class CheckpointsWithWaits(CheckpointsWithSteps):
         self._reject_unawaited()
         name = self._number_repeated_sleep(name)
         self._caught.move_on()
+        self._allow_retry()
         if self._is_another_back_off(name):
             self._replay.visited.add(name)
         if not self._has_completed(name):
@@ -81,33 +82,40 @@ class CheckpointsWithWaits(CheckpointsWithSteps):
         call, interval = partial(check), self._interval(every)
         self._has_reached_check = True
 
-        def conclude(wait: StoredWait, value: object) -> object:
+        def conclude(key: str, wait: StoredWait, value: object) -> object:
             if not (value := value or None):
-                self._discard_check(name)
-                self._yield_until(name, wait, every=interval)
-            self._complete_wait(name, call.func, value)
+                self._discard_check(key)
+                self._yield_until(key, wait, every=interval)
+            self._complete_wait(key, call.func, value)
             return value
 
         async def await_check() -> object:
             self._unawaited.pop(name, None)
-            if self._has_completed(name):
-                return self._decode(self._data.steps[name], call.func, f"the wait {name!r}")
-            with self._inside_check(name, timeout) as wait:
-                return conclude(wait, await call())
+            if (key := self._declare_check(name)) in self._data.steps:
+                return self._decode(self._data.steps[key], call.func, f"the wait {name!r}")
+            with self._inside_check(key, timeout) as wait:
+                return conclude(key, wait, await call())
 
         if inspect.iscoroutinefunction(call):
             pending = self._expect_await(name, await_check())
             return _Awaitable(lambda: pending, self._reject_unawaited)
         self._reject_unawaited()
-        if self._has_completed(name):
-            return self._decode(self._data.steps[name], call.func, f"the wait {name!r}")
-        with self._inside_check(name, timeout) as wait:
-            return conclude(wait, call())
+        if (key := self._declare_check(name)) in self._data.steps:
+            return self._decode(self._data.steps[key], call.func, f"the wait {name!r}")
+        with self._inside_check(key, timeout) as wait:
+            return conclude(key, wait, call())
 
     def cursor(self, name: str, start: object) -> Cursor[Any]:
         """Return the cursor at its stored position, or at `start`."""
         self._has_reached_check = self._waits_after_pages = False
         return super().cursor(name, start)
+
+    def _declare_check(self, name: str) -> str:
+        """Return the name under which a check is stored. One that has replaced a completed sleep is a new wait."""
+        if self._has_completed(name) and name in self._data.sleeps:
+            self._used_names.discard(name)  # the job may retry the check
+            return self._declare_check(f"{name} (check)")
+        return name
 
     def _number_repeated_sleep(self, name: str) -> str:
         """Give each turn of a back-off loop a sleep of its own. Such a loop completes nothing between its sleeps."""
@@ -182,8 +190,15 @@ class CheckpointsWithWaits(CheckpointsWithSteps):
             deadline = self._find_deadline(length, start, what="duration" if kind is WaitKind.SLEEP else "timeout")
         except InvalidArgument as error:
             self._record.fail(error)
-        retries = sorted(set(self._caught.failed_in_a_row)) if kind is WaitKind.SLEEP else []
+        retries = self._steps_to_retry() if kind is WaitKind.SLEEP else []
         return StoredWait(start, deadline, kind=kind, retries=retries)
+
+    def _steps_to_retry(self) -> list[str]:
+        """Return the steps that a new sleep backs off from. A deploy may have put it above their completed fallback."""
+        failed = set(self._caught.failed_in_a_row)
+        if failed and failed.isdisjoint(self.steps_run) and self._replay.find_skipped_step() is not None:
+            return []
+        return sorted(failed)
 
     def _find_deadline(self, length: object, now: float, *, what: str) -> float:
         """Return the end of a wait on the store's clock. A negative `length` has passed."""

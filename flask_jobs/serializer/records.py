@@ -88,6 +88,7 @@ class RecordData:
     - `errors`: the errors that the job has caught, by step. See `records.caught`.
     - `paged_steps`: how many steps had completed when a cursor last moved.
     - `step_rows`: a checksum of the rows that each step was called with.
+    - `sleeps`: the `steps` that were sleeps. Their value is None, like that of a `wait_until` that timed out.
     - `batch_ids`: the job ids and callback ids of the batches in stored values, by batch.
     - `warnings`: the warnings about this job, by kind.
     """
@@ -121,6 +122,7 @@ class RecordData:
     step_rows: Mapping[str, int] = field(default_factory=dict)
     batch_ids: Mapping[str, JSON] = field(default_factory=dict)
     warnings: Mapping[str, str] = field(default_factory=dict)
+    sleeps: Sequence[str] = ()
 
     @property
     def waits(self) -> dict[str, StoredWait]:

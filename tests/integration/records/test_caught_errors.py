@@ -158,7 +158,7 @@ def test_a_step_runs_again_with_one_warning_if_its_error_cannot_be_stored(jobs, 
     wake(jobs, sent := jobs.dispatch(collect()), 3)
 
     assert (jobs.find_job(sent).state, responses) == ("waiting", [object] * 3)
-    assert ["cannot be stored" in each for each in warnings_in(caplog)] == [True]
+    assert ["cannot be restored" in each for each in warnings_in(caplog)] == [True]
 
 
 @on(*QUEUED)
@@ -410,6 +410,80 @@ def test_middleware_sees_the_error_of_a_failed_checkpoint(shop, atomic):
     drain(shop.jobs)
 
     assert (shop.jobs.find_job(sent.id).outcome, gateway.calls) == ("failed", 1)
+
+
+@on("postgresql", "mariadb")
+@pytest.mark.parametrize("atomic", [False, True])
+@pytest.mark.parametrize("sleeps", [False, True])
+def test_a_loop_retries_a_failed_checkpoint_without_using_an_attempt(shop, atomic, sleeps, caplog):
+    outages = [disconnect]
+
+    def save():
+        if outages:
+            outages.pop()(shop.session)
+        shop.session.add(Order())
+
+    @shop.jobs.task("collect", max_attempts=1, atomic=atomic)
+    def collect():
+        while True:
+            with suppress(sa.exc.DBAPIError):
+                return current_job.step("save", save)
+            if sleeps:
+                current_job.sleep("back off", 0)
+
+    shop.jobs.dispatch(collect())
+    drain(shop.jobs)[-1].assert_done()
+
+    assert shop.session.scalar(sa.select(sa.func.count(Order.id))) == 1
+    assert "its commit failed" not in caplog.text
+
+
+@on("postgresql")
+@pytest.mark.parametrize("atomic", [False, True])
+def test_a_fallback_after_a_lock_timeout_at_a_checkpoint_is_reported(shop, atomic, caplog):
+    key = shop.add_order().id
+
+    def charge():
+        shop.session.execute(sa.text("SET LOCAL lock_timeout = 1"))
+        shop.session.get(Order, key).state = "charged"
+
+    @shop.jobs.task("collect", max_attempts=1, atomic=atomic)
+    def collect():
+        try:
+            current_job.step("charge", charge)
+        except Exception:
+            current_job.step("fallback", int)
+
+    shop.jobs.dispatch(collect())
+    shop.session.commit()
+    with shop.session.get_bind(Order).begin() as other:
+        other.execute(sa.select(Order).with_for_update())
+        drain(shop.jobs)[-1].assert_done()
+
+    assert caplog.text.count("The step 'charge' returned, but its commit failed") == 1
+
+
+@on(*QUEUED)
+def test_a_sleep_that_is_deployed_above_a_completed_fallback_does_not_rerun_the_primary(jobs, travel):
+    gateway, deployed = Gateway(refusals=1), []
+
+    @jobs.task("collect")
+    def collect():
+        try:
+            current_job.step("charge", gateway.charge)
+        except Declined:
+            if deployed:
+                current_job.sleep("grace period", DAY)
+            current_job.step("fallback", int)
+        current_job.sleep("delivery", DAY)
+
+    wake(jobs, sent := jobs.dispatch(collect()))
+    deployed.append(True)
+    wake(jobs, sent)
+    travel(2 * DAY)
+    drain(jobs)[-1].assert_done()
+
+    assert gateway.calls == 1
 
 
 def test_a_step_is_retried_if_the_job_reraises_its_outage(jobs):

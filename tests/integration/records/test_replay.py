@@ -666,3 +666,34 @@ def test_a_wait_that_changes_its_kind_counts_its_new_length_from_its_start(jobs,
         outcomes.append(jobs.find_job(sent.id).outcome)
 
     assert outcomes == [None, None, "succeeded"]
+
+
+@on(*QUEUED)
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_check_that_replaces_a_completed_sleep_is_a_new_wait(jobs, travel, is_async):
+    deployed, payments, seen = [], [], []
+
+    async def find_payments():
+        return payments.copy()
+
+    @jobs.task("collect")
+    async def collect():
+        if not deployed:
+            current_job.sleep("payment", DAY)
+        elif is_async:
+            seen.append(await current_job.wait_until("payment", find_payments, timeout=DAY))
+        else:
+            seen.append(current_job.wait_until("payment", payments.copy, timeout=DAY))
+        wait_for_ever()
+
+    wake(jobs, sent := jobs.dispatch(collect()))
+    travel(2 * DAY)
+    wake(jobs, sent)
+    deployed.append(True)
+    wake(jobs, sent, 2)
+    payments.append("card")
+    wake(jobs, sent)
+    payments.clear()
+    wake(jobs, sent)
+
+    assert seen == [["card"], ["card"]]
