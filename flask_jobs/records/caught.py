@@ -50,10 +50,15 @@ class _Failure(NamedTuple):
 
 
 class CaughtErrors:
-    """The caught errors during one attempt. `failed_in_a_row` names the steps that have just raised."""
+    """The caught errors during one attempt.
+
+    - `failed_in_a_row`: the steps that have just raised.
+    - `missed_successes`: the completed steps that have so far only raised their stored errors.
+    """
 
     def __init__(self, records: AppRecords, record: RecordWriter) -> None:
         self.failed_in_a_row: list[str] = []
+        self.missed_successes: set[str] = set()
         self._records = records
         self._record = record
         self._failed_calls: Counter[str] = Counter()
@@ -95,10 +100,17 @@ class CaughtErrors:
 
     def restore(self, name: str, on_missing: OnMissing) -> BaseException | None:
         """Return the error that the current call must raise again, or None if that error was not stored."""
-        error = rebuild_error(self._records, self._errors_of(name)[self._failed_calls[name]], on_missing)
+        errors = self._errors_of(name)
+        error = rebuild_error(self._records, errors[min(self._failed_calls[name], len(errors) - 1)], on_missing)
         if error is not None:
             self._count_failure(name, error)
+            if name in self._record.data.steps:
+                self.missed_successes.add(name)
         return error
+
+    def succeed_at_latest_call(self, name: str) -> None:
+        """Drop the error of a completed step's latest call and all later ones, so that this call returns its value."""
+        self._changes[name] = self._errors_of(name)[: self._failed_calls[name] - 1]
 
     def give_up(self, name: str) -> None:
         """Record that the step's errors are useless, so that it runs again instead."""

@@ -278,8 +278,9 @@ class Checkpoints:
         self._restore_settings()
 
     def _with_caught_errors(self, data: RecordData) -> RecordData:
-        errors = self._caught.stored
-        return replace(data, errors=errors, only=None) if errors else data
+        if not (errors := self._caught.stored):
+            return data
+        return replace(data, errors=errors, only=None, latest_work=self._replay.latest_work or data.latest_work)
 
     def _restore_settings(self) -> None:
         """Restore the carried values that ended with the last transaction. The job must not go on without them."""

@@ -49,12 +49,14 @@ class Replay:
     - `visited`: the steps, waits and cursors that it has reached.
     - `has_worked`: it has begun a step or moved a cursor.
     - `has_effects`: it has committed or dispatched something that no checkpoint covers.
+    - `latest_work`: the step, check or cursor that it has last worked on, or None to keep the one in the record.
     """
 
     def __init__(self, record: RecordWriter, run: JobRun, simulation: Simulation) -> None:
         self.visited: set[str] = set()
         self.has_worked = False
         self.has_effects = False
+        self.latest_work: str | None = None
         self._record = record
         self._run = run
         self._simulation = simulation
@@ -65,6 +67,12 @@ class Replay:
         """The resume point, unless the job has come back to it or has not paused."""
         point = self._record.claimed.resume_point
         return None if point in self.visited else point
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether the job has yet to reach the latest work of its earlier attempts."""
+        latest = self._record.claimed.latest_work
+        return latest is not None and latest not in self.visited
 
     def has_elapsed(self, wait: StoredWait) -> bool:
         """Whether the wait's deadline had passed when this attempt began."""
@@ -83,6 +91,8 @@ class Replay:
             if self.has_effects:
                 self.report_repeated_effect(f"before {quote(name)}")
             self.end_dry_run()
+        if name == self._record.claimed.latest_work:  # a deploy may have added work above it
+            self.latest_work = name
         self.visited.add(name)
 
     def resume_sleep(self, name: str, sleep: StoredWait) -> None:
@@ -112,7 +122,7 @@ class Replay:
     def judge(self, action: str, *, is_stuck: bool = False) -> None:
         """Report it if the job is about to return or pause without having retraced its path."""
         claimed = self._record.claimed
-        skipped = self.find_skipped_step()
+        skipped = self._find_skipped_step()
         has_retraced = not self.visited.isdisjoint([*claimed.steps, *claimed.cursors, *claimed.errors])
         has_abandoned_work = claimed.only is None and (self._simulation.is_dry_run or not has_retraced)
         if self.unreached is not None and (skipped or is_stuck or has_abandoned_work or not self._may_bypass()):
@@ -151,8 +161,7 @@ class Replay:
         sleep = self._unreached_sleep()
         return sleep is not None and (self._simulation.is_dry_run or self.has_elapsed(sleep))
 
-    def find_skipped_step(self) -> str | None:
-        """Return a completed step that this attempt has not reached, or None."""
+    def _find_skipped_step(self) -> str | None:
         data = self._record.data
         names = list(data.steps)
         if not self.visited.isdisjoint(data.cursors):  # a loop resumes after the steps of its earlier pages

@@ -7,9 +7,9 @@ from collections.abc import Awaitable, Coroutine, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
-from typing import Any, NoReturn
+from typing import Any
 
-from ..control import Cursor, Only, running
+from ..control import Cursor, Only
 from ..errors import StoreRefused
 from ..execution.coroutines import close_coroutine
 from ..job import Job, Task
@@ -17,7 +17,7 @@ from ..serializer.records import RecordData
 from ..sessions import transactions
 from . import rules, step_values
 from .caught import is_operational_error
-from .checkpoints import Checkpoints
+from .failed_steps import CheckpointsWithErrors
 from .replay import quote
 
 # How many pages must show that a loop works after its commit. A yield is about to skip that work, so fewer suffice.
@@ -26,11 +26,6 @@ _PAGES_TO_BE_SURE, _PAGES_BEFORE_YIELD = 10, 3
 _AFTER_COMMIT = (
     "It seems to run a step, commit or dispatch after each commit of the cursor {cursor}. After a yield or crash, it "
     "resumes past that work. Make cursor.commit() the last statement of the loop."
-)
-
-_NOT_COMMITTED = (
-    "The step {step} returned, but its commit failed, and the job caught that error and went on. The step's effects "
-    "outside the database remain. Catch only the errors that the step's function raises."
 )
 
 
@@ -52,7 +47,7 @@ class _Loop:
         return self._fits and self._pages >= pages
 
 
-class CheckpointsWithSteps(Checkpoints):
+class CheckpointsWithSteps(CheckpointsWithErrors):
     """Adds `step` and `cursor` to the checkpoints of an attempt."""
 
     # The step or wait that returned last, unless a cursor has moved since.
@@ -61,8 +56,6 @@ class CheckpointsWithSteps(Checkpoints):
     _latest_step: str | None = None
     _rows_of_step: int | None = None
     _steps_reached = 0
-    # The step that has just returned, if the database then failed to commit it.
-    _uncommitted_step: str | None = None
 
     def step(self, name: str, function: object, *, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         """Return the step's stored value, or call the function and store its result."""
@@ -129,11 +122,6 @@ class CheckpointsWithSteps(Checkpoints):
         stored = self._data.cursors
         return Cursor(self._decode(stored[name], source, what) if name in stored else start, commit)
 
-    def body_returned(self, value: object) -> None:
-        """Hold the return value of `handle()` until the middleware has also returned."""
-        self._warn_of_uncommitted_step()
-        super().body_returned(value)
-
     def _has_uncommitted_work(self) -> bool:
         session = self._context.sessions.existing()
         return session is not None and (transactions.has_uncommitted_work(session) or self._has_deferred_jobs())
@@ -143,6 +131,8 @@ class CheckpointsWithSteps(Checkpoints):
 
     def _move_cursor(self, name: str, data: RecordData) -> RecordData:
         """Note that the cursor moves, and return the record to store."""
+        self._restart_if_success_was_missed()
+        self._replay.latest_work = name
         self._replay.begin_work(f"move the cursor {quote(name)}")
         self._pass(None)
         return replace(data, paged_steps=len(data.steps))
@@ -183,48 +173,9 @@ class CheckpointsWithSteps(Checkpoints):
             raise error
         if name not in self._data.steps:
             return False
+        self._caught.missed_successes.discard(name)
         self._pass(name)
         return True
-
-    def _allow_retry(self) -> None:
-        """Let a job that has caught a failed commit go on, because it is about to try that step again."""
-        if self._uncommitted_step is not None:
-            self._uncommitted_step = self._checkpoint_error = None
-
-    def _warn_of_uncommitted_step(self) -> None:
-        if self._uncommitted_step is not None:
-            self.warn("commit", _NOT_COMMITTED.format(step=quote(self._uncommitted_step)))
-            self._uncommitted_step = None
-
-    def _find_known_error(self, name: str, call: partial[Any] | None) -> BaseException | None:
-        """Return the error that this call raises without running, or None."""
-        if not self._caught.has_failed_before(name):
-            return self._caught.take_error_of_retry(name, call)
-        if self._replay.is_due_for_retry(name) and self._caught.begin_retry(name, call):
-            return None
-        if (error := self._caught.restore(name, partial(self._restart_for_attribute, name))) is None:
-            self._warn_of_rerun(name, "that cannot be restored, such as one whose class is local or was renamed")
-        return error
-
-    def _restart_for_attribute(self, name: str, attribute: str) -> NoReturn:
-        """Yield and run the step again, because the job needs a part of its error that was not stored."""
-        if not self._is_in_body or running.get(None) is not self._run:
-            raise AttributeError(f"The attribute {attribute!r} of this error was not stored.")
-        if self._record.ending is None:
-            self._replay.end_dry_run()
-            self._warn_of_rerun(name, f"whose attribute {attribute!r} cannot be restored")
-            self._caught.give_up(name)
-            self._roll_back_sessions()
-            self._record.write(self._with_caught_errors(self._data))
-        self._record.yield_job()
-        raise AssertionError("a job that runs inline has no stored errors")
-
-    def _warn_of_rerun(self, name: str, problem: str) -> None:
-        self.warn(
-            "error",
-            f"It catches an error {problem}, so the step {quote(name)} runs again each time the job resumes. Catch the "
-            "error inside the step, and return a value.",
-        )
 
     def _replay_step(self, name: str, call: partial[Any]) -> object:
         self._steps_reached += 1
@@ -239,22 +190,16 @@ class CheckpointsWithSteps(Checkpoints):
         return self._decode(self._data.steps[name], call.func, f"the step {name!r}")
 
     def _begin_step(self, name: str, call: partial[Any]) -> None:
-        self._replay.begin_work(f"run the step {quote(name)}", is_retry=name in self._record.claimed.errors)
+        is_retry = name in self._record.claimed.errors
+        if not is_retry:
+            self._restart_if_success_was_missed()
+        self._replay.latest_work = name
+        self._replay.begin_work(f"run the step {quote(name)}", is_retry=is_retry)
         self._yield_if_due(name)
         self._store_caught_errors()
         self._latest_step, self._rows_of_step = name, step_values.digest_rows(call)
         self._steps_reached += 1
         self.steps_run.append(name)
-
-    def _store_caught_errors(self) -> None:
-        """Store new errors before the next step. If that is a fallback, a crash in it must not revive its primary."""
-        if self._caught.stored == self._data.errors:
-            return
-        data, session = self._with_caught_errors(self._data), self._context.sessions.existing()
-        if session is None or not session.in_transaction() or not transactions.holds_server_state(session):
-            self._commit(data)
-        elif not self._options.atomic:  # a commit would release the job's locks; an atomic step fails as a whole
-            self._record.write(data)
 
     @contextmanager
     def _inside_step(self, name: str) -> Iterator[None]:

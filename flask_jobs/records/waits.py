@@ -173,6 +173,9 @@ class CheckpointsWithWaits(CheckpointsWithSteps):
 
     def _begin_wait(self, name: str, kind: WaitKind, length: object) -> StoredWait:
         """Return the stored wait, or a new one. A check that timed out while the job bypassed it starts afresh."""
+        self._restart_if_success_was_missed()
+        if kind is not WaitKind.SLEEP:
+            self._replay.latest_work = name
         if self._simulation.is_dry_run:
             self._replay.judge(f"wait for {quote(name)}")
         stored, now = None if self._is_another_back_off(name) else self._data.waits.get(name), self._run.store_time()
@@ -196,9 +199,7 @@ class CheckpointsWithWaits(CheckpointsWithSteps):
     def _steps_to_retry(self) -> list[str]:
         """Return the steps that a new sleep backs off from. A deploy may have put it above their completed fallback."""
         failed = set(self._caught.failed_in_a_row)
-        if failed and failed.isdisjoint(self.steps_run) and self._replay.find_skipped_step() is not None:
-            return []
-        return sorted(failed)
+        return [] if all(map(self._had_given_up, failed)) else sorted(failed)
 
     def _find_deadline(self, length: object, now: float, *, what: str) -> float:
         """Return the end of a wait on the store's clock. A negative `length` has passed."""

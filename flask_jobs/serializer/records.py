@@ -86,6 +86,7 @@ class RecordData:
     - `paused_at`: the wait, step or cursor at which the job paused, or "" if it has passed a checkpoint since.
     - `only`: a `control.Only`, if the job has done nothing but wait.
     - `errors`: the errors that the job has caught, by step. See `records.caught`.
+    - `latest_work`: the step, check or cursor that a job with such errors has last worked on.
     - `paged_steps`: how many steps had completed when a cursor last moved.
     - `step_rows`: a checksum of the rows that each step was called with.
     - `sleeps`: the `steps` that were sleeps. Their value is None, like that of a `wait_until` that timed out.
@@ -123,6 +124,7 @@ class RecordData:
     batch_ids: Mapping[str, JSON] = field(default_factory=dict)
     warnings: Mapping[str, str] = field(default_factory=dict)
     sleeps: Sequence[str] = ()
+    latest_work: str | None = None
 
     @property
     def waits(self) -> dict[str, StoredWait]:
