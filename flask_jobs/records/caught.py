@@ -47,6 +47,8 @@ _RETRIED_AFTER_HANDLING = (
 class _Failure(NamedTuple):
     name: str
     error: BaseException
+    # The steps that raised in a row, including this one.
+    streak: Sequence[str] = ()
 
 
 class CaughtErrors:
@@ -67,6 +69,8 @@ class CaughtErrors:
         self._settled: set[str] = set()
         # The latest error, until it is known whether the job has caught it.
         self._failure: _Failure | None = None
+        # The stored error that was raised last, or the error whose handler contains the latest step.
+        self._in_flight: BaseException | None = None
         # The steps that this attempt has retried after a sleep, each with its call while that can replace the next.
         self._retries: dict[str, list[object] | None] = {}
         self._changes: dict[str, Sequence[JSON]] = {}
@@ -129,11 +133,12 @@ class CaughtErrors:
         """Record that the job has reached another step, wait or cursor, so it has caught the latest error."""
         failure, self._failure = self._failure, None
         if failure is not None:
-            self._add(*failure)
+            self._add(failure.name, failure.error)
+        self._in_flight = sys.exception()
 
     def on_pass(self) -> None:
         """Record that a step or sleep has returned, that a check begins, or that a cursor has moved."""
-        self.failed_in_a_row.clear()
+        self.failed_in_a_row = []  # earlier failures still refer to the old list
 
     def on_step_returned(self) -> None:
         """Record that a step has returned."""
@@ -158,6 +163,10 @@ class CaughtErrors:
             retried = self._steps_behind(error)
         elif not is_explicit and self.is_new_outage(error):  # like a crash, it says nothing about a fallback
             retried = self._failed_calls.keys() - self._settled
+        elif (failure := self._find_propagating_failure(error)) is not None:  # the step has failed the attempt
+            retried = {*failure.streak, *(self._failed_calls.keys() - self._settled)}
+            if error is not failure.error:
+                retried |= self._steps_behind(error)
         elif self._record.data.waits and is_first_try and not is_explicit:  # the error may well be transient
             spared = self._settled & self._record.claimed.errors.keys()
             retried = (self._failed_calls.keys() - spared) | self._steps_behind(error)
@@ -178,6 +187,12 @@ class CaughtErrors:
         errors[index : index + 1] = [None if None in errors else self._encode(error)]
         self._changes[name] = errors
         self._count_failure(name, error)
+
+    def _find_propagating_failure(self, error: BaseException) -> _Failure | None:
+        """Return the failure behind this error, if the job has since run steps only in its `except` or `finally`."""
+        if not any(cause is self._in_flight for cause in _causes(error)):
+            return None
+        return next((each for cause in _causes(error) for each in reversed(self._recent) if each.error is cause), None)
 
     def _steps_behind(self, error: BaseException | None) -> set[str]:
         """Return the steps whose caught errors have led to this one."""
@@ -205,7 +220,8 @@ class CaughtErrors:
         return self._changes.get(name, self._record.claimed.errors.get(name, ()))
 
     def _count_failure(self, name: str, error: BaseException) -> None:
-        self._recent.append(_Failure(name, error))
+        self._recent.append(_Failure(name, error, self.failed_in_a_row))
+        self._in_flight = error
         self._failed_calls[name] += 1
         self.failed_in_a_row.append(name)
 

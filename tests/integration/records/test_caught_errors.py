@@ -738,3 +738,102 @@ def test_an_error_keeps_its_context_unless_that_is_suppressed(jobs, is_hidden):
     wake(jobs, jobs.dispatch(collect()), 2)
 
     assert seen == ["KeyError('card')", "None" if is_hidden else "KeyError('card')"]
+
+
+def alert_and_raise(send):
+    try:
+        send()
+    except Declined:
+        current_job.step("alert", int)
+        raise
+
+
+def alert_and_wrap(send):
+    try:
+        send()
+    except Declined as error:
+        current_job.step("alert", int)
+        raise RuntimeError("not sent") from error
+
+
+def alert_and_release(send):
+    try:
+        send()
+    except Declined:
+        current_job.step("alert", int)
+        current_job.release(0)
+
+
+def clean_up(send):
+    try:
+        send()
+    finally:
+        current_job.step("clean up", int)
+
+
+def back_off_once(send):
+    try:
+        send()
+    except Declined:
+        current_job.sleep("back off", DAY)
+        try:
+            send()
+        except Declined:
+            current_job.release(0)
+
+
+@on("sqlite", "fake")
+@pytest.mark.parametrize("handler", [alert_and_raise, alert_and_wrap, alert_and_release, clean_up, back_off_once])
+def test_the_handler_of_a_later_step_does_not_rerun_a_primary(jobs, travel, handler):
+    card, mailer = Gateway(refusals=1), Gateway(refusals=3)
+
+    @jobs.task("collect", backoff=0, max_attempts=5, keep_result=10 * DAY)
+    def collect():
+        try:
+            current_job.step("card", card.charge)
+        except Declined:
+            current_job.step("wallet", int)
+        handler(lambda: current_job.step("mail", mailer.charge))
+
+    sent = jobs.dispatch(collect())
+    for _ in range(2):
+        drain(jobs)
+        travel(DAY + 60)
+
+    assert (jobs.find_job(sent).outcome, card.calls, mailer.calls) == ("succeeded", 1, 4)
+
+
+@on("sqlite", "fake")
+def test_a_primary_is_retried_if_its_fallback_fails_before_a_cleanup(jobs):
+    card = Gateway(refusals=1)
+
+    def pay():
+        with suppress(Declined):
+            return current_job.step("card", card.charge)
+        return current_job.step("wallet", Gateway().charge)
+
+    jobs.dispatch(jobs.task("collect", backoff=0, max_attempts=2)(lambda: clean_up(pay))())
+
+    drain(jobs)[-1].assert_done()
+
+
+@on("sqlite", "fake")
+@pytest.mark.parametrize("index", [0, -1])
+def test_raising_one_of_several_collected_errors_retries_all_their_steps(jobs, index):
+    gateways = {"a": Gateway(refusals=1), "b": Gateway(refusals=1)}
+
+    @jobs.task("collect", backoff=0, max_attempts=2)
+    def collect():
+        errors = []
+        for name, gateway in gateways.items():
+            try:
+                current_job.step(name, gateway.charge)
+            except Declined as error:
+                errors.append(error)
+            current_job.step(f"log {name}", int)
+        if errors:
+            raise errors[index]
+
+    jobs.dispatch(collect())
+
+    drain(jobs)[-1].assert_done()
