@@ -40,6 +40,8 @@ class Round:
         """Let the first link finish, including a second attempt in case its success was not stored."""
         self._site.open_gate(self.labels[0], 2)
         self._site.open_gate(self.labels[0], 1)
+        # A lease renewal can halt the proxy earlier, and the kill must not come while the link is still running.
+        wait_until(lambda: self._site.ledger("end", label=self.labels[0]), within=60)
 
     @property
     def has_begun_second(self) -> bool:
