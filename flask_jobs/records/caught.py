@@ -84,6 +84,14 @@ class CaughtErrors:
         """Whether the current call of this step raised in an earlier attempt."""
         return self._failed_calls[name] < len(self._errors_of(name))
 
+    def count_failed_calls(self, name: str) -> int:
+        """Count the errors of this step that the job has caught in this attempt."""
+        return self._failed_calls[name]
+
+    def count_extra_tries(self, name: str) -> int:
+        """Count the calls that have repeated the last error of a step that the job had given up."""
+        return self._failed_calls[name] - len(self._errors_of(name))
+
     def begin_retry(self, name: str, call: partial[Any] | None) -> bool:
         """Begin the retry that a sleep has earned. Return False unless this is the call that preceded the sleep."""
         if name in self._retries or self._failed_calls[name] != len(self._errors_of(name)) - 1:
@@ -237,12 +245,6 @@ def _is_same_call(description: list[object], call: partial[Any]) -> bool:
     with suppress(Exception):  # an argument's `__eq__` may raise anything
         return description == _describe_call(call)
     return False
-
-
-def is_operational_error(error: BaseException) -> bool:
-    """Whether the database has failed, as in a deadlock or lock timeout, rather than rejected the job's data."""
-    errors = sys.modules.get("sqlalchemy.exc")
-    return errors is not None and isinstance(error, errors.OperationalError)
 
 
 def _is_connection_error(error: BaseException) -> bool:

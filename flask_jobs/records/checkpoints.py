@@ -74,7 +74,7 @@ class Checkpoints:
         # The latest cursor is back at its start, as after the last page token. A resumed job would repeat the loop.
         self._is_rewound = False
         self._has_committed = False
-        self._checkpoint_error: BaseException | None = None
+        self._page_error: BaseException | None = None
         self._returned: object = _NOT_RETURNED
         self.steps_run: list[str] = []
 
@@ -363,7 +363,7 @@ class Checkpoints:
             self._roll_back_sessions()
             # A job may skip a failed step, but not a failed cursor page: the next checkpoint would skip the lost work.
             has_lost_page = is_page and isinstance(error, Exception) and self._writes.find_losses(None)
-            self._checkpoint_error = error if has_lost_page or error is self._checkpoint_error else None
+            self._page_error = error if has_lost_page else None
             self._writes.reset()
             self._restore_settings()
             raise
@@ -379,8 +379,8 @@ class Checkpoints:
             roll_back(session)
 
     def _reject_lost_checkpoint(self) -> None:
-        if self._checkpoint_error is not None:
-            self._record.end(Raised(self._checkpoint_error), FailJob(self._checkpoint_error))
+        if self._page_error is not None:
+            self._record.end(Raised(self._page_error), FailJob(self._page_error))
 
     def _log_late_error(self, error: BaseException | None) -> None:
         if error is not None:

@@ -2,14 +2,21 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from functools import partial
-from typing import Any, NoReturn
+from typing import Any, NamedTuple, NoReturn
 
 from ..control import DiscardJob, FailJob, ReleaseJob, running
+from ..errors import StoreRefused
+from ..execution.outcome import Raised
 from ..serializer.records import RecordData
 from ..sessions import transactions
+from ..sessions.write_tracker import is_operational_error
 from .checkpoints import Checkpoints
 from .replay import quote
+
+# A loop with a time limit can make any number of extra tries, but it takes about as long as it did before.
+_MAX_EXTRA_TRIES, _MAX_EXTRA_SECONDS = 100, 30.0
 
 _NOT_COMMITTED = (
     "The step {step} returned, but its commit failed, and the job caught that error and went on. The step's effects "
@@ -21,17 +28,33 @@ _MORE_TRIES = (
     "the last error without running. Use a fixed number of tries, or retry inside the step."
 )
 
+_ENDLESS_TRIES = (
+    "The job keeps trying the step {step}, which cannot succeed, because an earlier attempt gave it up and went on to "
+    "{work}. Limit the number of tries, or use `flask jobs retry --from-start` to repeat all of the job's steps."
+)
+
 _FEWER_TRIES = (
     "It went on before the try in which its step {step} had succeeded, as when a retry loop is shortened. It restarts, "
     "and an earlier try will return the stored value. Check what it has done outside a step meanwhile."
 )
 
 
+class _FailedCommit(NamedTuple):
+    """A step whose function has returned, but which the database then failed to commit."""
+
+    step: str
+    error: Exception
+    earlier_errors: int
+    # Whether the job may only retry the step. After a deadlock or lock timeout, it may also go on.
+    needs_retry: bool
+
+
 class CheckpointsWithErrors(Checkpoints):
     """Adds the replay of caught errors to the checkpoints of an attempt."""
 
-    # The step that has just returned, if the database then failed to commit it.
-    _uncommitted_step: str | None = None
+    _failed_commit: _FailedCommit | None = None
+    # A sleep may precede either a retry or a fallback, so it leaves a failed commit undecided.
+    _is_in_sleep = False
 
     def body_returned(self, value: object) -> None:
         """Hold the return value of `handle()` until the middleware has also returned."""
@@ -72,15 +95,51 @@ class CheckpointsWithErrors(Checkpoints):
             return False
         return self._replay.is_behind and name not in self.steps_run
 
-    def _allow_retry(self) -> None:
-        """Let a job that has caught a failed commit go on, because it is about to try that step again."""
-        if self._uncommitted_step is not None:
-            self._uncommitted_step = self._checkpoint_error = None
+    def _reject_endless_tries(self, name: str) -> None:
+        """Fail a job whose loop around a step that it had given up shows no sign of ending."""
+        extra_seconds = self._run.store_time() - self._run.started_at - self._record.claimed.run_seconds
+        is_overdue = extra_seconds > _MAX_EXTRA_SECONDS or len(self._data.sleeps) > _MAX_EXTRA_TRIES
+        if is_overdue and self._caught.count_extra_tries(name) > _MAX_EXTRA_TRIES:
+            self._reject(_ENDLESS_TRIES.format(step=quote(name), work=quote(self._record.claimed.latest_work or "")))
+
+    def _note_failed_commit(self, name: str, error: Exception) -> None:
+        """Remember that the step's function has succeeded, so that its error does not lead to a fallback."""
+        needs_retry = isinstance(error, StoreRefused) or self._caught.is_new_outage(error)
+        if needs_retry or is_operational_error(error):
+            self._failed_commit = _FailedCommit(name, error, self._caught.count_failed_calls(name), needs_retry)
+
+    def _reject_lost_checkpoint(self) -> None:
+        super()._reject_lost_checkpoint()
+        if (failed := self._failed_commit) is not None and failed.needs_retry and not self._is_in_sleep:
+            self._record.end(Raised(failed.error), FailJob(failed.error))
 
     def _warn_of_uncommitted_step(self) -> None:
-        if self._uncommitted_step is not None:
-            self.warn("commit", _NOT_COMMITTED.format(step=quote(self._uncommitted_step)))
-            self._uncommitted_step = None
+        if (failed := self._failed_commit) is not None and not failed.needs_retry and not self._is_in_sleep:
+            self.warn("commit", _NOT_COMMITTED.format(step=quote(failed.step)))
+            self._failed_commit = None
+
+    def _with_caught_errors(self, data: RecordData) -> RecordData:
+        """Leave out the error of a failed commit, unless the job pauses for a sleep that will retry its step."""
+        data, failed = super()._with_caught_errors(data), self._failed_commit
+        if failed is None or not failed.needs_retry or failed.step not in data.errors:
+            return data
+        if (sleep := data.waits.get(data.paused_at or "")) is not None and failed.step in sleep.retries:
+            return data
+        return replace(data, errors={**data.errors, failed.step: data.errors[failed.step][: failed.earlier_errors]})
+
+    def _declare_call(self, name: str, call: partial[Any] | None) -> None:
+        """Declare a step or wait, and raise its error if that is already known."""
+        failed = self._failed_commit
+        if failed is not None and failed.step == name:
+            self._failed_commit = None
+        self._declare(name)
+        self._warn_of_uncommitted_step()
+        if (error := self._find_known_error(name, call)) is None:
+            return
+        if failed is not None and error is failed.error:  # this call has not retried it after all
+            self._failed_commit = failed
+        self._used_names.discard(name)
+        raise error
 
     def _find_known_error(self, name: str, call: partial[Any] | None) -> BaseException | None:
         """Return the error that this call raises without running, or None."""
@@ -88,6 +147,7 @@ class CheckpointsWithErrors(Checkpoints):
             if not self._had_given_up(name):
                 return self._caught.take_error_of_retry(name, call)
             self.warn("more-tries", _MORE_TRIES.format(step=quote(name)))
+            self._reject_endless_tries(name)
         elif self._replay.is_due_for_retry(name) and self._caught.begin_retry(name, call):
             return None
         if (error := self._caught.restore(name, partial(self._restart_for_attribute, name))) is None:
@@ -113,10 +173,15 @@ class CheckpointsWithErrors(Checkpoints):
 
     def _store_caught_errors(self) -> None:
         """Store new errors before the next step. If that is a fallback, a crash in it must not revive its primary."""
-        if self._caught.stored == self._data.errors:
+        if self._caught.stored == self._data.errors and not self._is_leaving_failed_step():
             return
         data, session = self._with_caught_errors(self._data), self._context.sessions.existing()
         if session is None or not session.in_transaction() or not transactions.holds_server_state(session):
             self._commit(data)
         elif not self._options.atomic:  # a commit would release the job's locks; an atomic step fails as a whole
             self._record.write(data)
+
+    def _is_leaving_failed_step(self) -> bool:
+        latest = self._data.latest_work
+        has_failed = bool(latest and self._data.errors.get(latest)) and latest not in self._data.steps
+        return has_failed and self._replay.latest_work not in (latest, None)

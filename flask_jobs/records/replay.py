@@ -95,6 +95,11 @@ class Replay:
             self.latest_work = name
         self.visited.add(name)
 
+    def note_latest_work(self, name: str) -> None:
+        """Record that the job works on this step, check or cursor, unless a deploy has put it above its errors."""
+        if not (self.is_behind and self.visited.isdisjoint(self._record.claimed.errors)):
+            self.latest_work = name
+
     def resume_sleep(self, name: str, sleep: StoredWait) -> None:
         """Record that the job is back at a stored sleep. An earlier attempt may have done new work above it."""
         if name != self._record.claimed.resume_point and not sleep.retries:

@@ -10,13 +10,11 @@ from functools import partial
 from typing import Any
 
 from ..control import Cursor, Only
-from ..errors import StoreRefused
 from ..execution.coroutines import close_coroutine
 from ..job import Job, Task
 from ..serializer.records import RecordData
 from ..sessions import transactions
 from . import rules, step_values
-from .caught import is_operational_error
 from .failed_steps import CheckpointsWithErrors
 from .replay import quote
 
@@ -132,7 +130,7 @@ class CheckpointsWithSteps(CheckpointsWithErrors):
     def _move_cursor(self, name: str, data: RecordData) -> RecordData:
         """Note that the cursor moves, and return the record to store."""
         self._restart_if_success_was_missed()
-        self._replay.latest_work = name
+        self._replay.note_latest_work(name)
         self._replay.begin_work(f"move the cursor {quote(name)}")
         self._pass(None)
         return replace(data, paged_steps=len(data.steps))
@@ -164,13 +162,7 @@ class CheckpointsWithSteps(CheckpointsWithErrors):
     def _has_completed(self, name: str, call: partial[Any] | None = None) -> bool:
         """Whether the step or wait has a stored value. Raises its stored error, if the job has moved on from one."""
         self._reject_overlap(name)
-        if name == self._uncommitted_step:
-            self._allow_retry()
-        self._declare(name)
-        self._warn_of_uncommitted_step()
-        if (error := self._find_known_error(name, call)) is not None:
-            self._used_names.discard(name)
-            raise error
+        self._declare_call(name, call)
         if name not in self._data.steps:
             return False
         self._caught.missed_successes.discard(name)
@@ -193,7 +185,7 @@ class CheckpointsWithSteps(CheckpointsWithErrors):
         is_retry = name in self._record.claimed.errors
         if not is_retry:
             self._restart_if_success_was_missed()
-        self._replay.latest_work = name
+        self._replay.note_latest_work(name)
         self._replay.begin_work(f"run the step {quote(name)}", is_retry=is_retry)
         self._yield_if_due(name)
         self._store_caught_errors()
@@ -223,11 +215,7 @@ class CheckpointsWithSteps(CheckpointsWithErrors):
         try:
             self._store_step(name, function, value, is_blocking=is_blocking, only=only)
         except Exception as error:
-            # The function has succeeded, so a job that catches this error must not go on to a fallback step.
-            if isinstance(error, StoreRefused) or self._caught.is_new_outage(error):
-                self._uncommitted_step, self._checkpoint_error = name, error
-            elif is_operational_error(error):  # such as a deadlock; jobs have always been able to skip such a step
-                self._uncommitted_step = name
+            self._note_failed_commit(name, error)
             raise
 
     def _store_step(self, name: str, function: object, value: object, *, is_blocking: bool, only: Only | None) -> None:

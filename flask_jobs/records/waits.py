@@ -61,14 +61,14 @@ class CheckpointsWithWaits(CheckpointsWithSteps):
         self._reject_unawaited()
         name = self._number_repeated_sleep(name)
         self._caught.move_on()
-        self._allow_retry()
         if self._is_another_back_off(name):
             self._replay.visited.add(name)
-        if not self._has_completed(name):
-            wait = self._begin_wait(name, WaitKind.SLEEP, duration)
-            if not self._record.acquire().driver.runs_inline:
-                self._yield_until(name, wait, every=None)
-            self._complete_wait(name, None, None)
+        with self._inside_sleep():
+            if not self._has_completed(name):
+                wait = self._begin_wait(name, WaitKind.SLEEP, duration)
+                if not self._record.acquire().driver.runs_inline:
+                    self._yield_until(name, wait, every=None)
+                self._complete_wait(name, None, None)
         # A needless `await` would otherwise fail only when the job wakes, which may be days later.
         return _Awaitable(_do_nothing, self._reject_unawaited)
 
@@ -130,6 +130,14 @@ class CheckpointsWithWaits(CheckpointsWithSteps):
         return stored is not None and bool(stored.retries) and self._data.steps.keys() >= set(stored.retries)
 
     @contextmanager
+    def _inside_sleep(self) -> Iterator[None]:
+        self._is_in_sleep = True
+        try:
+            yield
+        finally:
+            self._is_in_sleep = False
+
+    @contextmanager
     def _inside_check(self, name: str, timeout: object) -> Iterator[StoredWait]:
         kind, context = WaitKind.GATE if self._waits_after_pages else WaitKind.CHECK, self._context
         holding = transactions.holding_back(context.dispatcher) if context.sessions.can_defer else nullcontext()
@@ -175,7 +183,7 @@ class CheckpointsWithWaits(CheckpointsWithSteps):
         """Return the stored wait, or a new one. A check that timed out while the job bypassed it starts afresh."""
         self._restart_if_success_was_missed()
         if kind is not WaitKind.SLEEP:
-            self._replay.latest_work = name
+            self._replay.note_latest_work(name)
         if self._simulation.is_dry_run:
             self._replay.judge(f"wait for {quote(name)}")
         stored, now = None if self._is_another_back_off(name) else self._data.waits.get(name), self._run.store_time()

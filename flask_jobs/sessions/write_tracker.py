@@ -7,6 +7,7 @@ every transaction that ends without a commit, whatever the cause.
 from __future__ import annotations
 
 import re
+import sys
 from collections.abc import Callable, Iterable, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -32,6 +33,12 @@ _UPDATED_TABLE = re.compile(r"""^\s*UPDATE\s+(?:\S+\.)?["`]?(\w+)""", re.IGNOREC
 _MIN_DETACHED = 1_000
 
 
+def is_operational_error(error: BaseException | None) -> bool:
+    """Whether the database has failed, as in a deadlock or lock timeout, rather than rejected the job's data."""
+    errors = sys.modules.get("sqlalchemy.exc")  # an app without sessions never imports SQLAlchemy
+    return errors is not None and isinstance(error, errors.OperationalError)
+
+
 @dataclass(frozen=True, slots=True)
 class Loss:
     """Describes database changes or deferred jobs that can no longer be committed.
@@ -47,9 +54,7 @@ class Loss:
     @property
     def is_transient(self) -> bool:
         """Whether the loss was caused by a deadlock, timeout or lost connection, so that a retry may succeed."""
-        from sqlalchemy.exc import OperationalError  # an app without sessions never imports SQLAlchemy
-
-        return isinstance(self.error, OperationalError)
+        return is_operational_error(self.error)
 
     def __str__(self) -> str:
         return f"changes or jobs may have been lost, because {self.cause}. {self.advice}"

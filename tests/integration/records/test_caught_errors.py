@@ -438,6 +438,39 @@ def test_a_loop_retries_a_failed_checkpoint_without_using_an_attempt(shop, atomi
     assert "its commit failed" not in caplog.text
 
 
+@on("postgresql", "mariadb")
+@pytest.mark.parametrize("atomic", [False, True])
+@pytest.mark.parametrize("has_fallback", [False, True])
+@pytest.mark.parametrize(
+    "pauses_by_try", [[[]], [[0]], [[0], [0]], [[DAY]], [[0, DAY]], [[DAY, DAY]], [[DAY], []], [[DAY], [DAY]]], ids=str
+)
+def test_sleeps_do_not_let_a_job_give_up_on_a_failed_checkpoint(shop, travel, atomic, has_fallback, pauses_by_try):
+    outages = [disconnect] * 3
+
+    def charge():
+        if outages:
+            outages.pop()(shop.session)
+        shop.session.add(Order(state="charged"))
+
+    @shop.jobs.task("collect", max_attempts=5, backoff=0, atomic=atomic)
+    def collect():
+        for turn, pauses in enumerate(pauses_by_try):
+            with suppress(sa.exc.DBAPIError):
+                current_job.step("charge", charge)
+                return
+            for index, pause in enumerate(pauses):
+                current_job.sleep(f"pause {turn}.{index}", pause)
+        if has_fallback:
+            current_job.step("fallback", shop.session.add, Order(state="invoiced"))
+
+    shop.jobs.dispatch(collect())
+    for _ in range(5):
+        drain(shop.jobs)
+        travel(DAY + 60)
+
+    assert shop.session.scalars(sa.select(Order.state)).all() == ["charged"]
+
+
 @on("postgresql")
 @pytest.mark.parametrize("atomic", [False, True])
 def test_a_fallback_after_a_lock_timeout_at_a_checkpoint_is_reported(shop, atomic, caplog):

@@ -1,5 +1,6 @@
 """A step keeps its outcome if a deploy or a time limit changes how often a resumed job tries it."""
 
+import time
 from contextlib import suppress
 
 import pytest
@@ -123,6 +124,21 @@ def test_more_tries_do_not_run_a_step_whose_fallback_was_interrupted(jobs):
     assert gateway.calls == 2
 
 
+@on("sqlite")
+@pytest.mark.parametrize("pause", [None, 0])
+def test_more_tries_do_not_run_a_step_after_a_crash_in_its_fallback(jobs, pause):
+    gateway, tries = Gateway(refusals=2), [2]
+
+    @jobs.task("collect")
+    def collect():
+        if not try_to_charge(gateway, tries[-1], pause):
+            current_job.step("invoice", tries.append, 3)
+
+    jobs.run(collect(), crash_at="invoice").assert_done()
+
+    assert gateway.calls == 2
+
+
 @on(*QUEUED)
 def test_a_job_that_is_still_in_its_loop_gets_the_added_tries(jobs, travel):
     gateway, tries = Gateway(refusals=4), [2]
@@ -159,3 +175,73 @@ def test_a_step_is_retried_between_the_tries_of_a_completed_step(jobs):
 
     second.assert_done()
     assert [each.calls for each in gateways.values()] == [2, 3]
+
+
+@on(*QUEUED)
+@pytest.mark.parametrize("sleeps", [False, True])
+def test_an_endless_loop_around_a_given_up_step_fails_the_job(jobs, travel, sleeps):
+    gateway, tries = Gateway(refusals=1), [1]
+
+    @jobs.task("collect", timeout=DAY)
+    def collect():
+        for _ in range(tries[-1]):
+            try_to_charge(gateway, 1, 0 if sleeps else None)
+            travel(0 if sleeps else 0.25)
+        current_job.step("invoice", int)
+        current_job.sleep("delivery", DAY)
+
+    sent = jobs.dispatch(collect())
+    pass_days(jobs, travel, 1)
+    tries.append(200)
+    drain(jobs)
+
+    assert (jobs.find_job(sent).outcome, gateway.calls) == ("failed", 1)
+    assert "gave it up and went on to 'invoice'" in jobs.find_job(sent).error
+
+
+@on(*QUEUED)
+@pytest.mark.parametrize("adds_sleep", [False, True])
+def test_a_loop_with_a_time_limit_may_make_many_extra_tries(jobs, travel, adds_sleep):
+    gateway, sleeps = Gateway(), [False]
+
+    def charge():
+        travel(50)
+        gateway.charge()
+
+    @jobs.task("collect", timeout=DAY)
+    def collect():
+        deadline = time.time() + 40
+        while time.time() < deadline:
+            with suppress(Declined):
+                current_job.step("charge", charge)
+            travel(0.25)
+        if sleeps[-1]:
+            current_job.sleep("grace period", DAY)
+        current_job.wait_until("transfer", bool, timeout=None)
+
+    sent = jobs.dispatch(collect())
+    pass_days(jobs, travel, 2)
+    sleeps.append(adds_sleep)
+    pass_days(jobs, travel, 3)
+
+    assert (jobs.find_job(sent).state, jobs.find_job(sent).error, gateway.calls) == ("waiting", None, 1)
+
+
+@on(*QUEUED)
+def test_a_wait_added_above_a_longer_loop_does_not_revive_its_step(jobs, travel):
+    gateway, tries = Gateway(refusals=1), [1]
+
+    @jobs.task("collect")
+    def collect():
+        if tries[-1] > 1:
+            current_job.wait_until("approval", bool, timeout=DAY)
+        if not try_to_charge(gateway, tries[-1]):
+            current_job.step("invoice", int)
+        current_job.sleep("delivery", DAY)
+
+    sent = jobs.dispatch(collect())
+    pass_days(jobs, travel, 1)
+    tries.append(2)
+    pass_days(jobs, travel, 2)
+
+    assert (jobs.find_job(sent).outcome, gateway.calls) == ("succeeded", 1)
