@@ -60,6 +60,15 @@ def count_round_trips(trace: str) -> int:
     return messages
 
 
+def count_type_lookups(profile: str) -> int:
+    """Return the instructions that CPython spent on misses of its type cache, or 0 if it was built without symbols."""
+    # A profile names each function once, and then refers to it by number. The line after a call has its total cost.
+    function = re.search(r"^c?fn=\((\d+)\) find_name_in_mro$", profile, re.MULTILINE)
+    if function is None:
+        return 0
+    return sum(map(int, re.findall(rf"^cfn=\({function[1]}\).*\ncalls=.*\n\S+ (\d+)", profile, re.MULTILINE)))
+
+
 def _compile_marks(folder: Path) -> None:
     command = ["cc", "-shared", "-fPIC", str(Path(__file__).with_name("marks.c")), "-o", str(folder / "marks.so")]
     done = subprocess.run(command, capture_output=True, text=True)
@@ -118,13 +127,14 @@ class _Output:
         pid = int(done.suffix.removeprefix("."))
         name = f"callgrind.out.{row.store}.{row.name}"
         instructions = self._read_instructions(pid, copy=keep / name if keep else None) / COUNTED
+        type_lookups = count_type_lookups((self._folder / f"profile.{pid}.1").read_text(errors="replace")) / COUNTED
         has_supervisor = pid != self._process.pid
         if has_supervisor:
             self._process.send_signal(signal.SIGRTMIN)
             total = self._read_instructions(self._process.pid, copy=keep / f"{name}.supervisor" if keep else None)
             instructions += total / (WARM_UP + COUNTED)
         trace = (self._folder / f"trace.{pid}").read_text(errors="replace")
-        return Reading(round(instructions), count_round_trips(trace) / COUNTED)
+        return Reading(round(instructions), count_round_trips(trace) / COUNTED, round(type_lookups))
 
     def _read_instructions(self, pid: int, *, copy: Path | None) -> int:
         profile = self._folder / f"profile.{pid}.1"

@@ -38,7 +38,7 @@ def format_reading(row: Row, reading: Reading, accepted: Reading | None) -> str:
     return _LINE.format(
         str(row),
         f"{reading.instructions:,}",
-        f"{_compute_change(accepted.instructions, reading.instructions):+.2%}" if accepted else "new",
+        f"{_compute_change(accepted.stable_instructions, reading.stable_instructions):+.2%}" if accepted else "new",
         f"{reading.round_trips:.2f}",
         f"{_compute_change(accepted.round_trips, reading.round_trips):+.2%}" if accepted else "new",
     )
@@ -53,7 +53,7 @@ def find_regressions(measured: Mapping[Row, Reading], accepted: Mapping[Row, Rea
             yield f"{row}: no accepted reading"
             continue
         changes = {
-            "instructions": _compute_change(accepted[row].instructions, reading.instructions),
+            "instructions": _compute_change(accepted[row].stable_instructions, reading.stable_instructions),
             "round trips": _compute_change(accepted[row].round_trips, reading.round_trips),
         }
         for name, change in changes.items():

@@ -46,6 +46,12 @@ class Reading:
 
     instructions: int
     round_trips: float
+    type_lookups: int = 0
+
+    @property
+    def stable_instructions(self) -> int:
+        """The instructions without those spent on misses of CPython's type cache, which depend on memory addresses."""
+        return self.instructions - self.type_lookups
 
 
 @dataclass(frozen=True, slots=True)

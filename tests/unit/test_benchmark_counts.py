@@ -8,7 +8,7 @@ import pytest
 
 from benchmarks.contenders import SideError
 from benchmarks.count.__main__ import READINGS
-from benchmarks.count.callgrind import count_round_trips
+from benchmarks.count.callgrind import count_round_trips, count_type_lookups
 from benchmarks.count.comparison import compare_with_targets, find_regressions
 from benchmarks.count.readings import ROWS, Reading, Readings, Row, load_readings, save_readings
 from benchmarks.count.versions import find_versions
@@ -22,6 +22,8 @@ BEFORE, AFTER = Reading(2_000_000, 4), Reading(3_000_000, 5)
     [
         (Reading(1_000_000, 3), []),
         (Reading(2_020_000, 4.04), []),
+        (Reading(2_050_000, 4, type_lookups=50_000), []),
+        (Reading(2_071_000, 4, type_lookups=50_000), ["Redis default: instructions rose by 1.05%"]),
         (Reading(2_021_000, 4), ["Redis default: instructions rose by 1.05%"]),
         (Reading(1_000_000, 4.05), ["Redis default: round trips rose by 1.25%"]),
     ],
@@ -72,6 +74,17 @@ def test_only_the_messages_sent_between_the_marks_are_round_trips() -> None:
     calls = ["sendto", "getsid", "sendto", "recvfrom", "sendto", "getsid", "sendto"]
 
     assert count_round_trips("\n".join(f"SYSCALL[7,1](44) sys_{call} ( 0 )" for call in calls)) == 2
+
+
+@pytest.mark.parametrize(("symbol", "expected"), [("find_name_in_mro", 320), ("0x51f0a0", 0)])
+def test_type_lookups_are_summed_over_all_callers(symbol: str, expected: int) -> None:
+    profile = (
+        f"fn=(1) lookup\n10 5\ncfn=(2) {symbol}\ncalls=3 40\n* 300\ncfn=(21) other\ncalls=1 7\n+1 9\n"
+        "fn=(21)\ncfn=(2)\ncalls=1 40\n-2 20\n"
+        "fn=(2)\n40 320\n"
+    )
+
+    assert count_type_lookups(profile) == expected
 
 
 def test_a_missing_tool_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
