@@ -6,7 +6,6 @@ raises the nth error, and the call after the last runs the step, or returns its 
 
 from __future__ import annotations
 
-import inspect
 import sys
 from collections import Counter, deque
 from collections.abc import Iterator, Mapping, Sequence
@@ -18,9 +17,9 @@ from ..control import FailJob, ReleaseJob
 from ..errors import ConnectionLost
 from ..serializer.codec import JSON
 from ..serializer.records import MAX_CHECKPOINTS, size_of
+from .repeated_calls import CallSnapshot
 from .replay import quote
 from .service import AppRecords
-from .step_values import bound_values
 from .stored_errors import OnMissing, encode_error, rebuild_error
 from .writer import RecordWriter
 
@@ -56,11 +55,13 @@ class CaughtErrors:
 
     - `failed_in_a_row`: the steps that have just raised.
     - `missed_successes`: the completed steps that have so far only raised their stored errors.
+    - `reused_errors`: the steps whose latest call did not run, because a retry had just made that call.
     """
 
     def __init__(self, records: AppRecords, record: RecordWriter) -> None:
         self.failed_in_a_row: list[str] = []
         self.missed_successes: set[str] = set()
+        self.reused_errors: set[str] = set()
         self._records = records
         self._record = record
         self._failed_calls: Counter[str] = Counter()
@@ -72,7 +73,7 @@ class CaughtErrors:
         # The stored error that was raised last, or the error whose handler contains the latest step.
         self._in_flight: BaseException | None = None
         # The steps that this attempt has retried after a sleep, each with its call while that can replace the next.
-        self._retries: dict[str, list[object] | None] = {}
+        self._retries: dict[str, CallSnapshot | None] = {}
         self._changes: dict[str, Sequence[JSON]] = {}
 
     @property
@@ -96,7 +97,7 @@ class CaughtErrors:
         """Begin the retry that a sleep has earned. Return False unless this is the call that preceded the sleep."""
         if name in self._retries or self._failed_calls[name] != len(self._errors_of(name)) - 1:
             return False
-        self._retries[name] = None if call is None else _describe_call(call)
+        self._retries[name] = None if call is None else CallSnapshot(call)
         return True
 
     def take_error_of_retry(self, name: str, call: partial[Any] | None) -> BaseException | None:
@@ -105,9 +106,10 @@ class CaughtErrors:
             return None
         self._retries[name] = None
         error = next((each.error for each in reversed(self._recent) if each.name == name), None)
-        if error is None or call is None or not _is_same_call(retry, call):
+        if error is None or call is None or not retry.matches(call):
             return None
         self._add(name, error)
+        self.reused_errors.add(name)
         return error
 
     def restore(self, name: str, on_missing: OnMissing) -> BaseException | None:
@@ -136,6 +138,8 @@ class CaughtErrors:
     def on_failure(self, name: str, error: BaseException) -> None:
         """Record that the step has raised."""
         self._failure = _Failure(name, error)
+        if (retry := self._retries.get(name)) is not None:
+            retry.on_failure()
 
     def move_on(self) -> None:
         """Record that the job has reached another step, wait or cursor, so it has caught the latest error."""
@@ -148,14 +152,10 @@ class CaughtErrors:
         """Record that a step or sleep has returned, that a check begins, or that a cursor has moved."""
         self.failed_in_a_row = []  # earlier failures still refer to the old list
 
-    def on_step_returned(self) -> None:
-        """Record that a step has returned."""
+    def on_other_work(self) -> None:
+        """Record that a step has returned, a loop begins, or the job has committed or dispatched outside a step."""
         self._settled.update(self._failed_calls)
         self._retries = dict.fromkeys(self._retries)  # it may have removed the cause of their errors
-
-    def on_other_work(self) -> None:
-        """Record that a loop begins, or that the job has committed or dispatched outside a step."""
-        self._settled.update(self._failed_calls)
 
     def on_job_error(self, error: BaseException, *, has_resumed: bool, is_first_try: bool) -> None:
         """Forget the errors of the steps that the next attempt must run again, now that the job has raised."""
@@ -232,19 +232,6 @@ class CaughtErrors:
         self._in_flight = error
         self._failed_calls[name] += 1
         self.failed_in_a_row.append(name)
-
-
-def _describe_call(call: partial[Any]) -> list[object]:
-    """Return a snapshot of a call. A lambda is new in each turn of a loop, so its code and variables stand in."""
-    function = call.func.__code__ if inspect.isfunction(call.func) else call.func
-    values = [*call.args, *call.keywords, *call.keywords.values(), *bound_values(call.func)]
-    return [function, *(each.copy() if type(each) in (dict, list, set) else each for each in values)]
-
-
-def _is_same_call(description: list[object], call: partial[Any]) -> bool:
-    with suppress(Exception):  # an argument's `__eq__` may raise anything
-        return description == _describe_call(call)
-    return False
 
 
 def _is_connection_error(error: BaseException) -> bool:

@@ -33,6 +33,11 @@ _ENDLESS_TRIES = (
     "{work}. Limit the number of tries, or use `flask jobs retry --from-start` to repeat all of the job's steps."
 )
 
+_REUSED_ERROR = (
+    "It gave up on the step {step}. The retry after its sleep counted as the last try, because the two calls looked "
+    "identical. If something differs between tries, such as a token in a file, pass it to the step as an argument."
+)
+
 _FEWER_TRIES = (
     "It went on before the try in which its step {step} had succeeded, as when a retry loop is shortened. It restarts, "
     "and an earlier try will return the stored value. Check what it has done outside a step meanwhile."
@@ -60,12 +65,14 @@ class CheckpointsWithErrors(Checkpoints):
         """Hold the return value of `handle()` until the middleware has also returned."""
         self._restart_if_success_was_missed()
         self._warn_of_uncommitted_step()
+        self._warn_of_reused_errors()
         super().body_returned(value)
 
     def body_raised(self, error: BaseException) -> None:
         """Note how `handle()` has ended, before middleware can change the error."""
         if isinstance(error, Exception | DiscardJob | FailJob | ReleaseJob) and not self._caught.is_new_outage(error):
             self._restart_if_success_was_missed()
+            self._warn_of_reused_errors()
         super().body_raised(error)
 
     def _finished_with(self, value: object) -> RecordData:
@@ -118,6 +125,12 @@ class CheckpointsWithErrors(Checkpoints):
             self.warn("commit", _NOT_COMMITTED.format(step=quote(failed.step)))
             self._failed_commit = None
 
+    def _warn_of_reused_errors(self) -> None:
+        """Report a last try that did not run. The job may have changed something that no snapshot covers."""
+        if self._caught.reused_errors and not self._is_in_sleep:  # after a sleep, that try does run
+            self.warn("reused-error", _REUSED_ERROR.format(step=quote(min(self._caught.reused_errors))))
+        self._caught.reused_errors.clear()
+
     def _with_caught_errors(self, data: RecordData) -> RecordData:
         """Leave out the error of a failed commit, unless the job pauses for a sleep that will retry its step."""
         data, failed = super()._with_caught_errors(data), self._failed_commit
@@ -134,7 +147,9 @@ class CheckpointsWithErrors(Checkpoints):
             self._failed_commit = None
         self._declare(name)
         self._warn_of_uncommitted_step()
+        self._caught.reused_errors.discard(name)
         if (error := self._find_known_error(name, call)) is None:
+            self._warn_of_reused_errors()
             return
         if failed is not None and error is failed.error:  # this call has not retried it after all
             self._failed_commit = failed

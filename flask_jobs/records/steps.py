@@ -171,7 +171,7 @@ class CheckpointsWithSteps(CheckpointsWithErrors):
 
     def _replay_step(self, name: str, call: partial[Any]) -> object:
         self._steps_reached += 1
-        self._caught.on_step_returned()
+        self._caught.on_other_work()
         stored = self._data.step_rows.get(name)
         if stored is not None and step_values.digest_rows(call) not in (stored, None):
             self.warn(
@@ -239,7 +239,7 @@ class CheckpointsWithSteps(CheckpointsWithErrors):
         self._checkpoint(name, data)
         self._pass(name)
         if not is_wait:
-            self._caught.on_step_returned()
+            self._caught.on_other_work()
         if was_deferred:  # only the commit has decided whether the job is stored or a duplicate
             self._commit(replace(self._data, steps={**self._data.steps, name: self._encode(value, function, what)}))
 

@@ -1,0 +1,109 @@
+"""The retry after a sleep counts as a loop's next try only if the job has changed nothing in between."""
+
+from collections import UserDict
+from contextlib import suppress
+from types import SimpleNamespace
+
+import pytest
+from flask import g
+
+from flask_jobs import current_job
+from tests.integration.records.conftest import DAY, QUEUED, SQL, on, warnings_in
+from tests.integration.records.test_caught_errors import Declined, Gateway
+from tests.integration.records.test_changed_retry_loops import GIVING_UP, pass_days
+
+SETTINGS = SimpleNamespace(key=None)
+
+
+class Client:
+    def __init__(self):
+        self.key, self.http = None, SimpleNamespace(headers=UserDict())
+
+    def send(self):
+        if "backup" not in (self.key, self.http.headers.get("Key"), g.get("key"), SETTINGS.key):
+            raise Declined(401)
+        return "sent"
+
+
+def fail_over(set_key, *call):
+    for key in ("primary", "backup"):
+        if key == "backup":
+            current_job.sleep("back off", DAY)
+        set_key(key)
+        with suppress(Declined):
+            return current_job.step("send", *call)
+    return None
+
+
+@on(*QUEUED)
+@pytest.mark.parametrize("place", ["attribute", "header", "g", "global"])
+@pytest.mark.parametrize("form", ["method", "argument"])
+def test_a_try_runs_if_the_job_has_changed_its_state(jobs, travel, caplog, monkeypatch, place, form):
+    @jobs.task("send", keep_result=10 * DAY)
+    def send():
+        client = Client()
+        setters = {
+            "attribute": lambda key: setattr(client, "key", key),
+            "header": lambda key: client.http.headers.update(Key=key),
+            "g": lambda key: setattr(g, "key", key),
+            "global": lambda key: monkeypatch.setattr(SETTINGS, "key", key),
+        }
+        return fail_over(setters[place], *([client.send] if form == "method" else [Client.send, client]))
+
+    sent = jobs.dispatch(send())
+    pass_days(jobs, travel, 2)
+
+    assert (jobs.find_job(sent).value, warnings_in(caplog)) == ("sent", [])
+
+
+@on(*SQL)
+def test_a_try_runs_if_the_job_has_committed_a_change(shop, jobs, travel):
+    def check(order):
+        if order.state != "backup":
+            raise Declined(401)
+        return "sent"
+
+    @jobs.task("send", keep_result=10 * DAY)
+    def send(order):
+        def save(key):
+            order.state = key
+            shop.session.commit()
+
+        return fail_over(save, check, order)
+
+    sent = jobs.dispatch(send(shop.add_order()))
+    pass_days(jobs, travel, 2)
+
+    assert jobs.find_job(sent).value == "sent"
+
+
+@on(*SQL)
+def test_rows_sessions_and_reassigned_values_cause_no_extra_try(shop, jobs, travel):
+    gateway, session = Gateway(), shop.session
+
+    @jobs.task("send")
+    def send(order):
+        client = Client()
+        fail_over(
+            lambda _: client.http.headers.update(Key=f"order {order.id}"),
+            lambda: [session.refresh(order), client, current_job.id, jobs, gateway.charge()],
+        )
+
+    jobs.dispatch(send(shop.add_order()))
+    pass_days(jobs, travel, 2)
+
+    assert gateway.calls == 2
+
+
+@on(*QUEUED)
+@pytest.mark.parametrize("give_up", GIVING_UP)
+def test_giving_up_after_a_reused_error_is_reported(jobs, travel, caplog, give_up):
+    @jobs.task("send", max_attempts=1)
+    def send():
+        fail_over(str, Gateway().charge)
+        GIVING_UP[give_up]()
+
+    jobs.dispatch(send())
+    pass_days(jobs, travel, 2)
+
+    assert caplog.text.count("looked identical") == (0 if give_up == "sleep" else 1)  # a sleep earns another retry
