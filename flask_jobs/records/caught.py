@@ -55,13 +55,11 @@ class CaughtErrors:
 
     - `failed_in_a_row`: the steps that have just raised.
     - `missed_successes`: the completed steps that have so far only raised their stored errors.
-    - `reused_errors`: the steps whose latest call did not run, because a retry had just made that call.
     """
 
     def __init__(self, records: AppRecords, record: RecordWriter) -> None:
         self.failed_in_a_row: list[str] = []
         self.missed_successes: set[str] = set()
-        self.reused_errors: set[str] = set()
         self._records = records
         self._record = record
         self._failed_calls: Counter[str] = Counter()
@@ -109,7 +107,6 @@ class CaughtErrors:
         if error is None or call is None or not retry.matches(call):
             return None
         self._add(name, error)
-        self.reused_errors.add(name)
         return error
 
     def restore(self, name: str, on_missing: OnMissing) -> BaseException | None:
@@ -138,7 +135,7 @@ class CaughtErrors:
     def on_failure(self, name: str, error: BaseException) -> None:
         """Record that the step has raised."""
         self._failure = _Failure(name, error)
-        if (retry := self._retries.get(name)) is not None:
+        for retry in filter(None, self._retries.values()):
             retry.on_failure()
 
     def move_on(self) -> None:

@@ -2,18 +2,23 @@
 
 from __future__ import annotations
 
+import logging
 from dataclasses import replace
 from functools import partial
 from typing import Any, NamedTuple, NoReturn
 
+from .._internal import log
 from ..control import DiscardJob, FailJob, ReleaseJob, running
 from ..errors import StoreRefused
+from ..events import log_fields
 from ..execution.outcome import Raised
 from ..serializer.records import RecordData
 from ..sessions import transactions
 from ..sessions.write_tracker import is_operational_error
 from .checkpoints import Checkpoints
 from .replay import quote
+
+logger = logging.getLogger(__name__)
 
 # A loop with a time limit can make any number of extra tries, but it takes about as long as it did before.
 _MAX_EXTRA_TRIES, _MAX_EXTRA_SECONDS = 100, 30.0
@@ -34,8 +39,8 @@ _ENDLESS_TRIES = (
 )
 
 _REUSED_ERROR = (
-    "It gave up on the step {step}. The retry after its sleep counted as the last try, because the two calls looked "
-    "identical. If something differs between tries, such as a token in a file, pass it to the step as an argument."
+    "Job %s (%s): The failed retry of the step %s counts as its next try, because the two calls look identical. If "
+    "something differs between tries, such as a token in a file, pass it to the step as an argument."
 )
 
 _FEWER_TRIES = (
@@ -65,14 +70,12 @@ class CheckpointsWithErrors(Checkpoints):
         """Hold the return value of `handle()` until the middleware has also returned."""
         self._restart_if_success_was_missed()
         self._warn_of_uncommitted_step()
-        self._warn_of_reused_errors()
         super().body_returned(value)
 
     def body_raised(self, error: BaseException) -> None:
         """Note how `handle()` has ended, before middleware can change the error."""
         if isinstance(error, Exception | DiscardJob | FailJob | ReleaseJob) and not self._caught.is_new_outage(error):
             self._restart_if_success_was_missed()
-            self._warn_of_reused_errors()
         super().body_raised(error)
 
     def _finished_with(self, value: object) -> RecordData:
@@ -125,12 +128,6 @@ class CheckpointsWithErrors(Checkpoints):
             self.warn("commit", _NOT_COMMITTED.format(step=quote(failed.step)))
             self._failed_commit = None
 
-    def _warn_of_reused_errors(self) -> None:
-        """Report a last try that did not run. The job may have changed something that no snapshot covers."""
-        if self._caught.reused_errors and not self._is_in_sleep:  # after a sleep, that try does run
-            self.warn("reused-error", _REUSED_ERROR.format(step=quote(min(self._caught.reused_errors))))
-        self._caught.reused_errors.clear()
-
     def _with_caught_errors(self, data: RecordData) -> RecordData:
         """Leave out the error of a failed commit, unless the job pauses for a sleep that will retry its step."""
         data, failed = super()._with_caught_errors(data), self._failed_commit
@@ -147,9 +144,7 @@ class CheckpointsWithErrors(Checkpoints):
             self._failed_commit = None
         self._declare(name)
         self._warn_of_uncommitted_step()
-        self._caught.reused_errors.discard(name)
         if (error := self._find_known_error(name, call)) is None:
-            self._warn_of_reused_errors()
             return
         if failed is not None and error is failed.error:  # this call has not retried it after all
             self._failed_commit = failed
@@ -160,13 +155,20 @@ class CheckpointsWithErrors(Checkpoints):
         """Return the error that this call raises without running, or None."""
         if not self._caught.has_failed_before(name):
             if not self._had_given_up(name):
-                return self._caught.take_error_of_retry(name, call)
+                return self._reuse_error_of_retry(name, call)
             self.warn("more-tries", _MORE_TRIES.format(step=quote(name)))
             self._reject_endless_tries(name)
         elif self._replay.is_due_for_retry(name) and self._caught.begin_retry(name, call):
             return None
         if (error := self._caught.restore(name, partial(self._restart_for_attribute, name))) is None:
             self._warn_of_rerun(name, "that cannot be restored, such as one whose class is local or was renamed")
+        return error
+
+    def _reuse_error_of_retry(self, name: str, call: partial[Any] | None) -> BaseException | None:
+        if (error := self._caught.take_error_of_retry(name, call)) is not None:
+            reservation = self._run.reservation
+            names = reservation.envelope.id, self._name, quote(name)
+            log.write(logger, logging.INFO, _REUSED_ERROR, *names, fields=log_fields(reservation))
         return error
 
     def _restart_for_attribute(self, name: str, attribute: str) -> NoReturn:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import os
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import partial
@@ -10,7 +11,7 @@ from itertools import chain, islice
 from types import FunctionType, MethodType, ModuleType
 from typing import Any
 
-from flask import g
+from flask import current_app, g
 
 from .step_values import bound_values
 
@@ -23,7 +24,7 @@ _OPAQUE_PACKAGES = frozenset({"flask", "flask_jobs", "flask_sqlalchemy", "loggin
 
 
 class CallSnapshot:
-    """A call's arguments as it began, and the state that it left when it failed."""
+    """A call's arguments as it began, and the state that the latest failed step has left."""
 
     def __init__(self, call: partial[Any]) -> None:
         self._call = call
@@ -31,12 +32,12 @@ class CallSnapshot:
         self._state: list[object] | None = None
 
     def on_failure(self) -> None:
-        """Record the state, so that the call's own changes do not count as the job's."""
+        """Record the state, so that what failed steps have changed does not count as the job's doing."""
         with suppress(Exception):  # another thread may resize a shared container
             self._state = list(_reachable_values(self._call))
 
     def matches(self, call: partial[Any]) -> bool:
-        """Whether this is the same call, and the job has left its objects, its globals and `g` unchanged."""
+        """Whether this is the same call, and the job has left its objects, globals and settings unchanged."""
         with suppress(Exception):  # an argument's `__eq__` may raise anything
             return self._arguments == _describe_call(call) and self._state == list(_reachable_values(call))
         return False
@@ -50,6 +51,7 @@ def _describe_call(call: partial[Any]) -> list[object]:
 
 
 def _reachable_values(call: partial[Any]) -> Iterator[object]:
+    yield dict(os.environ), dict(current_app.config)
     level: list[object] = [call.func, *call.args, call.keywords, {name: g.get(name) for name in g}]
     seen: dict[int, object] = {}  # keeps the objects alive, so that no id is reused
     for _ in range(_MAX_DEPTH):
@@ -74,7 +76,9 @@ def _members_of(value: Any) -> Iterable[object] | None:
         return value.__self__, value.__func__
     if cls is FunctionType and not _is_opaque(value):
         return [*bound_values(value), *map(value.__globals__.get, value.__code__.co_names)]
-    if issubclass(cls, type | ModuleType | FunctionType) or _is_opaque(cls) or hasattr(cls, "__mapper__"):
+    if issubclass(cls, type | ModuleType):  # only settings, such as an SDK's `api_key`
+        return [value.__name__, *(each for each in vars(value).values() if type(each) is str)]
+    if cls is FunctionType or _is_opaque(cls) or hasattr(cls, "__mapper__"):
         return None
     return _members_of(vars(value)) if cls.__dictoffset__ else None
 

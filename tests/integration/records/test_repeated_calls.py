@@ -1,18 +1,21 @@
 """The retry after a sleep counts as a loop's next try only if the job has changed nothing in between."""
 
+import os
 from collections import UserDict
 from contextlib import suppress
-from types import SimpleNamespace
+from types import ModuleType, SimpleNamespace
 
 import pytest
-from flask import g
+from flask import current_app, g
 
 from flask_jobs import current_job
 from tests.integration.records.conftest import DAY, QUEUED, SQL, on, warnings_in
 from tests.integration.records.test_caught_errors import Declined, Gateway
-from tests.integration.records.test_changed_retry_loops import GIVING_UP, pass_days
+from tests.integration.records.test_changed_retry_loops import pass_days
 
 SETTINGS = SimpleNamespace(key=None)
+sdk = ModuleType("sdk")
+sdk.key = None
 
 
 class Client:
@@ -20,7 +23,8 @@ class Client:
         self.key, self.http = None, SimpleNamespace(headers=UserDict())
 
     def send(self):
-        if "backup" not in (self.key, self.http.headers.get("Key"), g.get("key"), SETTINGS.key):
+        settings = SETTINGS.key, sdk.key, os.getenv("SHOP_KEY"), current_app.config.get("KEY")
+        if "backup" not in (self.key, self.http.headers.get("Key"), g.get("key"), *settings):
             raise Declined(401)
         return "sent"
 
@@ -36,7 +40,7 @@ def fail_over(set_key, *call):
 
 
 @on(*QUEUED)
-@pytest.mark.parametrize("place", ["attribute", "header", "g", "global"])
+@pytest.mark.parametrize("place", ["attribute", "header", "g", "global", "module", "environment", "config"])
 @pytest.mark.parametrize("form", ["method", "argument"])
 def test_a_try_runs_if_the_job_has_changed_its_state(jobs, travel, caplog, monkeypatch, place, form):
     @jobs.task("send", keep_result=10 * DAY)
@@ -47,6 +51,9 @@ def test_a_try_runs_if_the_job_has_changed_its_state(jobs, travel, caplog, monke
             "header": lambda key: client.http.headers.update(Key=key),
             "g": lambda key: setattr(g, "key", key),
             "global": lambda key: monkeypatch.setattr(SETTINGS, "key", key),
+            "module": lambda key: monkeypatch.setattr(sdk, "key", key),
+            "environment": lambda key: monkeypatch.setenv("SHOP_KEY", key),
+            "config": lambda key: current_app.config.update(KEY=key),
         }
         return fail_over(setters[place], *([client.send] if form == "method" else [Client.send, client]))
 
@@ -96,14 +103,14 @@ def test_rows_sessions_and_reassigned_values_cause_no_extra_try(shop, jobs, trav
 
 
 @on(*QUEUED)
-@pytest.mark.parametrize("give_up", GIVING_UP)
-def test_giving_up_after_a_reused_error_is_reported(jobs, travel, caplog, give_up):
-    @jobs.task("send", max_attempts=1)
+def test_a_reused_error_is_logged_without_a_warning(jobs, travel, caplog):
+    caplog.set_level("INFO", "flask_jobs")
+
+    @jobs.task("send")
     def send():
         fail_over(str, Gateway().charge)
-        GIVING_UP[give_up]()
 
     jobs.dispatch(send())
     pass_days(jobs, travel, 2)
 
-    assert caplog.text.count("looked identical") == (0 if give_up == "sleep" else 1)  # a sleep earns another retry
+    assert (caplog.text.count("look identical"), warnings_in(caplog)) == (1, [])
