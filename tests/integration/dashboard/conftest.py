@@ -128,3 +128,9 @@ def _no_search_time_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("flask_jobs.dashboard.search_views._SECONDS", 60)
     monkeypatch.setattr("flask_jobs.dashboard.timeline._SECONDS", 60)
     monkeypatch.setattr("flask_jobs.operations.jobs.browsing._SEARCH_SECONDS", 60)
+
+
+@pytest.fixture(autouse=True)
+def slow_first_check(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep a waiting job from becoming due while a test reads its pages. Its first checks are a second apart."""
+    monkeypatch.setattr("flask_jobs.records.waits._FIRST_INTERVAL", 600.0)
