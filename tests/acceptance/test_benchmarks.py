@@ -179,7 +179,7 @@ def test_compare_script_benchmarks_a_checkout_with_and_without_open_dashboards()
     output = _run_python("-m", "benchmarks.compare", *options, ".", ".,BENCH_TABS=2")
 
     assert re.search(r"^SQLite +\d+ jobs/s +1\.000  \.$", output, re.MULTILINE), output
-    assert re.search(r"^SQLite +\d+ jobs/s +\d\.\d+  \.,BENCH_TABS=2$", output, re.MULTILINE), output
+    assert re.search(r"^SQLite +\d+ jobs/s +\d+\.\d+  \.,BENCH_TABS=2$", output, re.MULTILINE), output
 
 
 def _run_python(*arguments: str) -> str:

@@ -115,6 +115,7 @@ def test_no_chain_link_is_lost_or_duplicated_by_a_kill_at_any_network_message(
             wait_until(lambda chain=chain: proxy.halted.is_set() or chain.has_begun_second, within=60)
             is_done = not proxy.halted.is_set()
             kill(worker)
+            proxy.drop_clients()  # if a lease renewal has halted the proxy, the link's success is still buffered
             proxy.heal()
             proxy.thaw()
             worker = site.work()

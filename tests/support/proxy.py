@@ -42,6 +42,7 @@ class Proxy:
         self.executed = threading.Event()
         self._released = threading.Event()
         self._clients: list[socket.socket] = []
+        self._dropped: list[socket.socket] = []
         self._frozen = threading.Event()
         self._closing = threading.Event()
         self._lock = threading.Lock()
@@ -87,6 +88,10 @@ class Proxy:
         for client in self._clients:
             if client.fileno() >= 0:
                 client.sendall(data)
+
+    def drop_clients(self) -> None:
+        """Cut the current connections, without forwarding what they have sent during a freeze."""
+        self._dropped = list(self._clients)
 
     def heal(self) -> None:
         """Cancel the planned fault."""
@@ -136,6 +141,8 @@ class Proxy:
             if self._frozen.is_set():
                 time.sleep(0.01)
                 continue
+            if client in self._dropped:
+                return
             if server in readable:
                 reply = server.recv(1 << 20)
                 if not reply or is_dropping_reply:

@@ -10,6 +10,7 @@ from contextlib import ExitStack, nullcontext
 from dataclasses import replace
 from difflib import unified_diff
 from functools import cache
+from types import SimpleNamespace
 
 import pytest
 
@@ -112,6 +113,8 @@ def test_effects_do_not_depend_on_how_often_a_job_is_woken(request, find_app, ca
 @pytest.mark.slow
 def test_the_quick_programs_notice_a_broken_library(find_app, caplog, monkeypatch, owner, method, value):
     monkeypatch.setattr(owner, method, lambda *arguments: value)
+    # A wait that wrongly counts as over would block for the rest of its time, until the job's timeout.
+    monkeypatch.setattr("flask_jobs.records.waits.time", SimpleNamespace(sleep=lambda _: None))
     programs = [generate(seed) for seed in QUICK_SEEDS["fake"] if seed not in KNOWN_FAULTS]
 
     assert any(find_fault(find_app("fake"), program, waking=Waking.OFTEN, caplog=caplog) for program in programs)
