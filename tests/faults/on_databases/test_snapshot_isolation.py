@@ -98,14 +98,15 @@ def test_an_expired_key_can_be_acquired_even_if_its_holder_changed_after_the_sna
 
 def test_a_key_acquired_in_the_same_transaction_is_held_until_it_expires(driver, order, engine):
     first, second, third = keyed(seconds=0.2), keyed(seconds=60.0), keyed()
-    driver.push_within(order, [first])
-    early = driver.push_within(order, [keyed(seconds=0.2)])
+    lasting = keyed("another", seconds=600.0)
+    driver.push_within(order, [first, lasting])
     order.exec_driver_sql("DO SLEEP(0.25)")
 
+    early = driver.push_within(order, [keyed("another", seconds=600.0)])
     late = [*driver.push_within(order, [second]), *driver.push_within(order, [third])]
     order.commit()
 
-    assert [(result.stored, result.holder) for result in early] == [(False, first.envelope.id)]
+    assert [(result.stored, result.holder) for result in early] == [(False, lasting.envelope.id)]
     assert [(result.stored, result.holder) for result in late] == [(True, None), (False, second.envelope.id)]
     assert purchases(engine) == 1
 
