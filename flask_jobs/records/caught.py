@@ -72,12 +72,22 @@ class CaughtErrors:
         self._in_flight: BaseException | None = None
         # The steps that this attempt has retried after a sleep, each with its call while that can replace the next.
         self._retries: dict[str, CallSnapshot | None] = {}
+        # The steps whose errors a completed sleep has followed.
+        self._backed_off: set[str] = set()
+        # Those of them that this attempt has run for a new call, rather than as the retry that a sleep has earned.
+        self._own_tries: set[str] = set()
         self._changes: dict[str, Sequence[JSON]] = {}
 
     @property
     def stored(self) -> Mapping[str, Sequence[JSON]]:
         """The errors that the record should have. None stands for an error that cannot be stored."""
         return {**self._record.claimed.errors, **self._changes}
+
+    @property
+    def is_in_own_loop(self) -> bool:
+        """Whether the steps that have just raised were the job's own tries after a sleep, and one has really run."""
+        failed = set(self.failed_in_a_row)
+        return failed <= self._backed_off and not failed.isdisjoint(self._own_tries)
 
     def has_failed_before(self, name: str) -> bool:
         """Whether the current call of this step raised in an earlier attempt."""
@@ -126,6 +136,17 @@ class CaughtErrors:
     def give_up(self, name: str) -> None:
         """Record that the step's errors are useless, so that it runs again instead."""
         self._changes[name] = [None] * len(self._errors_of(name))
+
+    def on_step(self, name: str) -> None:
+        """Record that the step is about to run."""
+        if name in self._backed_off and not self.has_failed_before(name):
+            self._own_tries.add(name)
+        for retry in filter(None, self._retries.values()):
+            retry.on_step()
+
+    def on_back_off(self, steps: Sequence[str]) -> None:
+        """Record that the job has passed a sleep that followed the errors of these steps."""
+        self._backed_off.update(steps)
 
     def on_success(self, name: str) -> None:
         """Record that the current call of the step has returned."""

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import inspect
 import os
+from collections import deque
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from itertools import chain, islice
-from types import FunctionType, MethodType, ModuleType
+from types import FunctionType, MemberDescriptorType, MethodType, ModuleType
 from typing import Any
 
 from flask import current_app, g
@@ -30,16 +31,28 @@ class CallSnapshot:
         self._call = call
         self._arguments = _describe_call(call)
         self._state: list[object] | None = None
+        self._is_current = True
+
+    def on_step(self) -> None:
+        """Check the state before a step runs, so that its failure cannot hide what the job has changed."""
+        self._is_current = self._state is None or self._has_same_state(self._call)
 
     def on_failure(self) -> None:
         """Record the state, so that what failed steps have changed does not count as the job's doing."""
+        if not self._is_current:
+            return
         with suppress(Exception):  # another thread may resize a shared container
             self._state = list(_reachable_values(self._call))
 
     def matches(self, call: partial[Any]) -> bool:
         """Whether this is the same call, and the job has left its objects, globals and settings unchanged."""
         with suppress(Exception):  # an argument's `__eq__` may raise anything
-            return self._arguments == _describe_call(call) and self._state == list(_reachable_values(call))
+            return self._arguments == _describe_call(call) and self._has_same_state(call)
+        return False
+
+    def _has_same_state(self, call: partial[Any]) -> bool:
+        with suppress(Exception):
+            return self._state == list(_reachable_values(call))
         return False
 
 
@@ -70,7 +83,7 @@ def _members_of(value: Any) -> Iterable[object] | None:
     cls = type(value)
     if issubclass(cls, dict):
         return chain.from_iterable(dict.items(value))
-    if cls in (list, tuple, set):
+    if cls in (list, tuple, set, deque):
         return islice(value, _MAX_WIDTH)
     if cls is MethodType:
         return value.__self__, value.__func__
@@ -80,7 +93,18 @@ def _members_of(value: Any) -> Iterable[object] | None:
         return [value.__name__, *(each for each in vars(value).values() if type(each) is str)]
     if cls is FunctionType or _is_opaque(cls) or hasattr(cls, "__mapper__"):
         return None
-    return _members_of(vars(value)) if cls.__dictoffset__ else None
+    attributes = _read_slots(value) | (vars(value) if cls.__dictoffset__ else {})
+    return _members_of(attributes) if attributes or cls.__dictoffset__ else None
+
+
+def _read_slots(value: object) -> dict[str, object]:
+    slots = {}
+    for cls in type(value).__mro__:
+        for name, member in vars(cls).items() if "__slots__" in vars(cls) else ():
+            if type(member) is MemberDescriptorType:
+                with suppress(AttributeError):  # the slot is empty
+                    slots[name] = member.__get__(value)
+    return slots
 
 
 def _is_opaque(definition: object) -> bool:

@@ -79,9 +79,9 @@ class Replay:
         return wait.deadline - self._run.started_at <= CLOCK_MARGIN + self._run.max_clock_lag
 
     def is_due_for_retry(self, step: str) -> bool:
-        """Whether the job has slept since this step raised, and has done nothing else."""
+        """Whether the job has slept since this step raised, has done nothing else, and does not retry it itself."""
         sleep = self._unreached_sleep()
-        return sleep is not None and step in sleep.retries and self.has_elapsed(sleep)
+        return sleep is not None and step in sleep.retries and not sleep.is_in_loop and self.has_elapsed(sleep)
 
     def visit(self, name: str) -> None:
         """Record that the job has reached a step, wait or cursor."""

@@ -196,6 +196,7 @@ class CheckpointsWithSteps(CheckpointsWithErrors):
     @contextmanager
     def _inside_step(self, name: str) -> Iterator[None]:
         self._open_step = name
+        self._caught.on_step(name)
         try:
             with self._rolling_back():
                 yield

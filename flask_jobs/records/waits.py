@@ -63,12 +63,14 @@ class CheckpointsWithWaits(CheckpointsWithSteps):
         self._caught.move_on()
         if self._is_another_back_off(name):
             self._replay.visited.add(name)
+        failed_steps = self._caught.failed_in_a_row
         with self._inside_sleep():
             if not self._has_completed(name):
                 wait = self._begin_wait(name, WaitKind.SLEEP, duration)
                 if not self._record.acquire().driver.runs_inline:
                     self._yield_until(name, wait, every=None)
                 self._complete_wait(name, None, None)
+        self._caught.on_back_off(failed_steps)
         # A needless `await` would otherwise fail only when the job wakes, which may be days later.
         return _Awaitable(_do_nothing, self._reject_unawaited)
 
@@ -202,7 +204,9 @@ class CheckpointsWithWaits(CheckpointsWithSteps):
         except InvalidArgument as error:
             self._record.fail(error)
         retries = self._steps_to_retry() if kind is WaitKind.SLEEP else []
-        return StoredWait(start, deadline, kind=kind, retries=retries)
+        # A failed commit keeps its retry, because this may be the loop's last sleep before a fallback.
+        is_in_loop = self._caught.is_in_own_loop and self._failed_commit is None
+        return StoredWait(start, deadline, kind=kind, retries=retries, is_in_loop=is_in_loop)
 
     def _steps_to_retry(self) -> list[str]:
         """Return the steps that a new sleep backs off from. A deploy may have put it above their completed fallback."""

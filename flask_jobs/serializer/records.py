@@ -52,6 +52,7 @@ class StoredWait(NamedTuple):
     - `misses`: how many waits in a row the job left just before this one, without doing any work.
     - `kind`: a `WaitKind`, or None if version 0.3.0 began the wait.
     - `retries`: the steps that raised just before this sleep, and that run again when it is over.
+    - `is_in_loop`: the job has itself tried those steps again after an earlier sleep, so this one leaves that to it.
     """
 
     start: float
@@ -61,6 +62,7 @@ class StoredWait(NamedTuple):
     misses: int = 0
     kind: str | None = None
     retries: Sequence[str] = ()
+    is_in_loop: bool = False
 
     @property
     def has_deadline(self) -> bool:
