@@ -24,6 +24,7 @@ _MAX_PART = 2_048
 _MAX_DEPTH = 2
 
 OnMissing = Callable[[str], NoReturn]
+_Lookup = Callable[[object, str], object]
 
 
 def encode_error(records: AppRecords, error: BaseException, depth: int = 0) -> JSON:
@@ -75,7 +76,9 @@ def _rebuild(records: AppRecords, stored: JSON, on_missing: OnMissing) -> Except
     # Tracebacks read the special attributes, and must not count as the job's reads.
     missing = [key for key in parts if key not in attributes and not key.startswith("__")]
     if missing:
-        members = {key: property(partial(_read_missing, on_missing, key)) for key in missing}
+        members: dict[str, object] = {key: property(partial(_read_missing, on_missing, key)) for key in missing}
+        if (lookup := getattr(cls, "__getattr__", None)) is not None:
+            members["__getattr__"] = _guard_lookup(lookup, missing, on_missing)
         identity = {"__module__": module, "__qualname__": name, "__str__": lambda self: message}
         cls = type(cls.__name__, (cls,), {**members, **identity})
     builtin = next(base for base in cls.__mro__ if base.__module__ == "builtins")
@@ -101,3 +104,17 @@ def _decode_part(records: AppRecords, part: JSON, on_missing: OnMissing) -> Any:
 
 def _read_missing(on_missing: OnMissing, name: str, error: object) -> NoReturn:
     on_missing(name)
+
+
+def _guard_lookup(lookup: _Lookup, missing: list[str], on_missing: OnMissing) -> _Lookup:
+    """Wrap a `__getattr__` that may delegate to a missing attribute, as urllib's `HTTPError` does to its response."""
+
+    def guarded(error: object, name: str) -> object:
+        if name.startswith("__"):  # a traceback looks for `__notes__`
+            raise AttributeError(name)
+        if name not in missing:
+            with suppress(KeyError):  # it has read `__dict__`, which bypasses the properties
+                return lookup(error, name)
+        return on_missing(name)
+
+    return guarded
