@@ -6,7 +6,7 @@ import inspect
 from collections.abc import Awaitable, Coroutine, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
-from functools import partial
+from functools import cached_property, partial
 from typing import Any
 
 from ..control import Cursor, Only
@@ -24,6 +24,11 @@ _PAGES_TO_BE_SURE, _PAGES_BEFORE_YIELD = 10, 3
 _AFTER_COMMIT = (
     "It seems to run a step, commit or dispatch after each commit of the cursor {cursor}. After a yield or crash, it "
     "resumes past that work. Make cursor.commit() the last statement of the loop."
+)
+
+_EARLIER_PAGE = (
+    "Its step or wait {step} ran on an earlier page of the cursor {cursor}, so later pages skip it. If it is "
+    "inside the loop, put the cursor's value in its name. If it precedes the loop, call cursor() after it."
 )
 
 
@@ -54,6 +59,8 @@ class CheckpointsWithSteps(CheckpointsWithErrors):
     _latest_step: str | None = None
     _rows_of_step: int | None = None
     _steps_reached = 0
+    # A step or check of an earlier page that the job has replayed since it opened its latest cursor.
+    _earlier_step: str | None = None
 
     def step(self, name: str, function: object, *, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         """Return the step's stored value, or call the function and store its result."""
@@ -89,6 +96,7 @@ class CheckpointsWithSteps(CheckpointsWithErrors):
         """Return the cursor at its stored position, or at `start`."""
         self._declare(name)
         self._replay.open_cursor()
+        self._earlier_step = None
         self._caught.on_other_work()
         what = f"the cursor {name!r}"
         source = tuple(map(type, start)) if isinstance(start, tuple) else type(start)
@@ -132,6 +140,8 @@ class CheckpointsWithSteps(CheckpointsWithErrors):
         self._restart_if_success_was_missed()
         self._replay.note_latest_work(name)
         self._replay.begin_work(f"move the cursor {quote(name)}")
+        if self._earlier_step is not None:
+            self.warn("page", _EARLIER_PAGE.format(step=quote(self._earlier_step), cursor=quote(name)))
         self._pass(None)
         return replace(data, paged_steps=len(data.steps))
 
@@ -162,12 +172,24 @@ class CheckpointsWithSteps(CheckpointsWithErrors):
     def _has_completed(self, name: str, call: partial[Any] | None = None) -> bool:
         """Whether the step or wait has a stored value. Raises its stored error, if the job has moved on from one."""
         self._reject_overlap(name)
+        is_claimed = bool(self._replay.visited)
+        if is_claimed and isinstance(name, str) and name in self._paged_steps:
+            self._earlier_step = name
         self._declare_call(name, call)
         if name not in self._data.steps:
             return False
         self._caught.missed_successes.discard(name)
         self._pass(name)
         return True
+
+    @cached_property
+    def _paged_steps(self) -> set[str]:
+        """The steps and checks that had returned or raised when an earlier attempt last moved a cursor."""
+        claimed = self._record.claimed
+        names = set(list(claimed.steps)[: claimed.paged_steps or 0]).difference(claimed.sleeps)
+        if claimed.latest_work in claimed.cursors:
+            names.update(name for name, errors in claimed.errors.items() if errors)
+        return names
 
     def _replay_step(self, name: str, call: partial[Any]) -> object:
         self._steps_reached += 1
@@ -177,7 +199,7 @@ class CheckpointsWithSteps(CheckpointsWithErrors):
             self.warn(
                 "rows",
                 f"Its step {quote(name)} has run for other rows, and does not run again for these. Put the row's key "
-                "in the name of the step, or use a cursor.",
+                "in the name of the step.",
             )
         return self._decode(self._data.steps[name], call.func, f"the step {name!r}")
 
