@@ -21,6 +21,7 @@ from flask_jobs.worker.fetcher import Fetcher
 from flask_jobs.worker.settings import WorkerSettings
 from flask_jobs.worker.stopping import StopReason
 from flask_jobs.worker.worker import Worker
+from tests.support.processes import wait_until
 
 from .app import App, job
 from .values import NOW
@@ -137,6 +138,16 @@ class WorkerHarness:
     def work(self, **settings: Any) -> StopReason:
         """Create a worker and run it until it stops."""
         return self.worker(**settings).run()
+
+    def work_until(self, condition: Callable[[], object], **settings: Any) -> None:
+        """Run a worker until the condition holds, and check that it has not stopped by itself."""
+        thread, _, stop = start_in_thread(self, **settings)
+        try:
+            wait_until(condition, what="the worker to meet the condition")
+            assert thread.is_alive()
+        finally:
+            stop()
+            thread.join()
 
     def signals(self) -> list[str]:
         """The names of the job signals received, in order."""

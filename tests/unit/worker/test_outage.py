@@ -109,8 +109,9 @@ def test_a_finished_job_is_settled_if_the_store_recovers_while_the_worker_is_giv
 def test_failed_wait_does_not_stop_the_worker(harness: WorkerHarness) -> None:
     harness.store.before["wait"] = [connection_lost()]
 
-    assert harness.work(max_time=0.3, stop_when_empty=False, sleep=0.05) is StopReason.MAX_TIME
-    assert harness.store.calls.count("wait") > 1
+    harness.work_until(lambda: harness.store.calls.count("wait") > 1, sleep=0.05)
+
+    assert harness.store.before["wait"] == []
 
 
 def test_logging_errors_do_not_affect_outage_handling(

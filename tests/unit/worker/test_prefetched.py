@@ -323,10 +323,11 @@ def test_pausing_requeues_unstarted_jobs(harness: WorkerHarness, scoreboard: Sco
     script, is_paused = Script(harness), threading.Event()
     ids = [harness.store.add("demo") for _ in range(5)]
     context = Pausing(scoreboard.writer(0), is_paused=is_paused.is_set)
-    worker = harness.worker(context=context, stop_when_empty=False, max_time=0.2, sleep=0.05)
     script.at[2] = is_paused.set
 
-    worker.run()
+    harness.work_until(
+        lambda: is_paused.is_set() and not harness.store.size("default").reserved, context=context, sleep=0.05
+    )
 
     assert script.ran == ids[:2]
     assert harness.store.size("default") == Sizes(ready=3)

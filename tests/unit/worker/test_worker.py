@@ -282,9 +282,8 @@ def test_worker_wakes_up_for_a_delayed_job(realtime: WorkerHarness) -> None:
 
 
 def test_sleep_setting_caps_each_wait(harness: WorkerHarness) -> None:
-    harness.work(max_time=0.1, stop_when_empty=False, sleep=0.02)
+    harness.work_until(lambda: len(harness.store.waits) > 1, sleep=0.02)
 
-    assert len(harness.store.waits) > 1
     assert max(harness.store.waits) <= 0.02
 
 
@@ -292,7 +291,7 @@ def test_the_worker_idle_signal_is_sent_once_per_idle_period(harness: WorkerHarn
     harness.register("demo", lambda self: None)
     harness.store.add("demo")
 
-    harness.work(max_time=0.1, stop_when_empty=False, sleep=0.01)
+    harness.work_until(lambda: len(harness.store.waits) > 3, sleep=0.01)
 
     assert [name for name, _ in harness.received if name.startswith("worker")] == [
         "worker-started",
@@ -309,6 +308,7 @@ def test_worker_does_not_hang_on_a_frozen_clock(
     harness.store.add("demo")
 
     with freeze("2031-01-01"):
+        harness.work()
         reason = harness.work(max_time=0.1, stop_when_empty=False, sleep=0.02)
 
     assert reason is StopReason.MAX_TIME
