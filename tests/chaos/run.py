@@ -257,6 +257,8 @@ class Run:
         findings.violations += [f"still held: {key}" for key in held_locks(driver.store, locks, removed=removed)]
         left = (what for what in left_behind(self._connection) if "record" not in what)  # records outlive their jobs
         findings.violations += [f"left in the store: {what}" for what in left]
+        if any("lock" in violation for violation in findings.violations):
+            findings.violations.append(f"live locks at the end: {driver.store.holds()}")
         return findings
 
     def _written_pages(self) -> list[tuple[str, int]]:

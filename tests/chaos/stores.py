@@ -10,6 +10,7 @@ from urllib.parse import urlsplit
 
 from flask_jobs.driver.locks import Holder, Store, Taken
 from flask_jobs.middleware.lock_holders import holders_by_key, kept_holder
+from tests.chaos.app import SLOTS
 from tests.faults.stores import common_store, own_server, store_on
 from tests.faults.workers import Site
 from tests.support.leftovers import keys_left, tables_left
@@ -72,4 +73,15 @@ def held_locks(store: Store, keys: Iterable[str], *, removed: Container[str]) ->
             else:
                 held.append(f"{key} by {taken.holder}")
         store.release(key, probe)
+        for each in holders_by_key(key, probe, 1):
+            _free_dead_slots(store, each)
     return held
+
+
+def _free_dead_slots(store: Store, key: str) -> None:
+    """Take every free slot at once. The row of a dead holder remains until its slot is reused or swept."""
+    probes = [Holder("the look at the end", str(slot)) for slot in range(max(SLOTS.values()))]
+    for probe in probes:
+        store.acquire(key, probe, places=len(probes), seconds=60)
+    for probe in probes:
+        store.release(key, probe)
