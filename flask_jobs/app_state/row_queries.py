@@ -14,6 +14,7 @@ from sqlalchemy.orm import Mapper, Session, load_only
 
 from ..errors import ConfigurationError, InvalidArgument
 from ..registry.schedules import is_column
+from ..sessions.own_reads import own_reads
 
 PAGE_SIZE = 500
 
@@ -43,6 +44,7 @@ class RowQuery:
         """The name of the selected class."""
         return str(self._rows.column_descriptions[0]["name"])
 
+    @own_reads()
     def read_timings(self, session: Session) -> list[Values]:
         """Return the distinct values of the timing columns."""
         query = self._with_timings.with_only_columns(*self.columns.values(), maintain_column_froms=True)
@@ -67,6 +69,7 @@ class RowQuery:
         is_row = (column == value for column, value in zip(self._key, _identity(row), strict=True))
         return self._read(session, self._with_timings.where(*is_row))
 
+    @own_reads()
     def _read(self, session: Session, query: sa.Select[Any]) -> Sequence[Any]:
         try:
             return session.execute(query).unique().all()

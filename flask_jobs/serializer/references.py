@@ -17,8 +17,8 @@ from sqlalchemy.types import TypeDecorator, TypeEngine
 
 from ..errors import ModelNotFound, NotRegistered, UnrebuildableJob, UnserializableJob
 from ..registry.registry import Model, Registry, kebab
-from ..sessions.autocommit import AUTOCOMMIT
 from ..sessions.internals import is_flushing, marked_as_flushing
+from ..sessions.own_reads import AUTOCOMMIT, own_reads
 from ..sessions.plain_rows import read_plain_rows
 from ..sessions.row_refresh import refresh_after_locks
 from ..sessions.snapshot_isolation import without_snapshot_isolation
@@ -141,7 +141,7 @@ class ModelReferences:
         known |= stale
         # A newly enabled filter, such as for soft deletion, can hide a row from queries, but `refresh` bypasses it.
         for reference in [reference for reference in missing if reference in known]:
-            with suppress(exc.InvalidRequestError), marked_as_flushing(session):
+            with suppress(exc.InvalidRequestError), marked_as_flushing(session), own_reads():
                 session.refresh(known[reference])
                 rows[reference] = known[reference]
                 del missing[reference]
@@ -181,7 +181,7 @@ class ModelReferences:
         is_ours = not session.in_transaction()
         held = set(session.identity_map.all_states())
         # Read from the primary. A replica may lack the rows, or have versions from before the dispatch.
-        with marked_as_flushing(session):
+        with marked_as_flushing(session), own_reads():
             for name in sorted({reference.model for reference in references}):
                 model = self._registry.model_named(name)
                 keys = {reference: self._key_of(reference) for reference in references if reference.model == name}

@@ -17,7 +17,8 @@ from sqlalchemy.orm import ColumnProperty, Mapper, RelationshipProperty, Session
 from sqlalchemy.orm.attributes import instance_state
 
 from . import internals
-from .autocommit import AUTOCOMMIT, has_autocommitted
+from .own_reads import AUTOCOMMIT, has_autocommitted
+from .session_events import watch_engine
 
 _KEY = "flask_jobs_key"
 
@@ -53,6 +54,7 @@ def read_plain_rows(session: Session, mapper: Mapper[Any], keys: Sequence[object
     engine = session.get_bind(mapper=mapper)
     if not isinstance(engine, sa.Engine) or internals.has_connection_listeners(engine):
         return {}
+    watch_engine(engine)  # no session may have used it yet
     rows: dict[object, object] = {}
     for columns in _read(engine, queries, keys):
         values = dict(zip(queries.names, columns, strict=True))

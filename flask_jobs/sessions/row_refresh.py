@@ -40,6 +40,7 @@ from .loaded_rows import (
     related_states,
     was_queried_by_app,
 )
+from .own_reads import own_reads
 
 logger = logging.getLogger(__name__)
 
@@ -85,7 +86,7 @@ def refresh_loaded_rows(session: Session, returned: Collection[_State] | None = 
     by_mapper: dict[Mapper[Any], list[_State]] = defaultdict(list)
     for state in states:
         by_mapper[state.mapper].append(state)
-    with internals.marked_as_flushing(session):
+    with internals.marked_as_flushing(session), own_reads():
         for mapper, instances in by_mapper.items():
             if not locks_bypass_snapshot(session.connection(bind_arguments={"mapper": mapper})):
                 _refresh_unless_tables_are_locked(session, instances)

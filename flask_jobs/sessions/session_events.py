@@ -19,10 +19,10 @@ from sqlalchemy import event
 from sqlalchemy.orm import InstanceState, Session, SessionTransaction, scoped_session, sessionmaker
 
 from ..errors import CheckpointError, StoreRefused
-from .autocommit import execute_in_autocommit
 from .commit_queue import QUEUE, CommitQueue, QueuedItem
 from .connections import begin_on_sqlite
 from .internals import intercept_session_method, is_flushing, listen_for_disposal
+from .own_reads import execute_own_read
 from .statement_events import context_id, on_error, on_execute, queues_on
 from .unflushed import count_changes, describe_changes
 from .write_tracker import WriteTracker, current_tracker, rolled_back, tracker_of
@@ -73,7 +73,7 @@ def watch_engine(engine: sa.Engine) -> None:
         for name in ("do_execute", "do_executemany", "do_execute_no_params"):
             event.listen(engine, name, on_execute)
         if engine.dialect.name == "postgresql":
-            event.listen(engine, "do_execute", execute_in_autocommit)
+            event.listen(engine, "do_execute", execute_own_read)
         event.listen(engine, "handle_error", on_error, insert=True)
         setattr(engine.dialect, _WATCHED, True)
 

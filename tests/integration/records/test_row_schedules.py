@@ -81,6 +81,18 @@ def office(shop):
     Base.metadata.drop_all(shop.engine)
 
 
+@on("postgresql")
+def test_rows_fire_after_a_migration_has_widened_a_column(office):
+    sa.event.listen(office.shop.engine, "checkout", lambda raw, *_: setattr(raw, "prepare_threshold", 0))
+    office.declare()
+    office.add(1)
+    office.run()
+    with sa.create_engine(office.shop.url, poolclass=sa.NullPool).begin() as owner:
+        owner.exec_driver_sql("ALTER TABLE scheduled_reports ALTER cron TYPE text")
+
+    assert office.run() == ["1 08:01"]
+
+
 @on(*STORES)
 def test_rows_fire_at_their_local_times_and_follow_edits(office, caplog):
     office.declare()
