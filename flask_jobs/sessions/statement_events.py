@@ -49,7 +49,7 @@ def on_execute(cursor: object, sql: object, *arguments: Any) -> None:
     effect, options = statements.effect_of(statement, context), context.execution_options
     is_streamed = options.get("stream_results") or options.get("yield_per")
     # A stream locks its rows as they are fetched.
-    if not (effect.writes or is_streamed) and statements.takes_lock(statement, effect):
+    if effect.takes_lock and not is_streamed:
         _refresh_after_lock(queues, context)
     for queue in queues:
         queue.state.record_statement(connection.engine, effect)

@@ -7,9 +7,11 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache, wraps
 from typing import Any, NamedTuple, TypeVar
+from weakref import WeakKeyDictionary
 
 import sqlalchemy as sa
 from sqlalchemy.engine.interfaces import ExecutionContext
+from sqlalchemy.sql.compiler import Compiled
 from sqlalchemy.sql.expression import GenerativeSelect, UpdateBase
 from sqlalchemy.sql.visitors import iterate
 
@@ -30,22 +32,33 @@ class Effect(NamedTuple):
     """The effect of a statement on its transaction.
 
     If `defers` is true, jobs dispatched afterwards wait for the commit. If `pins` is true, a commit would release a
-    lock or reset a setting. If `locks` is true, the statement locks rows.
+    lock or reset a setting. If `locks` is true, the statement locks rows. `takes_lock` means that it takes a lock of
+    any kind without writing, which the app does in order to read under that lock.
     """
 
     defers: bool = False
     pins: bool = False
     locks: bool = False
     writes: bool = False
+    takes_lock: bool = False
 
 
 READ = Effect()
 QUERY = Effect(defers=True)
 STATE = QUERY._replace(pins=True)
-LOCK = STATE._replace(locks=True)
-WRITE = LOCK._replace(writes=True)
+LOCK = STATE._replace(locks=True, takes_lock=True)
+WRITE = STATE._replace(locks=True, writes=True)
 
 _COMMENT_OR_QUOTED = re.compile(r"""--[^\n]*|/\*(?!M?!).*?\*/|'[^']*'|"[^"]*"|`[^`]*`|(\$\w*\$).*?\1""", re.DOTALL)
+
+_PARAMETER = r"%\([^)]*\)s|(?<!:):\w+|(?<=@)\w+"
+
+# A backslash escapes a quote in PostgreSQL's E'…' strings, and in all strings of MySQL.
+_ESCAPED_STRING = r"'(?:[^'\\]|\\.)*+'"
+
+_NOT_CODE = re.compile(rf"\b[Ee]{_ESCAPED_STRING}|{_COMMENT_OR_QUOTED.pattern}|{_PARAMETER}", re.DOTALL)
+
+_NOT_MYSQL_CODE = re.compile(rf"{_ESCAPED_STRING}|#[^\n]*|{_COMMENT_OR_QUOTED.pattern}|{_PARAMETER}", re.DOTALL)
 
 _FIRST_WORD = re.compile(r"(?:[\s(]|--[^\n]*\n|/\*(?!M?!).*?\*/)*+(ROLLBACK\s+TO\b|\w*)", re.IGNORECASE | re.DOTALL)
 
@@ -67,10 +80,13 @@ _WRITING = re.compile(
 )
 
 # Locks that are not row locks: PostgreSQL's advisory locks, MySQL's named locks, and SQLite's write lock.
-_OTHER_LOCK = re.compile(
-    r"\b(?:pg_(?:try_)?advisory_(?:xact_)?lock(?:_shared)?|GET_LOCK)\s*\(|^\s*BEGIN\s+(?:IMMEDIATE|EXCLUSIVE)\b",
-    re.IGNORECASE,
-)
+_LOCK_FUNCTION = re.compile(r"\b(?:pg_(?:try_)?advisory_(?:xact_)?lock(?:_shared)?|GET_LOCK)\s*\(", re.IGNORECASE)
+
+_LOCKING_BEGIN = re.compile(r"\s*BEGIN\s+(?:IMMEDIATE|EXCLUSIVE)\b", re.IGNORECASE)
+
+_STATEFUL_FUNCTION = re.compile(r"set_config|_xact_lock", re.IGNORECASE)
+
+_FROM = re.compile(r"\bFROM\b", re.IGNORECASE)
 
 _WRITTEN_TABLE = re.compile(
     r"(?:BEGIN NOT ATOMIC|WITH stored AS \()?"  # how a dispatch that also writes the index begins
@@ -94,16 +110,19 @@ _MYSQL_DDL = frozenset({"CREATE", "ALTER", "DROP", "RENAME", "TRUNCATE", "ANALYZ
 # A longer statement probably contains its values, so it is unlikely to recur and would only use memory.
 _LONGEST_CACHED = 4_000
 
+# The text of a wide query is too long for `_cached`, but SQLAlchemy reuses its compiled form.
+_select_effects: WeakKeyDictionary[Compiled, Effect] = WeakKeyDictionary()
+
 T = TypeVar("T")
 
 
-def _cached(classify: Callable[[str], T]) -> Callable[[str], T]:
+def _cached(classify: Callable[..., T]) -> Callable[..., T]:
     """Cache a function of a statement's text. An app sends the same few statements again and again."""
     cached = lru_cache(maxsize=256)(classify)
 
     @wraps(classify)
-    def call(statement: str) -> T:
-        return classify(statement) if len(statement) > _LONGEST_CACHED else cached(statement)
+    def call(statement: str, *arguments: str) -> T:
+        return (classify if len(statement) > _LONGEST_CACHED else cached)(statement, *arguments)
 
     return call
 
@@ -129,42 +148,46 @@ def effect_of(statement: str, context: ExecutionContext | None) -> Effect:
     element = compiled.statement if compiled is not None else None
     if isinstance(element, UpdateBase):
         return WRITE
-    effect = _effect_of_select(element, statement) if isinstance(element, GenerativeSelect) else _effect_of(statement)
-    return effect._replace(pins=True) if _may_change_state(statement) else effect
+    if compiled is None or not isinstance(element, GenerativeSelect):
+        return _effect_of_text(statement, "" if context is None else context.dialect.name)
+    if (effect := _select_effects.get(compiled)) is None:
+        effect = _select_effects[compiled] = _effect_of_select(element, _code_of(statement, compiled.dialect.name))
+    return effect
 
 
-def _may_change_state(statement: str) -> bool:
-    """Whether the statement calls a function with side effects, such as setting a tenant or an advisory lock."""
-    is_bare_call = "(" in statement and "FROM" not in statement and "from" not in statement.lower()
-    return is_bare_call or "set_config" in statement or "_xact_lock" in statement
+def _code_of(statement: str, dialect: str) -> str:
+    """Remove the literals, quoted names, comments and parameter names, any of which may look like a keyword."""
+    return (_NOT_MYSQL_CODE if dialect in ("mysql", "mariadb") else _NOT_CODE).sub(" ", statement)
 
 
-def _effect_of_select(select: GenerativeSelect, statement: str) -> Effect:
+def _effect_of_select(select: GenerativeSelect, code: str) -> Effect:
     # Only a common table expression can hide an INSERT, UPDATE or DELETE in a SELECT.
-    if statement.startswith(("WITH", "(WITH")) and any(isinstance(part, UpdateBase) for part in iterate(select)):
+    if first_word(code) == "WITH" and any(isinstance(part, UpdateBase) for part in iterate(select)):
         return WRITE
     # SQLite compiles FOR UPDATE to nothing, but code that uses it is about to write.
-    is_locking = internals.is_locking(select) or (" FOR " in statement and _LOCKING.search(statement))
-    return LOCK if is_locking else READ
+    return LOCK if internals.is_locking(select) or _LOCKING.search(code) else _add_side_effects(READ, code)
 
 
 @_cached
-def _effect_of(text: str) -> Effect:
-    if first_word(text) not in _EFFECTS:
+def _effect_of_text(statement: str, dialect: str) -> Effect:
+    if first_word(statement) not in _EFFECTS:
         return WRITE
-    code, locks = _LOCKING.subn("", _COMMENT_OR_QUOTED.sub(" ", text))
+    code, locks = _LOCKING.subn("", _code_of(statement, dialect))
     if _WRITING.search(code):
         return WRITE
     effects = (_EFFECTS.get(first_word(part), WRITE) for part in code.split(";") if part.strip())
-    return max(LOCK if locks else READ, *effects)
+    effect = max(LOCK if locks else READ, *effects)
+    return effect if effect.writes else _add_side_effects(effect, code)
 
 
-def takes_lock(statement: str, effect: Effect) -> bool:
-    """Whether the statement takes a lock without writing, which the app does in order to read under that lock."""
-    if effect.locks:
-        return not effect.writes
-    is_candidate = effect.pins or statement[:5].upper() == "BEGIN"  # spares plain queries the search
-    return is_candidate and _OTHER_LOCK.search(statement) is not None
+def _add_side_effects(effect: Effect, code: str) -> Effect:
+    """Account for locks that are not row locks, and for functions that may change a setting, such as the tenant."""
+    if _LOCKING_BEGIN.match(code):
+        return effect._replace(takes_lock=True)
+    if _LOCK_FUNCTION.search(code):
+        return effect._replace(pins=True, takes_lock=True)
+    is_bare_call = "(" in code and not _FROM.search(code)
+    return effect._replace(pins=True) if is_bare_call or _STATEFUL_FUNCTION.search(code) else effect
 
 
 def first_word(statement: str) -> str:

@@ -40,6 +40,9 @@ OTHER_LOCKS = [
     ("postgresql", sa.text("LOCK TABLE orders")),
     ("postgresql", sa.text("SELECT pg_advisory_xact_lock(7)")),
     ("postgresql", sa.select(sa.func.pg_try_advisory_lock(7))),
+    ("postgresql", sa.text("SELECT pg_advisory_lock_shared(:from_id)").bindparams(from_id=8)),
+    ("postgresql", sa.select(sa.func.pg_advisory_lock_shared(Order.id))),
+    ("sqlite", sa.text("/* from the report */ BEGIN IMMEDIATE")),
     ("sqlite", sa.select(Order.id).with_for_update()),
     ("sqlite", sa.text("BEGIN IMMEDIATE")),
 ]

@@ -15,6 +15,7 @@ class Context(DefaultExecutionContext):
 
     def __init__(self, compiled):
         self.compiled = compiled
+        self.dialect = compiled.dialect
 
 
 def is_read_only(statement, context):
@@ -135,3 +136,23 @@ def test_raw_sql_that_may_write_is_classified_as_a_write(statement):
 )
 def test_only_statements_that_change_data_count_as_writes(statement, writes):
     assert effect_of(statement, None).writes is writes
+
+
+def classify(statement, dialect):
+    compiled = statement.compile(dialect=DIALECTS[dialect])
+    return effect_of(str(compiled), Context(compiled))
+
+
+@pytest.mark.parametrize("dialect", DIALECTS)
+@pytest.mark.parametrize(
+    "sql", ["SELECT pg_advisory_lock({})", "SELECT get_lock({}) FROM t", "SELECT set_tenant({})", "SELECT {} FROM t"]
+)
+def test_literals_comments_and_parameter_names_do_not_change_the_effect(sql, dialect):
+    words = "from x FOR UPDATE; INTO set_config pg_advisory_xact_lock(1)"
+    escaped = {"postgresql": rf"E'it\'s {words}'", "mysql": rf"'it\'s {words}'", "sqlite": rf"'C:\' || '{words}'"}
+    values = [f"'{words}'", escaped[dialect], f"1 /* {words} */", f"1 -- {words}\n", ":from_id", ":from", ":into"]
+
+    for build in (sa.text, lambda text: sa.select(sa.text(text.removeprefix("SELECT ")))):
+        expected = classify(build(sql.format(1)), dialect)
+        assert expected.takes_lock is ("lock" in sql)
+        assert [value for value in values if classify(build(sql.format(value)), dialect) != expected] == []
