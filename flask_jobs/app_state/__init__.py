@@ -10,12 +10,14 @@ from typing import Any
 from flask import Flask, current_app, request_finished, request_started
 
 from .._internal import log
+from ..control import current_job
 from ..dispatch.missing_commit import check_response
 from ..drivers import DriverFactory
-from ..errors import ConfigurationError
+from ..errors import ConfigurationError, NoCurrentJob
 from ..migrations import exclude_tables_from_autogenerate
 from ..registry.registry import Registry
 from ..sessions.discovery import watch_from_first_context
+from ..sessions.refresh_rule import REFRESH_RULE, RefreshRule
 from ..sessions.transactions import watch_request_errors
 from .bound import BoundConnection
 from .state import EXTENSION, AppState, is_in_job
@@ -35,6 +37,7 @@ def attach(app: Flask, *, registry: Registry, session: Any, factories: Mapping[s
         )
     state = AppState(app, registry, session, factories=factories, surroundings=build_surroundings)
     app.extensions[EXTENSION] = state
+    app.extensions[REFRESH_RULE] = RefreshRule(state.config.lock_refresh, _find_job_name)
     watch_request_errors(app, lambda: state.sessions.existing())
     if state.config.on_missing_commit != "discard":
         request_finished.connect(partial(check_response, state.config.on_missing_commit), app, weak=False)
@@ -55,6 +58,13 @@ def attach(app: Flask, *, registry: Registry, session: Any, factories: Mapping[s
     # Warn at the first request rather than in every CLI command, since many commands are unrelated to jobs.
     state.on_first_request = log_warnings
     request_started.connect(log_warnings, app)
+
+
+def _find_job_name() -> str | None:
+    try:
+        return current_job.name
+    except NoCurrentJob:
+        return None
 
 
 def _begin_before_savepoints(state: AppState) -> None:

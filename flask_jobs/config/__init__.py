@@ -26,6 +26,8 @@ OnMissingCommit = Literal["discard", "store", "raise"]
 
 KEYS = tuple(SETTINGS)
 
+_MISSPELLING_WARNS = ("JOBS_ON_MISSING_COMMIT", "JOBS_LOCK_REFRESH")
+
 # Likely guesses by users of other libraries, without the "JOBS_" or "JOBS_DEFAULT_" prefix. Generic words are omitted,
 # because the app may use them for its own keys.
 _GUESSES = {
@@ -127,6 +129,7 @@ class Config:
     - `trace`: whether an attempt's trace is linked to the dispatch's trace, or part of it; None disables tracing.
     - `trace_url`: the URL of a trace, with ``{trace}`` in place of its id.
     - `on_missing_commit`: what happens to deferred jobs if their session is closed without a commit or rollback.
+    - `lock_refresh`: which rows of a job a database lock refreshes; None if the app has not chosen.
     - `pools`: `JOBS_POOLS`, unvalidated. Only `work` and `check` reject it, so a bad edit breaks no running worker.
     - `guessed`: a warning for each key that looks like a setting but is not one.
     """
@@ -147,6 +150,7 @@ class Config:
     trace_url: str | None = None
     middleware: tuple[Middleware, ...] = ()
     on_missing_commit: OnMissingCommit = "discard"
+    lock_refresh: Literal["all", "returned"] | None = None
     pools: object = field(default_factory=dict)
     guessed: tuple[str, ...] = ()
 
@@ -216,6 +220,7 @@ def read(source: Mapping[str, Any], driver_keys: DriverKeys) -> Config:
         trace=_trace(source.get("JOBS_TRACE", "link")),
         trace_url=_trace_url(source.get("JOBS_TRACE_URL")),
         on_missing_commit=_on_missing_commit(source.get("JOBS_ON_MISSING_COMMIT", "discard")),
+        lock_refresh=_lock_refresh(source.get("JOBS_LOCK_REFRESH")),
         pools=source.get("JOBS_POOLS", {}),
         guessed=tuple(_find_guessed(source, default)),
     )
@@ -244,8 +249,8 @@ def _find_guessed(source: Mapping[str, Any], default: str) -> Iterator[str]:
         used = (configured.get(name.lower(), configured.get("url")) for configured in connections)
         if name in advice and value not in (None, default, *used):
             yield f"{key} is not a setting of flask_jobs. {advice[name]}"
-        elif key not in KEYS and _is_misspelling(key, "JOBS_ON_MISSING_COMMIT"):
-            yield f"{key} is not a setting of flask_jobs. Did you mean JOBS_ON_MISSING_COMMIT?"
+        elif key not in KEYS and (meant := [known for known in _MISSPELLING_WARNS if _is_misspelling(key, known)]):
+            yield f"{key} is not a setting of flask_jobs. Did you mean {meant[0]}?"
 
 
 def _store(value: object, connections: Mapping[str, ConnectionSettings]) -> str | None:
@@ -261,7 +266,7 @@ def _store(value: object, connections: Mapping[str, ConnectionSettings]) -> str 
 def _reject_misspelled(source: Mapping[str, Any]) -> None:
     """Raise for misspelled settings. Other `JOBS_…` keys are allowed, since they may be app settings or CLI options."""
     # Apps may already have keys of their own that resemble the later settings, such as JOBS_SPOOL.
-    strict = [known for known in KEYS if known not in ("JOBS_POOLS", "JOBS_ON_MISSING_COMMIT")]
+    strict = [known for known in KEYS if known not in ("JOBS_POOLS", *_MISSPELLING_WARNS)]
     for key in source:
         if key not in KEYS and (meant := next((known for known in strict if _is_misspelling(key, known)), None)):
             raise ConfigurationError(
@@ -423,6 +428,13 @@ def _on_missing_commit(value: object) -> OnMissingCommit:
         case "discard" | "store" | "raise":
             return value
     raise _invalid("JOBS_ON_MISSING_COMMIT", '"discard", "store" or "raise"', value)
+
+
+def _lock_refresh(value: object) -> Literal["all", "returned"] | None:
+    match value:
+        case None | "all" | "returned":
+            return value
+    raise _invalid("JOBS_LOCK_REFRESH", '"all" or "returned"', value)
 
 
 def _trace_url(value: object) -> str | None:

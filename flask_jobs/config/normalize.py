@@ -238,6 +238,7 @@ SETTINGS: _Converters = {
     "JOBS_MIDDLEWARE": _text,
     "JOBS_RELEASES_SPEND_ATTEMPTS": _boolean,
     "JOBS_ON_MISSING_COMMIT": _word,
+    "JOBS_LOCK_REFRESH": _word,
     "JOBS_MAINTENANCE": _boolean,
     "JOBS_TIMEZONE": _timezone,
     "JOBS_LATE_AFTER": _late_after,

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     import sqlalchemy as sa
     from flask import Flask
     from sqlalchemy.engine.interfaces import DBAPIConnection
-    from sqlalchemy.orm import InstanceState, QueryContext, Session
+    from sqlalchemy.orm import InstanceState, Mapper, QueryContext, Session
     from sqlalchemy.pool import ConnectionPoolEntry
     from sqlalchemy.sql.expression import GenerativeSelect
 
@@ -98,7 +98,7 @@ def peek_values(result: Any) -> list[object] | None:
     `Result.freeze()` would fail where the app has yet to call `unique()`.
     """
     if not hasattr(result, "chunks"):
-        options = result.context.execution_options if hasattr(result, "context") else {}
+        options = result.context.execution_options if getattr(result, "context", None) else {}
         return None if options.get("stream_results") or options.get("yield_per") else []
     if result._yield_per or result.dynamic_yield_per:
         return None
@@ -247,6 +247,29 @@ def intercept_locking_queries(session: Session, around: Callable[[Session, Any, 
         return result.scalar() if kwargs.get("_scalar_result") else result
 
     vars(session)["_execute_internal"] = execute
+
+
+@contextmanager
+def reading_through(session: Session, model: Mapper[Any], connection: sa.Connection) -> Iterator[None]:
+    """Within the block, send the queries for a model to this connection, and all others where a flush would go.
+
+    `refresh()` and lazy loads take no bind, and a routing session's `get_bind` may ignore one that it is given.
+    """
+    get_bind, was_replaced = session.get_bind, "get_bind" in vars(session)
+
+    def route(mapper: Any = None, clause: Any = None, **kwargs: Any) -> object:
+        if mapper is model:
+            return connection
+        return get_bind(mapper=mapper, clause=clause if mapper is None else None, **kwargs)
+
+    vars(session)["get_bind"] = route
+    try:
+        yield
+    finally:
+        if was_replaced:
+            vars(session)["get_bind"] = get_bind
+        else:
+            del vars(session)["get_bind"]
 
 
 def intercept_request_errors(app: Flask, before: Callable[[], None]) -> None:

@@ -9,7 +9,8 @@ from __future__ import annotations
 import io
 import pickle
 import threading
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import date, time, timedelta
 from decimal import Decimal
@@ -31,6 +32,9 @@ EAGER = ("joined", False, "selectin", "subquery", "immediate")
 
 _MARKS = "flask_jobs.loaded_rows"
 """The key in `Session.info` of the marked instances."""
+
+_RELOADED = "flask_jobs.reloaded_attributes"
+"""The key in `Session.info` of what `recording_reloads` collects."""
 
 # The column types whose values cannot be changed in place. Their subclasses may convert to anything.
 _SCALAR_TYPES = frozenset(
@@ -100,6 +104,15 @@ def marked_states(session: Session) -> list[InstanceState[Any]]:
     return list(found)
 
 
+@contextmanager
+def recording_reloads(session: Session) -> Iterator[dict[InstanceState[Any], set[str]]]:
+    """Collect the attributes that the block's query loads into instances that the session already holds."""
+    try:
+        yield session.info.setdefault(_RELOADED, {})
+    finally:
+        session.info.pop(_RELOADED, None)
+
+
 def related_states(state: InstanceState[Any], name: str) -> list[InstanceState[Any]]:
     """Return the instances that a relationship has loaded, without those that the app has added or removed."""
     return [sa.inspect(row) for row in state.attrs[name].history.unchanged if row is not None]
@@ -137,8 +150,7 @@ def _watch(mapper: Mapper[Any]) -> _Model:
         if mapper not in _models:
             eager = [each.key for each in mapper.relationships if each.lazy in EAGER]
             mutable = [each.key for each in mapper.column_attrs if type(each.columns[0].type) not in _SCALAR_TYPES]
-            if eager or mutable:
-                sa.event.listen(mapper, "refresh", _on_refresh, raw=True)
+            sa.event.listen(mapper, "refresh", _on_refresh, raw=True)
             if mutable:
                 sa.event.listen(mapper, "after_update", _on_update, raw=True)
             _models[mapper] = _Model(eager, mutable)
@@ -146,9 +158,13 @@ def _watch(mapper: Mapper[Any]) -> _Model:
 
 
 def _on_refresh(state: InstanceState[Any], context: object, names: Iterable[str] | None) -> None:
-    if (mark := _mark_of(state)) is None:
+    if (session := state.session) is None or _MARKS not in session.info:
         return
     names = state.mapper.attrs.keys() if names is None else names
+    if _RELOADED in session.info:
+        session.info[_RELOADED].setdefault(state, set()).update(names)
+    if (mark := _mark_of(state)) is None:
+        return
     mark.fingerprints.update(_fingerprints(state, names))
     # The library's own reads count as flushing.
     if isinstance(context, QueryContext) and has_loader_options(context) and not is_flushing(context.session):

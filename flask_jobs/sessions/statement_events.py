@@ -14,7 +14,7 @@ from sqlalchemy.engine.interfaces import ExceptionContext, ExecutionContext
 from . import internals, statements
 from .commit_queue import QUEUE, CommitQueue
 from .connections import begin_on_sqlite, has_rolled_back
-from .row_refresh import needs_refresh, refresh_loaded_rows
+from .row_refresh import on_locking_statement, refresh_loaded_rows
 from .sqlite_locks import record_sqlite_write
 from .write_tracker import rolled_back, tracker_of
 
@@ -61,10 +61,11 @@ def on_execute(cursor: object, sql: object, *arguments: Any) -> None:
 
 def _refresh_after_lock(queues: Sequence[CommitQueue], context: ExecutionContext) -> None:
     """Arrange for the rows that the library has loaded to be refreshed as soon as this statement has its lock."""
-    sessions = [queue.state.session for queue in queues if queue.state.is_active and needs_refresh(queue.state.session)]
+    connection = context.root_connection
+    active = (queue.state.session for queue in queues if queue.state.is_active)
+    sessions = [session for session in active if on_locking_statement(session, connection)]
     if not sessions:
         return
-    connection = context.root_connection
     if _AFTER_LOCK not in vars(connection):  # any listener slows a connection down, so add it only when it is needed
         event.listen(connection, "after_cursor_execute", _after_execute)
         setattr(connection, _AFTER_LOCK, True)

@@ -180,6 +180,20 @@ def test_every_locking_query_passes_through_the_replaced_method(session):
     assert [isinstance(result, sa.Result) for result in seen] == [True] * 5
 
 
+def test_a_model_can_be_read_through_another_connection(session):
+    session.add(order := Order(id=1))
+    session.commit()
+    with sa.create_engine("sqlite://", poolclass=sa.NullPool).connect() as other:
+        Base.metadata.create_all(other)
+        other.execute(sa.insert(Order).values(id=1, state="elsewhere"))
+        with internals.reading_through(session, sa.inspect(Order), other):
+            session.refresh(order)
+        states = [order.state, session.scalar(sa.select(Order.state))]
+        session.close()
+
+    assert states == ["elsewhere", "new"]
+
+
 def test_a_query_with_loader_options_is_recognised(session):
     seen, query = [], sa.select(Order).execution_options(populate_existing=True)
     session.add(order := Order())

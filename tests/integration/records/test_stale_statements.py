@@ -90,7 +90,7 @@ def test_rows_are_reloaded_under_the_lock_of_a_middleware(shop, row):
     class MigrateBeforeTheLock:
         def handle(self, job, call_next):
             migrate(shop, f"ALTER TABLE books ALTER title TYPE varchar({next(lengths)})")
-            return call_next(job)
+            return call_next()
 
     lengths = iter(range(100, 200))
 
