@@ -161,6 +161,19 @@ def without_cancelled(queued: Sequence[Pending]) -> list[Pending]:
     return remaining
 
 
+def find_withdrawn(queued: Sequence[Pending]) -> list[Pending]:
+    """Return the dispatches that are cancelled later in the same transaction, and their cancellations."""
+    pushes: dict[tuple[str, str], Pending] = {}
+    withdrawn: list[Pending] = []
+    for item in queued:
+        key = item.connection.settings.name, item.result.id
+        if not isinstance(item, PendingCancel):
+            pushes[key] = item
+        elif key in pushes:
+            withdrawn += [pushes.pop(key), item]
+    return withdrawn
+
+
 def report_removed(cancels: Iterable[PendingCancel], events: JobEvents) -> None:
     """Report deferred jobs that were cancelled before being stored. Called once per connection after the commit."""
     envelopes = []

@@ -40,6 +40,7 @@ from ..sessions.discovery import named_session
 from . import cancellation, missing_commit
 from .builder import EnvelopeBuilder, NamedConnection
 from .cancellation import Pending, PendingCancel, separate
+from .deleted_rows import watch_deletions
 from .pusher import CountMembers, PendingPush, Pusher, as_deferred, id_of, leading_pushes, new_result, unique_key_of
 from .recovery import Failure, add_lost, combine_failures, is_only_logged, log_for_recovery
 from .resending import retry_once
@@ -109,6 +110,8 @@ class Dispatcher:
         session = self.session_for(options)
         if not transactions.is_commit_ahead(session, self):
             self._push_now(pending)
+            if session is not None:
+                watch_deletions(session, pending, self._serializer)
             return
         pushed_now: list[PendingPush] = []
         deferred: list[PendingPush] = []
@@ -128,6 +131,8 @@ class Dispatcher:
             self._defer(session, deferred, options)
         if pushed_now:
             self._push_now(pushed_now)
+        if session is not None:
+            watch_deletions(session, pending, self._serializer)
 
     def cancel(self, job: object, options: Options) -> Cancellation:
         """Cancel a waiting job, immediately or when the current transaction commits."""
@@ -273,7 +278,10 @@ class Dispatcher:
 
     def report_discarded(self, items: Sequence[Pending], reason: Reason) -> None:
         """Report the jobs of a transaction that did not commit, and drop its pending cancellations."""
-        self._discard(items, reason, missing_commit.DROPPED_ADVICE if reason is Reason.DROPPED else None)
+        if reason is Reason.TEARDOWN and self._on_missing_commit == "store":
+            self._discard(items, reason, missing_commit.TEARDOWN_ADVICE)
+        else:
+            self._discard(items, reason, missing_commit.DROPPED_ADVICE if reason is Reason.DROPPED else None)
 
     def handle_missing_commit(self, uncommitted: Uncommitted) -> None:
         """Store or discard the jobs of a transaction that was closed uncommitted, as `JOBS_ON_MISSING_COMMIT` says."""
@@ -309,6 +317,10 @@ class Dispatcher:
 
     def _discard(self, items: Sequence[Pending], reason: Reason, mistake: str | None) -> None:
         """Discard jobs and cancellations. `mistake` explains a missing commit, and is logged as an error."""
+        if mistake is not None and (withdrawn := cancellation.find_withdrawn(items)):
+            self._discard(withdrawn, reason, None)  # the app did not want these jobs, so they are not lost
+            reported = set(map(id, withdrawn))
+            items = [item for item in items if id(item) not in reported]
         pushes, cancels = separate(items)
         for cancel in cancels:
             cancel.result.status = CancelStatus.DISCARDED

@@ -36,6 +36,11 @@ _MAX_LISTED = 5
 
 DROPPED_ADVICE = "Call commit() or close() before the session is garbage collected."
 
+TEARDOWN_ADVICE = (
+    'A teardown function called rollback(), so the jobs are lost although JOBS_ON_MISSING_COMMIT is "store". Call '
+    "close() or remove() there instead, or commit after the dispatch."
+)
+
 
 def find_origin() -> str:
     """Name the job or endpoint that is dispatching, as the subject of a sentence."""

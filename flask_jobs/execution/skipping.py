@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+import logging
 from typing import Protocol
 
+from .._internal import log
 from .._internal.redaction import redact
 from ..control import JobInterrupted
 from ..driver import Driver, RunsBatches, history
 from ..driver.envelope import Envelope, Reservation
 from ..errors import CheckpointError, ConnectionLost, ModelNotFound, StoreRefused
 from ..job import Job
+from ..serializer.row_lists import IncompleteRowList
 from . import policy
 from .outcome import EXPIRED
+
+logger = logging.getLogger(__name__)
 
 
 class Resumer(Protocol):
@@ -86,5 +91,11 @@ class SkipRules:
 
 
 def missing_row_reason(error: ModelNotFound) -> str:
-    """Return the skip reason for a `delete_when_missing` job whose row was deleted."""
+    """Return the skip reason for a `delete_when_missing` job whose row was deleted. Warns if other rows remain."""
+    if isinstance(error, IncompleteRowList):
+        message = (
+            "Job %s (%s) is skipped by delete_when_missing, although other rows of the same argument still exist. "
+            "To process those, dispatch one job per row, or pass ids and query them in the job."
+        )
+        log.write(logger, logging.WARNING, message, error.envelope.id, error.envelope.name)
     return f"a referenced row no longer exists: {redact(str(error))}"

@@ -21,6 +21,7 @@ from ..job import TASK_HOOKS, Job, Task, find_async_middleware, require_no_argum
 from .carried import CarriedValues
 from .consumers import Consumers
 from .hints import FOREIGN_OPTIONS, find_misspellings
+from .inheritance import TABLE_SEPARATOR, find_class
 from .limits import Limiters
 from .options import find_invalid
 from .schedules import Schedules
@@ -258,12 +259,19 @@ class Registry(Limiters):
 
     def model_named(self, name: str) -> Model:
         """Return the model for a stored name. Raises `UnrebuildableJob` if there is none."""
-        found = self._model_by_name.get(name)
+        found = self._model_by_name.get(name) or self._find_concrete_model(name)
         if found is None:
             raise UnrebuildableJob(
                 f"No model is registered under {name!r}. Is its module imported when the app is created?"
             )
         return found
+
+    def _find_concrete_model(self, name: str) -> Model | None:
+        parent_name, _, table = name.partition(TABLE_SEPARATOR)
+        parent = self._model_by_name.get(parent_name)
+        if parent is None or (cls := find_class(parent.cls, table)) is None:
+            return None
+        return Model(name, cls, parent.delete_when_missing)
 
     def model_of(self, obj: object) -> Model | None:
         """Return the registered model for an instance or class, or for its nearest registered parent."""

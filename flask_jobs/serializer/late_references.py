@@ -46,6 +46,10 @@ class LateReferences:
         """Like `load`, but refresh rows that the session has already loaded."""
         return self._references.reload(references) if references else {}
 
+    def find_identity_key(self, reference: Reference) -> object:
+        """Return the key under which a session holds the row."""
+        return self._references.find_identity_key(reference)
+
     @cached_property
     def _references(self) -> ModelReferences:
         from .references import ModelReferences

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from enum import Enum
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any
 
 import sqlalchemy as sa
@@ -16,6 +17,7 @@ from sqlalchemy.orm.exc import UnmappedClassError
 from sqlalchemy.types import TypeDecorator, TypeEngine
 
 from ..errors import ModelNotFound, NotRegistered, UnrebuildableJob, UnserializableJob
+from ..registry.inheritance import TABLE_SEPARATOR, find_key_owner, is_union, qualify
 from ..registry.registry import Model, Registry, kebab
 from ..sessions.internals import is_flushing, marked_as_flushing
 from ..sessions.own_reads import AUTOCOMMIT, own_reads
@@ -58,6 +60,8 @@ class ModelReferences:
         if mapper is None:
             return None
         model = self._model_of(type(value), mapper)
+        is_plain = model.cls is type(value) and not mapper.with_polymorphic
+        name = model.name if is_plain else qualify(model.name, _mapper_of(model), mapper)
         state = instance_state(value)
         if state.was_deleted and not allow_deleted:
             raise UnserializableJob(
@@ -70,7 +74,7 @@ class ModelReferences:
                 "commit() it before the dispatch. During a flush, dispatch from `after_insert` or a later event."
             )
         if _COMMON_KEYS.issuperset(map(type, identity)):
-            return Reference(model.name, identity)
+            return Reference(name, identity)
         try:
             key = _convert(_to_stored, identity, mapper, lambda: state.session or self._session())
         except Exception as error:  # an application's column type may raise anything
@@ -78,7 +82,7 @@ class ModelReferences:
                 f"is a {mapper.class_.__qualname__} whose primary key cannot be stored. Give its column a "
                 "TypeDecorator that converts the value to a string or number."
             ) from error
-        return Reference(model.name, key)
+        return Reference(name, key)
 
     def load(self, references: Collection[Reference], *, stand_ins: bool = False) -> Mapping[Reference, object]:
         """Load the referenced rows, using one query per model for every `VALUES` key values.
@@ -152,9 +156,13 @@ class ModelReferences:
             raise _not_found(missing)
         return rows
 
-    def _find_in(self, session: Session, reference: Reference) -> Any:
+    def find_identity_key(self, reference: Reference) -> Any:
+        """Return the key under which a session holds the row."""
         mapper = _mapper_of(self._registry.model_named(reference.model))
-        return session.identity_map.get(mapper.identity_key_from_primary_key(self._key_of(reference)))
+        return mapper.identity_key_from_primary_key(self._key_of(reference))
+
+    def _find_in(self, session: Session, reference: Reference) -> Any:
+        return session.identity_map.get(self.find_identity_key(reference))
 
     def _key_of(self, reference: Reference) -> _Key:
         """Return the primary key in the form that `session.get()` expects."""
@@ -300,6 +308,30 @@ def _load_latest(session: Session, model: Model, keys: Mapping[Reference, _Key])
 def _load_model(
     session: Session, model: Model, keys: Mapping[Reference, _Key], *, locks: bool, autocommit: bool
 ) -> dict[Reference, object]:
+    """Load the rows of a model, including those that have become another class of its hierarchy."""
+    mapper = _mapper_of(model)
+    owner = find_key_owner(mapper)
+    if owner is mapper or owner.polymorphic_on is None:
+        return _load_keys(session, model, keys, locks=locks, autocommit=autocommit)
+    load = partial(_load_keys, session, locks=locks, autocommit=autocommit)
+    others = [identity for identity, each in owner.polymorphic_map.items() if not each.isa(mapper)]
+    # With joined inheritance, the table of the former class may still have a row, which SQLAlchemy refuses to load.
+    rows = load(model, keys, condition=_adapt(mapper, owner.polymorphic_on).not_in(others))
+    # The condition keeps this query from returning a row that the app's filter for the subclass hides.
+    missing = {reference: key for reference, key in keys.items() if reference not in rows}
+    has_changed = _adapt(owner, owner.polymorphic_on).in_(others)
+    return rows | load(replace(model, cls=owner.class_), missing, condition=has_changed)
+
+
+def _load_keys(
+    session: Session,
+    model: Model,
+    keys: Mapping[Reference, _Key],
+    *,
+    locks: bool,
+    autocommit: bool,
+    condition: sa.ColumnElement[bool] | None = None,
+) -> dict[Reference, object]:
     mapper = _mapper_of(model)
     found: dict[_Key, object] = {}
     if len(keys) > 1:
@@ -307,14 +339,16 @@ def _load_model(
         size, select = VALUES // len(mapper.primary_key), _select_many(mapper, autocommit=autocommit)
         with suppress(NotImplementedError):  # SQLAlchemy cannot put a type with a `bind_expression` in a tuple
             for start in range(0, len(values), size):
-                rows = _query(session, model, select, {_KEY: values[start : start + size]}, locks=locks)
+                rows = _query(
+                    session, model, select, {_KEY: values[start : start + size]}, locks=locks, condition=condition
+                )
                 found |= {sa.inspect(row).identity: row for row in rows}
     # Look up missing keys individually, because the database may have returned them padded or in another time zone.
     for key in keys.values():
         if key not in found:
             select = _select_one(mapper, nulls=tuple(part is None for part in key), autocommit=autocommit)
             parameters = {f"{_KEY}_{index}": part for index, part in enumerate(key) if part is not None}
-            if rows := _query(session, model, select, parameters, locks=locks):
+            if rows := _query(session, model, select, parameters, locks=locks, condition=condition):
                 found[key] = rows[0]
     return {reference: found[key] for reference, key in keys.items() if key in found}
 
@@ -333,7 +367,7 @@ def _select_many(mapper: Mapper[Any], *, autocommit: bool) -> sa.Select[Any]:
 
     Cached, because building a statement and its cache key takes longer than executing it.
     """
-    keys = mapper.primary_key
+    keys = [_adapt(mapper, column) for column in mapper.primary_key]
     key = keys[0] if len(keys) == 1 else sa.tuple_(*keys)
     return _select(mapper, autocommit).where(key.in_(sa.bindparam(_KEY, type_=key.type, expanding=True)))
 
@@ -343,9 +377,15 @@ def _select_one(mapper: Mapper[Any], *, nulls: tuple[bool, ...], autocommit: boo
     """Select a row as `session.get()` does, with one parameter for each key column that is not NULL."""
     conditions = [
         column.is_(None) if nulls[index] else column == sa.bindparam(f"{_KEY}_{index}", type_=column.type)
-        for index, column in enumerate(mapper.primary_key)
+        for index, column in enumerate(_adapt(mapper, column) for column in mapper.primary_key)
     ]
     return _select(mapper, autocommit).where(*conditions)
+
+
+def _adapt(mapper: Mapper[Any], column: Any) -> Any:
+    """Return the column as the mapper's queries see it. They may select from a union instead of the table."""
+    adapted = mapper.selectable.corresponding_column(column) if mapper.with_polymorphic else None
+    return column if adapted is None else adapted
 
 
 def _select(mapper: Mapper[Any], autocommit: bool) -> sa.Select[Any]:
@@ -353,17 +393,36 @@ def _select(mapper: Mapper[Any], autocommit: bool) -> sa.Select[Any]:
 
 
 def _query(
-    session: Session, model: Model, select: sa.Select[Any], parameters: Mapping[str, object], *, locks: bool
+    session: Session,
+    model: Model,
+    select: sa.Select[Any],
+    parameters: Mapping[str, object],
+    *,
+    locks: bool,
+    condition: sa.ColumnElement[bool] | None,
 ) -> Sequence[Any]:
+    select = select if condition is None else select.where(condition)
     select = select.with_for_update(read=True, of=model.cls) if locks else select
     try:
-        return session.scalars(select, parameters).unique().all()
+        rows = session.scalars(select, parameters).unique().all()
     except exc.DBAPIError as error:
         if isinstance(error, exc.DataError):
             raise _key_mismatch(model) from error
         raise
     except (exc.StatementError, OverflowError, TypeError, ValueError) as error:
         raise _key_mismatch(model) from error  # the type of the key column has changed since the dispatch
+    return _pick_from_union(model, rows) if is_union(_mapper_of(model)) else rows
+
+
+def _pick_from_union(model: Model, rows: Sequence[Any]) -> Sequence[Any]:
+    """Return the rows of the table that the reference names. A reference from an earlier release names none."""
+    if TABLE_SEPARATOR in model.name:
+        return [row for row in rows if find_key_owner(instance_state(row).mapper).class_ is model.cls]
+    if len({instance_state(row).identity for row in rows}) < len(rows):
+        raise UnrebuildableJob(
+            f"A stored reference to {model.name!r} matches rows in several tables. Dispatch the job again."
+        )
+    return rows
 
 
 def _key_mismatch(model: Model) -> UnrebuildableJob:

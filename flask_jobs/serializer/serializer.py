@@ -27,6 +27,7 @@ from .encoding import Encoder
 from .index_keys import row_key, start_body, tag_key
 from .late_references import LateReferences
 from .metadata import JobTick, Metadata, dispatched_meta, metadata_of, options_of
+from .row_lists import IncompleteRowList, has_incomplete_list
 from .sensitive import hidden_fields, redactor_for, warn_of_unmatched
 from .signing import Signing
 
@@ -174,6 +175,7 @@ class Serializer:
             raise UnrebuildableJob(f"{name} cannot be rebuilt: {error}") from error.__cause__
         except ModelNotFound as error:
             _apply_delete_when_missing(error, cls, payload)
+            self._check_lists(error, envelope, payload)
             raise
 
     def reload(self, envelope: Envelope) -> None:
@@ -185,7 +187,15 @@ class Serializer:
             self.references.reload(set(references_in(payload["fields"])))
         except ModelNotFound as error:
             _apply_delete_when_missing(error, self._registry.job_class(payload["job"]), payload)
+            self._check_lists(error, envelope, payload)
             raise
+
+    def _check_lists(self, error: ModelNotFound, envelope: Envelope, payload: Payload) -> None:
+        """Raise `IncompleteRowList` if the error would skip a job of which only a part of a list is missing."""
+        if error.quietly and has_incomplete_list(payload["fields"].values(), self.references):
+            incomplete = IncompleteRowList(str(error), quietly=True)
+            incomplete.envelope = envelope
+            raise incomplete from None
 
     def metadata(self, envelope: Envelope) -> Metadata:
         """Return an envelope's metadata. The result is empty if the signature is invalid."""

@@ -7,6 +7,7 @@ what happens to the jobs, and passes them to their `CommitHandler`.
 from __future__ import annotations
 
 import sys
+import traceback
 from collections.abc import Iterable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
@@ -57,6 +58,7 @@ class CommitQueue:
         self._rolled_back: list[QueuedItem] = []
         self._abandoned: list[QueuedItem] = []
         self._is_released = False
+        self._lost_in_teardown: Sequence[QueuedItem] = ()  # these are also in `_rolled_back`
         # The exception that was being handled at the latest dispatch, which is therefore not that job's failure.
         self._handled_error: BaseException | None = None
 
@@ -126,7 +128,10 @@ class CommitQueue:
     def roll_back(self) -> None:
         """Discard the innermost frame's jobs. The frame itself is kept until its transaction or savepoint ends."""
         self.state.record_rollback()
-        self._rolled_back += self._waiting.pop(self.state.frames[-1], ())
+        jobs = self._waiting.pop(self.state.frames[-1], ())
+        self._rolled_back += jobs
+        if jobs and not (self._is_failing() or self._is_released or self.aborted_by) and _is_in_teardown():
+            self._lost_in_teardown = [*(job for job in jobs if not job.needs_commit), *self._lost_in_teardown]
 
     def end_savepoint(self) -> None:
         """Close the innermost frame. Its jobs move to the enclosing frame only if the savepoint was released."""
@@ -172,7 +177,7 @@ class CommitQueue:
             return None
         if root.is_rolled_back:
             return Reason.ROLLED_BACK
-        if self.has_failed or (sys.exception() is not self._handled_error and _is_failure(sys.exception())):
+        if self._is_failing():
             return Reason.FAILED
         return Reason.CLOSED if self.is_missing_commit else None
 
@@ -192,6 +197,9 @@ class CommitQueue:
             inserted_rows=state.inserted_rows if state.has_changed_data else None,
         )
 
+    def _is_failing(self) -> bool:
+        return self.has_failed or (sys.exception() is not self._handled_error and _is_failure(sys.exception()))
+
     def _end_by_storing(self) -> None:
         waiting, stored = self._waiting.get(self.state.frames[0], []), self._stored
         discarded = [*self._rolled_back, *self._abandoned]
@@ -204,9 +212,10 @@ class CommitQueue:
             store_after_commit(waiting)
 
     def _end_by_discarding(self, reason: Reason) -> None:
-        jobs = self._unreported()
+        jobs, lost = self._unreported(), dict.fromkeys(self._lost_in_teardown)
         self._reset()
-        report_discarded(jobs, reason)
+        report_discarded([job for job in jobs if job not in lost], reason)
+        report_discarded(list(lost), Reason.TEARDOWN)
 
     def _end_without_commit(self) -> None:
         uncommitted, discarded = self.describe_uncommitted(self.state.unflushed_changes), self._rolled_back
@@ -281,6 +290,7 @@ class Reason(Enum):
     """The reason for discarding deferred jobs. `text` completes the sentence "discarded because …"."""
 
     ROLLED_BACK = auto()
+    TEARDOWN = auto()
     SAVEPOINT = auto()
     CLOSED = auto()
     FAILED = auto()
@@ -296,6 +306,7 @@ class Reason(Enum):
 
 _REASON_TEXTS = {
     Reason.ROLLED_BACK: "the transaction was rolled back",
+    Reason.TEARDOWN: "the transaction was rolled back",
     Reason.SAVEPOINT: "their savepoint was rolled back",
     Reason.CLOSED: "the session was closed without a commit",
     Reason.FAILED: "the session was closed without a commit",
@@ -357,6 +368,12 @@ def store_after_commit(jobs: Sequence[QueuedItem]) -> None:
                 other.report_discarded(left, Reason.CUT_SHORT)
             raise
     _raise_together(errors)
+
+
+def _is_in_teardown() -> bool:
+    """Whether Flask is calling the app's teardown functions. It sends its signals only after them."""
+    callers = (frame.f_code.co_name for frame, _ in traceback.walk_stack(None))
+    return any(name in ("do_teardown_request", "do_teardown_appcontext") for name in callers)
 
 
 def _is_failure(error: BaseException | None) -> bool:

@@ -144,6 +144,7 @@ def _listen_to_sessions() -> None:
         event.listen(Session, "after_begin", _on_connection_begin)
         event.listen(Session, "before_flush", _before_flush)
         event.listen(Session, "pending_to_persistent", _on_new_row, raw=True)
+        event.listen(Session, "persistent_to_deleted", _on_deleted_row, raw=True)
         event.listen(Session, "before_commit", _before_commit)
         # Run before other listeners: the transaction has ended even if one of them raises.
         event.listen(Session, "after_commit", _on_commit, insert=True)
@@ -229,8 +230,13 @@ def _before_flush(session: Session, *_: object) -> None:
 
 
 def _on_new_row(session: Session, row: InstanceState[object]) -> None:
-    if (queue := _queue_in_transaction(session)) is not None and queue.state.inserted_rows is not None:
-        queue.state.inserted_rows.record_flushed(row)
+    if (queue := _queue_in_transaction(session)) is not None:
+        queue.state.record_new_row(row)
+
+
+def _on_deleted_row(session: Session, row: InstanceState[object]) -> None:
+    if (queue := _queue_in_transaction(session)) is not None:
+        queue.state.record_deletion(row.key)
 
 
 def _before_commit(session: Session) -> None:
@@ -286,7 +292,11 @@ def _on_transaction_end(session: Session, transaction: SessionTransaction) -> No
     queue.state.count_hidden_writes()
     if (tracker := tracker_of(session)) is not None:
         tracker.on_transaction_end(session, queue)
+    root, checks = queue.state.frames[0], queue.state.deletion_checks
     queue.end()
+    if checks and root.is_committed and root.deleted_rows:
+        for check in checks:
+            check(root.deleted_rows)
 
 
 def _queue_in_transaction(session: Session) -> CommitQueue | None:

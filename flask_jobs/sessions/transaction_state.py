@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import weakref
-from collections import defaultdict
-from collections.abc import Sequence
+from collections import defaultdict, deque
+from collections.abc import Callable, Container, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING
@@ -15,11 +15,16 @@ from .inserted_rows import InsertedRows
 if TYPE_CHECKING:
     import sqlalchemy as sa
     from sqlalchemy.engine.default import DefaultExecutionContext
-    from sqlalchemy.orm import Session, SessionTransaction
+    from sqlalchemy.orm import InstanceState, Session, SessionTransaction
 
     from .statements import Effect
 
 HIDDEN_WRITE = "a write by an SQL function or a DBAPI cursor"
+
+DeletionCheck = Callable[[Container[object]], None]
+
+# A script may dispatch millions of jobs in one transaction, and each check keeps its job in memory.
+_MAX_DELETION_CHECKS = 1_000
 
 
 @dataclass(slots=True, eq=False)
@@ -30,6 +35,7 @@ class Frame:
     - `write_statements`: the engine, verb and table of each write, whether or not it matched a row.
     - `write_counts`: by engine, the number of writes that have changed data.
     - `expunged_changes`: the number of changed instances that were removed from the session without a flush.
+    - `deleted_rows`: the identity keys of the instances that were deleted.
 
     A frame that was rolled back is empty, and is kept until the session leaves its transaction.
     """
@@ -39,6 +45,7 @@ class Frame:
     write_statements: set[tuple[sa.Engine, str]] = field(default_factory=set)
     write_counts: defaultdict[sa.Engine, int] = field(default_factory=partial(defaultdict, int))
     expunged_changes: int = 0
+    deleted_rows: set[object] = field(default_factory=set)
     is_committed: bool = False
     is_rolled_back: bool = False
 
@@ -58,6 +65,7 @@ class TransactionState:
     - `inserted_rows`: set once the transaction inserts rows on SQLite.
     - `has_merged_deleted_row`: a commit would recreate a row that was deleted while the job waited.
     - `is_committing`: the app has called `commit()`.
+    - `deletion_checks`: the functions that receive the deleted rows after the commit.
     """
 
     app_context: int | None = None
@@ -69,6 +77,7 @@ class TransactionState:
     inserted_rows: InsertedRows | None = None
     has_merged_deleted_row = False
     is_committing = False
+    deletion_checks: deque[DeletionCheck] | None = None
     _write_awaiting_row_count: tuple[sa.Engine, DefaultExecutionContext] | None = None
     _connections_with_hidden_writes: Sequence[sa.Connection] = ()
 
@@ -218,6 +227,23 @@ class TransactionState:
         self.frames[0].expunged_changes += count
         self.unflushed_changes = [*self.unflushed_changes, *descriptions]
 
+    def record_deletion(self, key: object) -> None:
+        """Record that the row with this identity key was deleted."""
+        self.frames[-1].deleted_rows.add(key)
+
+    def record_new_row(self, row: InstanceState[object]) -> None:
+        """Record a row that a flush has inserted. It may have the key of a deleted row."""
+        for frame in self.frames:
+            frame.deleted_rows.discard(row.key)
+        if self.inserted_rows is not None:
+            self.inserted_rows.record_flushed(row)
+
+    def add_deletion_check(self, check: DeletionCheck) -> None:
+        """Have a function called if the transaction, which need not have begun yet, commits a deletion."""
+        if self.deletion_checks is None:
+            self.deletion_checks = deque(maxlen=_MAX_DELETION_CHECKS)
+        self.deletion_checks.append(check)
+
     def record_merge_of_deleted_row(self) -> None:
         """Record that a commit would recreate a deleted row."""
         self.has_merged_deleted_row = True
@@ -255,6 +281,7 @@ class TransactionState:
         frame.deferring_engines.clear()
         frame.write_statements.clear()
         frame.write_counts.clear()
+        frame.deleted_rows.clear()
         frame.expunged_changes = 0
         self._write_awaiting_row_count = None
 
@@ -265,6 +292,7 @@ class TransactionState:
         # If the savepoint was neither released nor rolled back, it ends with its transaction and loses its writes.
         outer.deferring_engines |= frame.deferring_engines
         outer.write_statements |= frame.write_statements
+        outer.deleted_rows |= frame.deleted_rows
         for engine, count in frame.write_counts.items():
             outer.write_counts[engine] += count
         outer.expunged_changes += frame.expunged_changes

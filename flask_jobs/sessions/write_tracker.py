@@ -10,7 +10,7 @@ import re
 import sys
 from collections.abc import Callable, Iterable, Mapping
 from contextvars import ContextVar
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -50,6 +50,7 @@ class Loss:
     advice: str
     error: BaseException | None = None
     is_rollback: bool = False
+    subject: str = "changes or jobs"
 
     @property
     def is_transient(self) -> bool:
@@ -57,13 +58,15 @@ class Loss:
         return is_operational_error(self.error)
 
     def __str__(self) -> str:
-        return f"changes or jobs may have been lost, because {self.cause}. {self.advice}"
+        return f"{self.subject} may have been lost, because {self.cause}. {self.advice}"
 
 
 CLOSED = Loss(
     "the session was closed before they were committed",
     "Remove close(), remove(), expunge_all() and `with app.app_context():`; a job has its own context and session.",
 )
+
+_CLOSED_WITH_JOBS = Loss("the session was closed while jobs waited for its commit", CLOSED.advice)
 
 _OTHER_SESSION = Loss(
     "they are in an async session, or in that of another app context",
@@ -77,7 +80,7 @@ _DETACHED = Loss(
 
 _DELETED = Loss("the row that the job changed or merged has been deleted", "Check that it exists, in the same step.")
 
-_UNCOMMITTED = Loss("the job did not commit them", "Call commit(), use a step, or set atomic=True.")
+_UNCOMMITTED = Loss("the job did not commit them", "Call commit(), use a step, or set atomic=True.", subject="changes")
 
 _USE_A_SAVEPOINT = "Put statements that may fail, or that you may want to undo, in `with session.begin_nested():`."
 
@@ -149,8 +152,10 @@ class WriteTracker:
         state = queue.state
         if state.frames[0].is_committed:
             self.has_effects |= state.has_changed_data
-        elif state.is_open and (state.has_changed_data or (queue.queued() and queue.reason_to_discard())):
+        elif state.is_open and state.has_changed_data:
             self.add(CLOSED)
+        elif state.is_open and queue.queued() and queue.reason_to_discard():
+            self.add(CLOSED if state.has_changes_to_lose else _CLOSED_WITH_JOBS)
 
     def on_write(self, statement: str) -> None:
         """Note the table of an explicit UPDATE, which may save the job's changes to detached rows."""
@@ -226,7 +231,9 @@ class WriteTracker:
             is_open = any(connection.in_transaction() for connection in state.connections.values())
             if count_changes(session) or (is_open and state.has_changed_data):
                 return _UNCOMMITTED
-        return next((loss for loss in self.find_losses(session) if not loss.is_rollback), None)
+        # Leave out jobs. They may have been stored after all, and the dispatcher reports those that it discards.
+        losses = (loss for loss in self.find_losses(session) if not loss.is_rollback and loss is not _CLOSED_WITH_JOBS)
+        return next((replace(loss, subject="changes") for loss in losses), None)
 
     def reset(self) -> None:
         """Clear the tracked state after a checkpoint, or after a rollback to the last checkpoint."""

@@ -374,7 +374,7 @@ def test_a_job_that_returns_without_committing_is_reported(shop, jobs, caplog, h
 
     jobs.run(forgetful()).assert_done()
 
-    assert "(forgetful) returned, but changes or jobs may have been lost" in caplog.text
+    assert "(forgetful) returned, but changes may have been lost" in caplog.text
 
 
 @on(*SQL)

@@ -1,0 +1,50 @@
+"""Warns about jobs that refer to a row which their own transaction deletes."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Container, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING
+
+from .._internal import log
+from ..driver import Driver
+from ..driver.pushes import Push, pushes_in
+from ..errors import JobsError
+from ..serializer.decoding import references_in
+from ..serializer.serializer import Serializer
+from ..sessions.commit_queue import QUEUE
+from .pusher import PendingPush
+from .results import Status
+
+if TYPE_CHECKING:
+    from sqlalchemy.orm import Session
+
+logger = logging.getLogger(__name__)
+
+_WARNING = (
+    "Job %s (%s) refers to a row of %s that its own transaction deleted, so it fails or is skipped unless it has "
+    "already started. Pass the values that the job needs instead of the row."
+)
+
+
+def watch_deletions(
+    session: Session, pending: Sequence[PendingPush], serializer: Callable[[Driver], Serializer]
+) -> None:
+    """Check the jobs' rows at the session's next commit. Only then are all deletions and their cascades known."""
+    for each in pending:
+        if type(each.package) is Push and '"$model"' not in each.package.envelope.body:
+            continue
+        if (queue := session.info.get(QUEUE)) is not None:
+            queue.state.add_deletion_check(partial(_warn, each, serializer(each.connection.driver)))
+
+
+def _warn(pending: PendingPush, serializer: Serializer, deleted: Container[object]) -> None:
+    if pending.result.status is not Status.PUSHED:
+        return
+    for envelope in (push.envelope for push in pushes_in(pending.package)):
+        with suppress(JobsError):  # the worker reports a job that cannot be read
+            rows = references_in(serializer.read_payload(envelope)["fields"])
+            if models := {row.model for row in rows if serializer.references.find_identity_key(row) in deleted}:
+                log.write(logger, logging.WARNING, _WARNING, envelope.id, envelope.name, ", ".join(sorted(models)))
