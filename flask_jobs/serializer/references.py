@@ -415,12 +415,12 @@ def _query(
 
 
 def _pick_from_union(model: Model, rows: Sequence[Any]) -> Sequence[Any]:
-    """Return the rows of the table that the reference names. A reference from an earlier release names none."""
+    """Return the rows of the table that the reference names. If it names none, its key must be unambiguous."""
     if TABLE_SEPARATOR in model.name:
         return [row for row in rows if find_key_owner(instance_state(row).mapper).class_ is model.cls]
     if len({instance_state(row).identity for row in rows}) < len(rows):
         raise UnrebuildableJob(
-            f"A stored reference to {model.name!r} matches rows in several tables. Dispatch the job again."
+            f"A stored reference to {model.name!r} matches rows in several tables. Pass the job the key instead."
         )
     return rows
 

@@ -81,6 +81,23 @@ def test_concrete_tables_with_the_same_ids_are_not_confused(site, kind, has_own_
     assert isinstance(site.jobs.work_one().error, ModelNotFound)
 
 
+def test_a_union_with_assigned_keys_keeps_the_plain_name_and_refuses_an_ambiguous_key(site):
+    def define_concrete(name, *bases):
+        columns = {"id": sa.Column(sa.String(9), primary_key=True)}
+        return define(name, *bases, columns=columns, concrete=True, polymorphic_identity=name)
+
+    live = site.jobs.model("document")(define_concrete("Live", ConcreteBase, site.db.Model))
+    archived = define_concrete("Archived", live)
+    unique, shared, _ = site.save(archived(id="a"), archived(id="b"), live(id="b"))
+    site.dispatch(unique)
+    site.dispatch(shared)
+
+    assert "document@" not in str(site.session.execute(sa.text("SELECT * FROM flask_jobs")).all())
+    site.jobs.work_one().assert_done()
+    assert "several tables" in str(site.jobs.work_one().error)
+    assert site.seen == [(archived, "a")]
+
+
 @pytest.mark.parametrize("kind", ["single", "joined", "joined with leftover"])
 def test_a_row_that_changed_its_subclass_is_loaded(site, kind):
     columns = {"id": sa.Column(sa.Integer, primary_key=True), "kind": sa.Column(sa.String(9))}
