@@ -80,7 +80,8 @@ class AbortingTimer:
 
     def _is_caused_by_shutdown(self, error: Exception) -> bool:
         codes = subprocesses.find_exit_codes(error)
-        if codes & _SIGNAL_EXIT_CODES:
+        # A process pool does not expose the exit codes of its processes.
+        if codes & _SIGNAL_EXIT_CODES or subprocesses.is_from_broken_pool(error):
             # The host may signal the subprocess before this process.
             sleep(SAME_REQUEST_SECONDS, until=self._is_stopping)
             return self._is_stopping()

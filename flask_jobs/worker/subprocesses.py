@@ -97,6 +97,12 @@ def find_exit_codes(error: BaseException) -> set[int]:
     return {code for code in codes if isinstance(code, int)}
 
 
+def is_from_broken_pool(error: BaseException) -> bool:
+    """Whether the error or one of its causes reports that a process of a `ProcessPoolExecutor` has died."""
+    kind = getattr(sys.modules.get("concurrent.futures.process"), "BrokenProcessPool", None)
+    return kind is not None and any(isinstance(cause, kind) for cause in _walk_causes(error))
+
+
 def _walk_causes(error: BaseException) -> Iterator[BaseException]:
     pending: list[BaseException | None] = [error]
     seen: set[int] = set()

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import multiprocessing
+import os
 import signal
 import subprocess
 import threading
 from collections.abc import Callable
+from concurrent.futures import ProcessPoolExecutor
 
 import pytest
 
@@ -37,6 +40,11 @@ def run_in_task_group(script: str) -> None:
     asyncio.run(convert_all())
 
 
+def run_in_process_pool(script: str) -> None:
+    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
+        pool.submit(os.execlp, "sh", "sh", "-c", script).result()
+
+
 def wrap_error(script: str) -> None:
     try:
         run(script)
@@ -59,6 +67,7 @@ def fail_explicitly(script: str) -> None:
         (run, "exit 255", "job-released"),
         (check_result, TERMINATED, "job-released"),
         (run_in_task_group, TERMINATED, "job-released"),
+        (run_in_process_pool, TERMINATED, "job-released"),
         (wrap_error, TERMINATED, "job-released"),
         (run, "exit 1", "job-failed"),
         (run, "kill -KILL $$", "job-failed"),
@@ -80,10 +89,13 @@ def test_the_exit_code_decides_the_outcome_during_a_shutdown(
     assert expected in harness.signals()
 
 
-def test_the_signal_may_reach_the_subprocess_first(harness: WorkerHarness, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("call", [run, run_in_process_pool])
+def test_the_signal_may_reach_the_subprocess_first(
+    harness: WorkerHarness, call: Callable[[str], None], monkeypatch: pytest.MonkeyPatch
+) -> None:
     def handle(self: Job) -> None:
         try:
-            run(TERMINATED)
+            call(TERMINATED)
         finally:
             threading.Timer(0.05, worker.stop).start()
 
@@ -97,9 +109,11 @@ def test_the_signal_may_reach_the_subprocess_first(harness: WorkerHarness, monke
     assert "job-interrupted" in harness.signals()
 
 
-@pytest.mark.parametrize("script", [TERMINATED, "exit 255"])
-def test_the_job_fails_if_there_is_no_shutdown(harness: WorkerHarness, script: str) -> None:
-    harness.register("demo", lambda self: run(script), max_attempts=1)
+@pytest.mark.parametrize(("call", "script"), [(run, TERMINATED), (run, "exit 255"), (run_in_process_pool, TERMINATED)])
+def test_the_job_fails_if_there_is_no_shutdown(
+    harness: WorkerHarness, call: Callable[[str], None], script: str
+) -> None:
+    harness.register("demo", lambda self: call(script), max_attempts=1)
     harness.store.add("demo")
 
     harness.work()
