@@ -2,7 +2,8 @@
 
 The store counts an attempt when the job is popped, so that crashes are counted too. The count is decremented again if
 `handle()` did not start, if a stopping worker interrupted it, if this worker's code cannot rebuild the job, or if
-another job may have caused the crash.
+another job may have caused the crash. A crash never refunds a job's only attempt, unless it is known not to have
+started.
 """
 
 from __future__ import annotations
@@ -214,6 +215,11 @@ def final_error(outcome: Outcome, record: ErrorRecord) -> BaseException:
             return MaxAttemptsExceeded(record.message)
 
 
+def has_one_attempt(reservation: Reservation, options: JobOptions) -> bool:
+    """Whether the job is limited to one attempt, which is how an app says that repeating it is unsafe."""
+    return _attempt_limit(reservation, options) == 1
+
+
 def _attempt_limit(reservation: Reservation, options: JobOptions) -> int:
     """Return the attempt limit, or 0 for none. `retry_until` lifts the limit unless `max_attempts` is set
     explicitly.
@@ -286,7 +292,8 @@ def _after_death(case: _Case, outcome: Died) -> Settlement:
     refunded = reservation.counters.plus(attempts=-1, interruptions=1)
     limit = case.options.max_interruptions
     # A suspect is charged even if other jobs were running. Otherwise, one that is never alone would never fail.
-    if not outcome.was_alone and not is_suspect(reservation) and (limit is None or refunded.interruptions <= limit):
+    is_charged = outcome.was_alone or is_suspect(reservation) or has_one_attempt(reservation, case.options)
+    if not is_charged and (limit is None or refunded.interruptions <= limit):
         reason = f"{error} Other jobs were running too, so the attempt does not count."
         return case.release(NOW, refunded, Event.WORKER_DIED, reason)
     # Nothing was raised, so max_exceptions does not apply. The first crash is often not the job's fault.

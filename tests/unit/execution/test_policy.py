@@ -98,10 +98,10 @@ DIED_WITH_OTHERS = replace(DIED, was_alone=False)
 
 
 def test_a_death_among_other_jobs_is_refunded_only_once():
-    first = released(decide(reservation(attempts=1), DIED_WITH_OTHERS, options(max_attempts=1)))
-    second = decide(reservation(attempts=1, history=(first.entry,)), DIED_WITH_OTHERS, options(max_attempts=1))
+    first = released(decide(reservation(attempts=2), DIED_WITH_OTHERS, options(max_attempts=2)))
+    second = decide(reservation(attempts=2, history=(first.entry,)), DIED_WITH_OTHERS, options(max_attempts=2))
 
-    assert first.counters == Counters(attempts=0, interruptions=1)
+    assert first.counters == Counters(attempts=1, interruptions=1)
     assert history.has_crashed([first.entry])
     assert isinstance(second, Fail)
 
