@@ -32,6 +32,9 @@ ONE, TWO, TEN = (f"ConcurrencyLimit of {limit}" for limit in (1, 2, 10))
 LIMITS = [ONE, TWO, TEN, "several"]
 WITHOUT_REDIS = [store for store in STORES if store != "redis"]
 
+RETURNING_THE_ROW = ["get", "instance"]
+RETURNING_NO_INSTANCE = ["column", "no row", "text", "table", "advisory"]
+
 
 def overtaken(workload, old, new, *, middleware=LIMITS, stores=STORES):
     return Correction(
@@ -66,6 +69,20 @@ def in_one_push(workload):
         overtaken(workload, "a 1 b 2 3", "1 a 2 3 b", middleware=[TWO], stores=WITHOUT_REDIS),
         *waited(workload, [ONE], WITHOUT_REDIS, **before, now="1 2 a 3 b"),
         *waited(workload, [ONE, TWO], ["redis"], **before, now="1 a 2 b 3"),
+    ]
+
+
+def outdated(row, locks, stores):
+    return [
+        Correction(
+            reason="A job's row kept its outdated values under a database lock, so updates were lost.",
+            release=release,
+            stores=stores,
+            programs={"lock": locks},
+            old={row: 1},
+            new={row: 2},
+        )
+        for release in ("0.2.0", "0.3.0")
     ]
 
 
@@ -165,4 +182,27 @@ CORRECTIONS = [
     overtaken("in_a_batch", "a 1 c 2 b", "1 a 2 c b", middleware=[TWO, TEN, "several"]),
     overtaken("in_a_batch", "a 1 c 2 b", "1 a 2 c b", middleware=[ONE], stores=["redis"]),
     *waited("in_a_batch", [ONE], WITHOUT_REDIS, in_0_2="1 a 2 c b", in_0_3="a 1 c 2 b", now="1 2 a c b"),
+    *outdated("first", RETURNING_THE_ROW, STORES),
+    # Under REPEATABLE READ, which is MariaDB's default, a lock refreshes only the instances that it returns.
+    *outdated("first", RETURNING_NO_INSTANCE, [*WITH_SQLITE, "postgresql"]),
+    *outdated("second", ["refresh", *RETURNING_THE_ROW, *RETURNING_NO_INSTANCE], [*WITH_SQLITE, "postgresql"]),
+    *(
+        Correction(
+            reason="A crash used an attempt of every job in the process, although only one of them had caused it.",
+            release=release,
+            stores=["sqlite"],
+            programs={"max_attempts": ["2"], "threads": ["2"]},
+            old={"culprit": [1, 2], "bystander": [1, 2]},
+            new={"culprit": [1, 1], "bystander": [1, 1]},
+        )
+        for release in ("0.2.0", "0.3.0")
+    ),
+    Correction(
+        reason="With threads, a job that was limited to one attempt ran twice after a crash.",
+        release="0.4.0",
+        stores=["sqlite"],
+        programs={"max_attempts": ["1"], "threads": ["2"]},
+        old={"culprit": [1, 1], "bystander": [1, 1], "failed": 0},
+        new={"culprit": [1], "bystander": [1], "failed": 2},
+    ),
 ]

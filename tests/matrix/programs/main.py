@@ -9,6 +9,8 @@ import sys
 import time
 from pathlib import Path
 
+import crashes
+import locks
 import order
 import transactions
 from application import app, db, jobs
@@ -27,6 +29,8 @@ def main():
     results = list(transactions.run_programs())
     time.sleep(max(0, all_due - time.monotonic()))
     results += order.finish_programs(started)
+    results += locks.run_programs()
+    results += crashes.run_programs()
 
     with app.app_context():
         jobs.close()
