@@ -207,6 +207,9 @@ class Rescuer:
             options = JobOptions.from_json(running.options) if running.options else options
         seconds = dead_worker.died_at - began
         decide = partial(policy.decide, now=reservation.now, jitter=random.random(), seconds=seconds or None)
+        is_cut_short = isinstance(outcome, Interrupted) and job.stage is JobStage.STARTED
+        if is_cut_short and not dead_worker.was_shut_down and policy.has_one_attempt(reservation, options):
+            outcome = Died(WorkerDied(f"While the job ran, the worker process {dead_worker.cause}."))
         outcome = self._add_stored_details(outcome, reservation)
         settlement = decide(reservation, outcome, options)
         if isinstance(settlement, Release) and (request := read_stop_request(self._driver, reservation)):
@@ -258,12 +261,13 @@ class DeadWorker:
     `cause` completes the sentence "The worker process …". `was_killed` means that the supervisor killed it, and
     `has_lost_lease` that the reason was a failed lease renewal. `timed_out` lists the threads whose job exceeded its
     time limit. `stopped` maps the receipts of stopped jobs to the operators who stopped them. `died_at` is monotonic.
-    `defaults` are those of the worker's pool.
+    `defaults` are those of the worker's pool. `was_shut_down` means that it was killed to end a shutdown.
     """
 
     threads: tuple[ThreadView, ...]
     cause: str
     was_killed: bool = False
+    was_shut_down: bool = False
     has_lost_lease: bool = False
     timed_out: frozenset[int] = frozenset()
     stopped: Mapping[str, str] = field(default_factory=dict)

@@ -357,6 +357,7 @@ class Supervisor:
             threads=views,
             cause=self._cause_of_death(process, exited),
             was_killed=reason is not None,
+            was_shut_down=reason is KillReason.STOP,
             has_lost_lease=reason is KillReason.LEASE,
             timed_out=frozenset(timed_out if reason is KillReason.TIMEOUT else ()),
             stopped=process.stopped,
