@@ -185,8 +185,8 @@ def test_settlement_error_for_one_thread_does_not_block_other_rescues() -> None:
     rescuer.rescue(dead_worker(*threads))
     sleep(10, until=lambda: not rescuer.dead_workers)
 
-    assert hooks == ["c"]
-    assert {failed.envelope.id for failed in driver.failed()} == {"c"}
+    assert hooks == ["b", "c"]
+    assert {failed.envelope.id for failed in driver.failed()} == {"b", "c"}
     assert [held.envelope.id for held in driver.held("a")] == ["a"]
     assert driver.held("b") == driver.held("d") == []
     assert driver.size("default").ready == 2

@@ -41,7 +41,7 @@ def run_in_task_group(script: str) -> None:
 
 
 def run_in_process_pool(script: str) -> None:
-    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
+    with ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as pool:
         pool.submit(os.execlp, "sh", "sh", "-c", script).result()
 
 
