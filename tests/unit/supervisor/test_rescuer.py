@@ -189,7 +189,7 @@ def test_settlement_error_for_one_thread_does_not_block_other_rescues() -> None:
     assert {failed.envelope.id for failed in driver.failed()} == {"b", "c"}
     assert [held.envelope.id for held in driver.held("a")] == ["a"]
     assert driver.held("b") == driver.held("d") == []
-    assert driver.size("default").ready == 2
+    assert driver.size("default").ready == 1
 
 
 @pytest.mark.parametrize("others_die", [False, True])
