@@ -2,8 +2,7 @@
 
 The store counts an attempt when the job is popped, so that crashes are counted too. The count is decremented again if
 `handle()` did not start, if a stopping worker interrupted it, if this worker's code cannot rebuild the job, or if
-another job may have caused the crash. A crash never refunds a job's only attempt, unless it is known not to have
-started.
+another job may have caused the crash. A crash during `handle()` does not refund a job's only attempt.
 """
 
 from __future__ import annotations
@@ -65,9 +64,6 @@ _NOT_REBUILT = {Event.UNKNOWN_JOB, Event.NEWER_VERSION}
 
 # These events do not show whether the job would have killed its process.
 _INCONCLUSIVE = {Event.INTERRUPTED, Event.LEASE_EXPIRED, *_NOT_REBUILT}
-
-# The reason that stores record when they refund an attempt without knowing whether it had started.
-_PREFETCHED_LEASE_EXPIRED = "the lease expired; fetched together with other jobs"
 
 # This many doublings exceed LONGEST_DELAY. Capping the exponent avoids huge numbers.
 _DOUBLINGS = 6
@@ -165,7 +161,8 @@ def refuse(reservation: Reservation, options: JobOptions, now: float) -> Refused
     """Return why the job must not start again, or None if it may. `now` is the store's time."""
     attempt = reservation.attempt
     if attempt <= 1:
-        if reservation.history and has_one_attempt(reservation, options) and _was_refunded_after_crash(reservation):
+        # A supervisor refunds the attempt if it cannot read the job's limit, or runs an earlier release.
+        if reservation.history and has_one_attempt(reservation, options) and is_suspect(reservation):
             return Refused(_exceeded(reservation, "it may have started before a crash, and max_attempts is 1"))
         return None
     limit = _attempt_limit(reservation, options)
@@ -175,12 +172,6 @@ def refuse(reservation: Reservation, options: JobOptions, now: float) -> Refused
     if reservation.retry_until is not None and now > reservation.retry_until:
         return Refused(_exceeded(reservation, "its retry_until deadline passed before the next attempt"))
     return None
-
-
-def _was_refunded_after_crash(reservation: Reservation) -> bool:
-    """Whether the first attempt was refunded by a store, or by a supervisor that did not apply the job's limit."""
-    latest = takewhile(lambda entry: entry.event in _INCONCLUSIVE, reversed(reservation.history))
-    return is_suspect(reservation) or any(entry.reason == _PREFETCHED_LEASE_EXPIRED for entry in latest)
 
 
 def has_started_before(reservation: Reservation) -> bool:

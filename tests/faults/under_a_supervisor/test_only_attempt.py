@@ -7,8 +7,7 @@ import signal
 
 import pytest
 
-from flask_jobs.driver.envelope import Room
-from tests.faults.app import Brief, Gated, Nap
+from tests.faults.app import Gated, Nap
 from tests.faults.hard_jobs import Misbehaving
 from tests.faults.workers import Site
 from tests.support.processes import wait_until
@@ -49,23 +48,6 @@ def test_the_limit_applies_even_if_the_options_are_too_long_for_the_supervisor(s
 
     assert len(site.ledger("begin")) == 2
     assert errors(site) == ["MaxAttemptsExceeded"] * 2
-
-
-def test_an_expired_lease_uses_the_only_attempt_of_a_prefetched_job(site: Site) -> None:
-    site.connection["retry_after"] = 3
-    site.dispatch(Brief("once"), max_attempts=1)
-    site.dispatch(Brief("twice"), max_attempts=2)
-    with site.driver() as driver:
-        assert len(driver.pop(["default"], "dead-host", Room(limit=2, means={"faults.brief": 0.001})).reservations) == 2
-
-    site.work()
-    wait_until(lambda: site.sizes()[:3] == (0, 0, 0))
-
-    assert [(line["label"], line["attempt"]) for line in site.ledger("begin")] == [("twice", 1)]
-    assert errors(site) == ["MaxAttemptsExceeded"]
-
-    site.command("retry", site.failed()[0].envelope.id)
-    wait_until(lambda: site.ledger("end", label="once"))
 
 
 @pytest.mark.slow
