@@ -7,6 +7,7 @@ import time_machine
 
 from flask_jobs.drivers.database import DatabaseDriver, open_engine
 from flask_jobs.testing import contract
+from tests.support.database_users import restricted_database
 from tests.support.databases import create_app_engine, empty
 
 
@@ -26,10 +27,14 @@ class OnDatabase:
 
     @pytest.fixture(scope="class")
     @classmethod
-    def engines(cls, all_databases):
-        """The app's engine, followed by the engines of the two drivers."""
-        engine = all_databases(cls.server, open_engine, cls.python_driver)
-        return all_databases(cls.server, create_app_engine, cls.python_driver), engine, engine
+    def engines(cls):
+        """The app's engine, followed by the engines of the two drivers. Their user owns only this database."""
+        with restricted_database(cls.server) as users:
+            url = users.owner.set(drivername=cls.python_driver)
+            app_engine, engine = create_app_engine(url), open_engine(url)
+            yield app_engine, engine, engine
+            app_engine.dispose()
+            engine.dispose()
 
     @pytest.fixture(scope="class")
     @classmethod

@@ -80,18 +80,18 @@ def own_database(server: sa.URL, name: str, **settings: object) -> Iterator[sa.U
     try:
         url = make_database(server, name)
         for setting, value in settings.items():
-            _run(server, f"ALTER DATABASE {name} SET {setting} = {value}")
+            run_statements(server, f"ALTER DATABASE {name} SET {setting} = {value}")
         yield url
     finally:
-        _run(server, *_drop_statements(server, name))
+        run_statements(server, *_drop_statements(server, name))
 
 
 def make_database(server: sa.URL, name: str, *, durable: bool = False) -> sa.URL:
     """Create or replace a database. If it is `durable`, its commits survive a server crash."""
     statements = [text.format(name=name) for text in _CREATE_STATEMENTS[server.get_backend_name()]]
-    _run(server, *_drop_statements(server, name), *statements)
+    run_statements(server, *_drop_statements(server, name), *statements)
     if durable and server.get_backend_name() == "postgresql":
-        _run(server, f"ALTER DATABASE {name} SET synchronous_commit = on")
+        run_statements(server, f"ALTER DATABASE {name} SET synchronous_commit = on")
     return open_engine(server).url.set(database=name)  # the URL now names the DBAPI driver
 
 
@@ -104,9 +104,10 @@ def _drop_statements(server: sa.URL, name: str) -> list[str]:
     return [f"SELECT pg_terminate_backend(pid) FROM {sessions}", drop]
 
 
-def _run(server: sa.URL, *statements: str) -> None:
+def run_statements(server: sa.URL, *statements: str) -> None:
+    """Run the statements verbatim, and commit each one."""
     engine = open_engine(server)
-    with engine.connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
+    with engine.connect().execution_options(isolation_level="AUTOCOMMIT", no_parameters=True) as connection:
         for statement in statements:
             connection.exec_driver_sql(statement)
     engine.dispose()
