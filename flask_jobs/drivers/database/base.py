@@ -13,6 +13,7 @@ from ... import clock as clocks
 from ...driver import KeepsHistory
 from ...driver.validation import seconds
 from ...errors import ConfigurationError, ConnectionLost, JobsError, Stored
+from ..maintenance import Maintenance
 from .compiler import Compiler
 from .deferred_renewals import DeferredRenewals
 from .notifier import QueueNotifier
@@ -44,6 +45,7 @@ class DatabaseBase(SchemaChecks, KeepsHistory):
         super().__init__(engine, wal=wal, owns_engine=owns_engine)
         self.compile = Compiler(self.dialect, engine, local_clock=clock == "local")
         self.notifier = QueueNotifier(self.compile, notify=notify)
+        self.maintenance = Maintenance()
         self._connection_cache = ConnectionCache(engine)
         self._select_now = self.compile(sa.select(self.compile.now))
         self.deferred_renewals: DeferredRenewals | None = None

@@ -137,9 +137,7 @@ class TableDriver(
     def pop(self, queues: Sequence[str], token: str, room: Room) -> Popped:
         """Reserve due jobs in one transaction, in queue order. Polling an idle queue writes nothing."""
         names = checked_queues(queues)
-        self.delete_old_failed()
-        self._advance_stopped_partitions()
-        self.prune_history(0)
+        self._maintain(ending=0)
         if self._was_empty:
             summary = self._summarize(names)
             if not summary.has_work:
@@ -152,7 +150,7 @@ class TableDriver(
         """Apply each settlement atomically, then push follow-up jobs. Return the stale settlements."""
         if not settlements:
             return Settled()
-        self.prune_history(len(settlements))
+        self.maintenance.run("prune the history", self.prune_history, len(settlements))
         if self._single_round_trip is not None and self._single_round_trip.can_settle(settlements):
             return self._single_round_trip.settle(settlements)
         settlements = self._with_available_lines(settlements)
@@ -163,9 +161,7 @@ class TableDriver(
     def exchange(self, settlements: Sequence[Settlement], queues: Sequence[str], token: str, room: Room) -> Exchange:
         """Apply the settlements and then pop jobs, usually in one transaction."""
         names = checked_queues(queues)
-        self.delete_old_failed()
-        self._advance_stopped_partitions()
-        self.prune_history(len(settlements))
+        self._maintain(ending=len(settlements))
         settled, popped = self._exchange(settlements, names, token, room)
         self._was_empty = not popped.reservations
         self._throttle.record_pop(is_empty=not popped.reservations)
@@ -242,6 +238,11 @@ class TableDriver(
         return [
             replace(one, line=None) if isinstance(one, Release) and not self.has_lines else one for one in settlements
         ]
+
+    def _maintain(self, *, ending: int) -> None:
+        self.maintenance.run("delete old failed jobs", self.delete_old_failed)
+        self.maintenance.run("advance stalled partitions", self._advance_stopped_partitions)
+        self.maintenance.run("prune the history", self.prune_history, ending)
 
     def _advance_stopped_partitions(self) -> None:
         """Periodically advance partitions that have stalled after their first job was removed."""
@@ -358,7 +359,8 @@ class DatabaseDriver(TableDriver, CancelsWithin):
             envelopes = [push.envelope for package in packages for push in pushes_in(package)]
             # For the other jobs, workers are woken when the partition or line advances.
             self.wake({envelope.queue for envelope in envelopes if envelope.partition_or_line is None})
-        if groups := partitions_of(packages):
+        # Without the partitions table, the jobs were stored without their lines.
+        if groups := [group for group in partitions_of(packages) if self.has_lines or not is_line_number(group.number)]:
             self._advance_committed({group.number: group.queue for group in groups}, jobs_by_line(packages))
 
     def cancellation_committed(self, job: StoredJob) -> None:

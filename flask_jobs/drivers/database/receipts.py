@@ -121,8 +121,10 @@ class EndedJobs:
 
     def prune_in_own_transaction(self, database: DatabaseBase, added: int) -> None:
         """Like `prune`, but in a separate transaction."""
-        if (chunk := self._prune_limit(added, always=False)) is None:
-            return
+        if (chunk := self._prune_limit(added, always=False)) is not None:
+            database.maintenance.run("prune the ids of finished jobs", self._prune_chunk, database, chunk)
+
+    def _prune_chunk(self, database: DatabaseBase, chunk: int) -> None:
         if self._compile.dialect.knows_subquery_bounds:
             database.run_autocommit(self._delete_oldest, {"keep": self._keep, "limit": chunk}, durable=False)
             return

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager, nullcontext, suppress
 
 import sqlalchemy as sa
 
@@ -139,8 +139,9 @@ class SchemaChecks(Driver):
         if self.has_lines:
             return
         connecting = self._connecting() if connection is None else nullcontext(connection)
-        with self.translating(), connecting as connected:
-            self.has_lines = sa.inspect(connected).has_table(schema.partitions.name, schema_name)
+        # With per-table grants, MySQL denies access to a table even if it does not exist.
+        with suppress(NotAllowed), self.translating(), connecting as connected:
+            self.has_lines = sa.inspect(connected).has_table(schema.partitions.name, _unquote(schema_name))
 
     def has_tables(self) -> bool:
         """Whether the tables exist. Never creates them, because the app may have a transaction open."""
@@ -293,3 +294,10 @@ class SchemaChecks(Driver):
                 f"The tables of flask_jobs in {mask_password(self.engine.url)} are of version {version}, created by a "
                 f"newer release; this one supports version {schema.VERSION}. Install the newer release here, too."
             )
+
+
+def _unquote(name: str | None) -> str | None:
+    """Convert a schema's name from the SQL form of `Dialect.schema_of` to the plain form that SQLAlchemy expects."""
+    if name is None or (quote := name[0]) not in '"`':
+        return name
+    return name[1:-1].replace(quote * 2, quote)

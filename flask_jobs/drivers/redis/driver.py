@@ -18,6 +18,7 @@ from ...driver.pushes import Push, Pushed
 from ...driver.stored import Sizes
 from ...driver.validation import queue_name
 from ...errors import ConfigurationError, StoreRefused
+from ..maintenance import Maintenance
 from ..transitions import chunked, dump_progress
 from .admin import RedisAdminQueries
 from .client import Server
@@ -84,6 +85,7 @@ class RedisDriver(
         self._store = RedisStore(self._scripts)
         self._next_partition_scan_at = time.monotonic() + PARTITION_SCAN_INTERVAL
         self._partitions_cursor = "0"
+        self._maintenance = Maintenance()
 
     @property
     def store(self) -> RedisStore:
@@ -101,8 +103,7 @@ class RedisDriver(
 
     def pop(self, queues: Sequence[str], token: str, room: Room) -> Popped:
         """Reserve due jobs, in one script."""
-        self.delete_old_failed()
-        self._advance_stopped_partitions()
+        self._maintain()
         return _parse_popped(self._scripts.run("pop", *pop_arguments(queues, token, room)), token)
 
     def settle(self, settlements: Sequence[Settlement]) -> Settled:
@@ -115,8 +116,7 @@ class RedisDriver(
 
     def exchange(self, settlements: Sequence[Settlement], queues: Sequence[str], token: str, room: Room) -> Exchange:
         """Settle and pop jobs in one script."""
-        self.delete_old_failed()
-        self._advance_stopped_partitions()
+        self._maintain()
         first, rest = settlements[:-PORTION], settlements[-PORTION:]
         settled = self.settle(first)
         arguments, order = settle_arguments(rest)
@@ -208,6 +208,10 @@ class RedisDriver(
     def close_idle(self) -> None:
         """Close idle connections, unless the client was passed in."""
         self._server.close_idle()
+
+    def _maintain(self) -> None:
+        self._maintenance.run("delete old failed jobs", self.delete_old_failed)
+        self._maintenance.run("advance stalled partitions", self._advance_stopped_partitions)
 
     def _advance_stopped_partitions(self) -> None:
         """Periodically find and advance partitions that are still stalled after their head job was removed."""

@@ -195,7 +195,10 @@ class Dialect(ABC):
         return {}
 
     def schema_of(self, connection: sa.Connection, table: str) -> str | None:
-        """Return the schema in which the connection finds or creates this table, or None if there are no schemas."""
+        """Return the schema in which the connection finds or creates this table, or None if there are no schemas.
+
+        The name is already quoted for use in SQL.
+        """
         return None
 
     def schema_within(self, connection: PoolProxiedConnection, *, is_pooled: bool) -> tuple[str, int | None] | None:

@@ -230,7 +230,8 @@ class Postgresql(OnConflictDialect):
         # The settings are transaction-local, so they never leak into a session that a pooler shares.
         old = dict(zip(QUERY_SETTINGS, connection.exec_driver_sql(_OVERRIDE_SETTINGS).one(), strict=False))
         try:
-            yield
+            with _without_preparing(connection.connection.driver_connection):
+                yield
         except BaseException:
             with suppress(sa.exc.SQLAlchemyError):  # the transaction is aborted, and its rollback restores the settings
                 connection.execute(_RESTORE_SETTINGS, old).close()
@@ -249,6 +250,20 @@ def _query(connection: PoolProxiedConnection, text: str) -> Sequence[Any]:
     with closing(connection.cursor()) as cursor:
         cursor.execute(text)
         return cursor.fetchall()
+
+
+@contextmanager
+def _without_preparing(raw: Any) -> Iterator[None]:
+    """Keep psycopg from preparing queries. After a migration, a stale one would abort the app's transaction."""
+    threshold = getattr(raw, "prepare_threshold", None)
+    if threshold is None:
+        yield
+        return
+    raw.prepare_threshold = None
+    try:
+        yield
+    finally:
+        raw.prepare_threshold = threshold
 
 
 @contextmanager
