@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import sqlite3
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
@@ -88,3 +89,17 @@ def begin_on_sqlite(cursor: object) -> None:
     legacy = getattr(connection, "autocommit", -1) == -1  # sqlite3.LEGACY_TRANSACTION_CONTROL, from Python 3.12 on
     if legacy and connection.isolation_level is not None and not connection.in_transaction:
         connection.execute(f"BEGIN {connection.isolation_level}")
+
+
+@contextmanager
+def without_preparing(raw: Any) -> Iterator[None]:
+    """Keep psycopg from preparing queries. After a migration, a stale one would abort the app's transaction."""
+    threshold = getattr(raw, "prepare_threshold", None)
+    if threshold is None:
+        yield
+        return
+    raw.prepare_threshold = None
+    try:
+        yield
+    finally:
+        raw.prepare_threshold = threshold

@@ -20,6 +20,7 @@ from typing import Any
 import sqlalchemy as sa
 from sqlalchemy.engine.default import DefaultExecutionContext
 
+from .connections import without_preparing
 from .internals import has_listeners
 
 AUTOCOMMIT = "flask_jobs_autocommit"
@@ -84,11 +85,8 @@ def _repeat_if_stale(execute: Callable[[], None], raw: Any) -> None:
 
 
 def _execute_unprepared(execute: Callable[[], None], raw: Any) -> None:
-    threshold, raw.prepare_threshold = raw.prepare_threshold, None
-    try:
+    with without_preparing(raw):
         execute()
-    finally:
-        raw.prepare_threshold = threshold
 
 
 def _can_autocommit(context: DefaultExecutionContext, raw: Any) -> bool:

@@ -15,6 +15,7 @@ from sqlalchemy.dialects import postgresql
 from sqlalchemy.pool import PoolProxiedConnection
 
 from .....errors import JobsError, Stored
+from .....sessions.connections import without_preparing
 from ...schema import ended, failed, jobs, outcomes, schema
 from ..dialect import NO_OP, IntervalWatch, OnConflictDialect, Rows, SingleStatement, Statement, StatementResult, Watch
 from ..errors import NotAllowed, describe_lagging_sequence
@@ -230,7 +231,7 @@ class Postgresql(OnConflictDialect):
         # The settings are transaction-local, so they never leak into a session that a pooler shares.
         old = dict(zip(QUERY_SETTINGS, connection.exec_driver_sql(_OVERRIDE_SETTINGS).one(), strict=False))
         try:
-            with _without_preparing(connection.connection.driver_connection):
+            with without_preparing(connection.connection.driver_connection):
                 yield
         except BaseException:
             with suppress(sa.exc.SQLAlchemyError):  # the transaction is aborted, and its rollback restores the settings
@@ -250,20 +251,6 @@ def _query(connection: PoolProxiedConnection, text: str) -> Sequence[Any]:
     with closing(connection.cursor()) as cursor:
         cursor.execute(text)
         return cursor.fetchall()
-
-
-@contextmanager
-def _without_preparing(raw: Any) -> Iterator[None]:
-    """Keep psycopg from preparing queries. After a migration, a stale one would abort the app's transaction."""
-    threshold = getattr(raw, "prepare_threshold", None)
-    if threshold is None:
-        yield
-        return
-    raw.prepare_threshold = None
-    try:
-        yield
-    finally:
-        raw.prepare_threshold = threshold
 
 
 @contextmanager
