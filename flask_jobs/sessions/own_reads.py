@@ -6,7 +6,8 @@ transaction as usual.
 
 **Migrations.** psycopg prepares the queries that it runs often, and the server rejects them once a column has changed
 its type. Outside a transaction, such a query is repeated. Inside one, the error would abort the transaction, so the
-query is not prepared.
+query is not prepared. A job's own query is repeated too if it begins a transaction, because the job may only have read
+an attribute of its row.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from sqlalchemy.engine.default import DefaultExecutionContext
 
 from .connections import without_preparing
 from .internals import has_listeners
+from .write_tracker import current_tracker
 
 AUTOCOMMIT = "flask_jobs_autocommit"
 """The execution option of a query of the library's that needs no transaction."""
@@ -46,8 +48,11 @@ def own_reads() -> Iterator[None]:
 
 
 def execute_own_read(cursor: Any, statement: str, parameters: Any, context: DefaultExecutionContext) -> bool:
-    """A `do_execute` listener that runs the queries in `own_reads`, and those with the option `AUTOCOMMIT`."""
-    if context is None or not (AUTOCOMMIT in context.execution_options or _is_reading.get()):
+    """A `do_execute` listener that runs the queries in `own_reads`, with the option `AUTOCOMMIT`, or of a job."""
+    if context is None or context.is_crud or context.is_text:
+        return False
+    is_own = AUTOCOMMIT in context.execution_options or _is_reading.get()
+    if not is_own and current_tracker.get() is None:
         return False
     dialect = context.dialect
     if dialect.driver not in ("psycopg", "psycopg2") or dialect.is_async:
@@ -57,6 +62,8 @@ def execute_own_read(cursor: Any, statement: str, parameters: Any, context: Defa
     raw: Any = context.root_connection.connection.dbapi_connection
     execute = partial(dialect.do_execute, cursor, statement, parameters, context)
     is_idle = (raw.pgconn if dialect.driver == "psycopg" else raw.info).transaction_status == _IDLE
+    if not (is_own or is_idle):
+        return False
     if dialect.driver == "psycopg":
         execute = partial(_repeat_if_stale if is_idle else _execute_unprepared, execute, raw)
     if is_idle and _can_autocommit(context, raw):

@@ -29,10 +29,10 @@ class RefreshRule:
             return
         self._warned_jobs.add(name)
         logger.warning(
-            "Job %s took a database lock, which refreshed a row (%s) that the locking statement did not return. If the "
-            "job compares that row with the database, as in a revision check, it finds no change. Set "
-            'JOBS_LOCK_REFRESH = "returned" to refresh only the instances that a locking query returns, or "all" to '
-            "keep this behaviour. This is logged once per job name.",
+            "Job %s took a database lock, which refreshed a row (%s) that no with_for_update() query had returned as "
+            'an instance. If the lock protects that row, set JOBS_LOCK_REFRESH = "all" to keep this behaviour. If the '
+            'job compares the row with the database, as in a revision check, it finds no change: set it to "returned". '
+            "This is logged once per job name.",
             name,
             ", ".join(sorted(models)),
         )

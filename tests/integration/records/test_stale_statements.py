@@ -120,6 +120,26 @@ def test_rows_are_loaded_in_a_transaction_that_holds_a_setting(shop):
     assert_jobs_survive(shop, body)
 
 
+def test_a_job_can_read_its_row_again_after_its_commit(shop):
+    def body(book):
+        shop.session.commit()
+        if book.id == 3:
+            shop.session.commit()
+            migrate(shop, "ALTER TABLE books ALTER title TYPE text")
+        assert book.title == "Emma"
+        shop.session.commit()
+
+    assert_jobs_survive(shop, body)
+
+
+def test_the_first_query_of_a_job_survives_the_migration_of_another_table(shop):
+    def body(book):
+        shop.session.scalars(sa.select(Shelf)).all()
+        shop.session.commit()
+
+    assert_jobs_survive(shop, body, migration="ALTER TABLE shelves ALTER id TYPE bigint")
+
+
 def test_a_dropped_column_is_still_an_error(shop):
     with pytest.raises(AssertionError, match="title does not exist"):
         assert_jobs_survive(shop, migration="ALTER TABLE books DROP title")
