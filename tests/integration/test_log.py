@@ -118,7 +118,8 @@ def test_library_error_is_logged_without_a_traceback(
 
     shop.work()
 
-    (line,) = log_lines(caplog, "WARNING")
+    deletion, line = log_lines(caplog, "WARNING")
+    assert "its own transaction deleted" in deletion
     assert line.startswith("ERROR ship (queue default, attempt 1) failed: flask_jobs.errors.ModelNotFound: ")
 
 
