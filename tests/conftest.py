@@ -12,10 +12,39 @@ import pytest
 from tests.support import properties, rotation
 from tests.support.apps import KINDS, InProcessShop, build_template_database
 from tests.support.databases import Databases
+from tests.support.harnesses import harness, no_listeners, realtime
 from tests.support.processes import running_tests
 from tests.support.server_report import ServerReport
+from tests.support.sites import site, site_on_each_store
+from tests.support.stores import (
+    jobs,
+    open_store,
+    running_clock,
+    server_clock,
+    shop,
+    store,
+    travel,
+    use_half_the_timeout,
+)
 from tests.support.system import SystemTests
 from tests.support.watchdog import Watchdog
+
+# The fixtures that every test can use, besides those below.
+__all__ = [
+    "harness",
+    "jobs",
+    "no_listeners",
+    "open_store",
+    "realtime",
+    "running_clock",
+    "server_clock",
+    "shop",
+    "site",
+    "site_on_each_store",
+    "store",
+    "travel",
+    "use_half_the_timeout",
+]
 
 _run = ExitStack()
 
@@ -99,8 +128,8 @@ def open_shop(tmp_path: Path) -> Iterator[Callable[..., InProcessShop]]:
         return shops[-1]
 
     yield open_
-    for shop in shops:
-        shop.close()
+    for each in shops:
+        each.close()
 
 
 @pytest.fixture

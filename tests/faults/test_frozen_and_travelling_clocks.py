@@ -16,6 +16,8 @@ from flask_jobs.driver.envelope import Room
 from tests.support.apps import InProcessShop, Note, worker
 from tests.support.processes import wait_until
 
+pytestmark = pytest.mark.usefixtures("running_clock")
+
 FUTURE = dt.datetime(2031, 5, 4, 3, 2, 1, tzinfo=dt.UTC)
 PAST = dt.datetime(2001, 5, 4, 3, 2, 1, tzinfo=dt.UTC)
 
@@ -35,13 +37,6 @@ def frozen_by_time_machine(at: dt.datetime) -> Iterator[Callable[[float], None]]
 Freeze = Callable[[dt.datetime], Any]
 each_freeze = pytest.mark.parametrize("freeze", [frozen_by_freezegun, frozen_by_time_machine])
 each_time = pytest.mark.parametrize("at", [FUTURE, PAST], ids=["future", "past"])
-
-
-@pytest.fixture
-def shop(open_shop: Callable[..., InProcessShop]) -> Iterator[InProcessShop]:
-    shop = open_shop(TESTING=True)
-    with shop.context():
-        yield shop
 
 
 @each_freeze

@@ -13,14 +13,10 @@ from flask_jobs.execution.runner import HeldJob, JobRunner
 from flask_jobs.scoreboard.layout import HeldEntry, JobStage
 from tests.support.apps import Order
 from tests.support.processes import wait_until
+from tests.support.stores import on
 from tests.unit.supervisor.test_rescuer import Hooks, dead_with, start_rescuer
 
-
-@pytest.fixture
-def shop(open_shop):
-    shop = open_shop(TESTING=True, JOBS_DEFAULT="fake")
-    with shop.context():
-        yield shop
+pytestmark = on("fake")
 
 
 class Doomed(Job):

@@ -29,13 +29,6 @@ from tests.support.prefetching import prefetching_worker
 from tests.support.proxy import proxy_to
 
 
-@pytest.fixture
-def shop(tmp_path):
-    shop = InProcessShop("flask_sqlalchemy", tmp_path)
-    yield shop
-    shop.close()
-
-
 @pytest.fixture(params=["directly", "through the session"])
 def worker(shop, request):
     if request.param != "directly":

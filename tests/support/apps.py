@@ -10,6 +10,7 @@ from functools import cache
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
+from uuid import uuid4
 
 import sqlalchemy as sa
 from flask import Flask, current_app
@@ -126,6 +127,13 @@ def build_template_database() -> bytes:
         Base.metadata.create_all(driver.engine)
         driver.close()
         return file.read_bytes()
+
+
+def copy_template_database(folder: Path) -> str:
+    """Return the URL of a new SQLite file that has the job tables."""
+    file = folder / f"jobs-{uuid4().hex}.db"
+    file.write_bytes(build_template_database())
+    return f"sqlite:///{file}"
 
 
 class InProcessShop:

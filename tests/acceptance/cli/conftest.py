@@ -37,7 +37,8 @@ def _load() -> ModuleType:
 class CliShop:
     """The shop in a temporary folder. Runs `flask jobs` in this process or in a subprocess."""
 
-    def __init__(self, module: ModuleType, folder: Path) -> None:
+    def __init__(self, module: ModuleType, folder: Path, *, has_stopped_clock: bool = False) -> None:
+        self.has_stopped_clock = has_stopped_clock
         self.module = module
         self.folder = folder
         self.config: dict[str, Any] = {}
@@ -49,7 +50,12 @@ class CliShop:
         if self._app is None:
             self._app = self.module.create_app(
                 str(self.folder),
-                {"SECRET_KEY": "not a secret", "SQLALCHEMY_DATABASE_URI": "sqlite:///shop.sqlite", **self.config},
+                {
+                    "SECRET_KEY": "not a secret",
+                    "SQLALCHEMY_DATABASE_URI": "sqlite:///shop.sqlite",
+                    "TESTING": self.has_stopped_clock,  # the store then follows the test's clock
+                    **self.config,
+                },
             )
         return self._app
 
@@ -160,8 +166,12 @@ def shop_module() -> ModuleType:
 
 
 @pytest.fixture
-def shop(shop_module: ModuleType, tmp_path: Path) -> Iterator[CliShop]:
-    shop = CliShop(shop_module, tmp_path)
+def shop(request: pytest.FixtureRequest, shop_module: ModuleType, tmp_path: Path) -> Iterator[CliShop]:
+    """The shop with a stopped clock. A test that starts a process asks for `running_clock`, or is a system test."""
+    has_stopped_clock = "running_clock" not in request.fixturenames and not request.node.get_closest_marker("system")
+    if has_stopped_clock:
+        request.getfixturevalue("travel")
+    shop = CliShop(shop_module, tmp_path, has_stopped_clock=has_stopped_clock)
     yield shop
     if shop._app is not None:
         with shop.app.app_context():

@@ -100,9 +100,9 @@ class Browser:
 
 
 @pytest.fixture
-def ops(open_shop: Callable[..., InProcessShop]) -> Iterator[InProcessShop]:
+def ops(open_shop: Callable[..., InProcessShop], travel: object) -> Iterator[InProcessShop]:
     """A shop with a job in each state, two failed jobs and a batch, inside an app context."""
-    shop = open_shop()
+    shop = open_shop(JOBS_CONNECTIONS={"database": {"clock": "local"}})
     shop.jobs.schedule("0 7 * * mon", job=Note("weekly"), name="reports/weekly")
     with shop.context():
         for word in ("one", "two"):
@@ -128,9 +128,3 @@ def _no_search_time_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("flask_jobs.dashboard.search_views._SECONDS", 60)
     monkeypatch.setattr("flask_jobs.dashboard.timeline._SECONDS", 60)
     monkeypatch.setattr("flask_jobs.operations.jobs.browsing._SEARCH_SECONDS", 60)
-
-
-@pytest.fixture(autouse=True)
-def slow_first_check(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Keep a waiting job from becoming due while a test reads its pages. Its first checks are a second apart."""
-    monkeypatch.setattr("flask_jobs.records.waits._FIRST_INTERVAL", 600.0)

@@ -16,7 +16,7 @@ from sqlalchemy.exc import DBAPIError, IntegrityError, InvalidRequestError, Oper
 from sqlalchemy.orm import Session
 
 from tests.integration.habits.application import ACCOUNT_IDS, Account, Entry
-from tests.integration.records.conftest import SETTINGS
+from tests.support.stores import SETTINGS
 
 
 class Works(Enum):

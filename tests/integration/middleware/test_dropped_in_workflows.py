@@ -6,6 +6,7 @@ import pytest
 
 from flask_jobs import ConcurrencyLimit, Limit, RateLimited, WithoutOverlapping
 from flask_jobs.driver.locks import Held, Holder
+from tests.support.stores import STORES, on
 
 from .test_on_each_store import DAYS, register
 
@@ -31,6 +32,7 @@ def exhaust(shop, layer):
 
 
 @dropping
+@on(*STORES)
 def test_chain_continues_after_a_dropped_link(shop, layer):
     exhaust(shop, layer)
     mail, plain = register(shop, layers=[layer]), register(shop, "plain")
@@ -44,6 +46,7 @@ def test_chain_continues_after_a_dropped_link(shop, layer):
 
 
 @dropping
+@on(*STORES)
 def test_dropped_batch_member_counts_as_skipped(shop, layer):
     exhaust(shop, layer)
     mail, plain = register(shop, layers=[layer]), register(shop, "plain")
@@ -56,8 +59,8 @@ def test_dropped_batch_member_counts_as_skipped(shop, layer):
     assert [word for word in shop.noted if word != "first"] == ["member", "then"]
 
 
-def test_fake_drops_chain_links_and_batch_members_like_a_worker(open_on):
-    shop = open_on()
+def test_fake_drops_chain_links_and_batch_members_like_a_worker(open_store):
+    shop = open_store()
     with shop.context():
         shop.jobs.limiter("emails", lambda job: Limit.every(DAYS))
         mail, plain = register(shop, layers=[RateLimited("emails", drop=True)]), register(shop, "plain")

@@ -9,7 +9,6 @@ from datetime import UTC, datetime
 
 import pytest
 import sqlalchemy as sa
-import time_machine
 
 from flask_jobs import (
     ConcurrencyLimit,
@@ -31,21 +30,7 @@ from flask_jobs.operations.notes.kinds import HEARTBEATS
 from flask_jobs.operations.notes.queue_marks import Marks
 from tests.support.apps import note
 from tests.support.processes import wait_until
-
-
-@pytest.fixture
-def now():
-    """A frozen clock, which the store also uses."""
-    with time_machine.travel(time.time(), tick=False) as traveller:
-        yield traveller
-
-
-@pytest.fixture
-def frozen(open_on, store, now):
-    """A test app on each store, with a clock that only moves when the test moves it."""
-    shop = open_on(store, clock="local")
-    with shop.context():
-        yield shop
+from tests.support.stores import STORES, on
 
 
 @pytest.fixture
@@ -123,6 +108,7 @@ def in_a_transaction(shop, jobs):
     shop.session.commit()
 
 
+@on(*STORES)
 def test_jobs_for_which_the_line_has_room_run_in_dispatch_order(shop):
     export, announce, expected = register(shop, limit_of(3)), register_announcement(shop), []
     for dispatch in (one_by_one, together, as_a_batch, in_a_transaction):
@@ -135,9 +121,9 @@ def test_jobs_for_which_the_line_has_room_run_in_dispatch_order(shop):
     assert shop.noted == expected
 
 
-def test_front_delays_and_chains_order_limited_jobs_like_any_others(open_on):
+def test_front_delays_and_chains_order_limited_jobs_like_any_others(open_store):
     def run(layers):
-        shop = open_on()
+        shop = open_store()
         export, announce = register(shop, layers), register_announcement(shop)
         with shop.context(), shop.jobs.fake() as fake:
             shop.jobs.chain([export("link", 0), export("link", 1)])
@@ -177,8 +163,8 @@ class OneAtATime(ConcurrencyLimit):
 @pytest.mark.parametrize(
     ("subclass", "waiting"), [(KeyPerQueue, 0), (KindPerQueue, 0), (OnlyForRetries, 0), (OneAtATime, 2)]
 )
-def test_a_subclass_joins_its_line_at_dispatch_only_if_it_cannot_need_a_worker(open_on, subclass, waiting):
-    shop = open_on()
+def test_a_subclass_joins_its_line_at_dispatch_only_if_it_cannot_need_a_worker(open_store, subclass, waiting):
+    shop = open_store()
     export = register(shop, lambda customer: [subclass(customer, 1)])
     with shop.context():
         shop.jobs.dispatch(export("big", 0))
@@ -192,8 +178,8 @@ def test_a_subclass_joins_its_line_at_dispatch_only_if_it_cannot_need_a_worker(o
     assert shop.noted == ["big0", "big1", "big2"]
 
 
-def test_a_job_whose_key_needs_a_worker_joins_its_line_when_it_is_blocked(open_on, now):
-    shop = open_on(clock="local")
+def test_a_job_whose_key_needs_a_worker_joins_its_line_when_it_is_blocked(open_store, travel):
+    shop = open_store()
     export = register(shop, lambda customer: [KeyPerQueue(customer, 1)])
     with shop.context():
         shop.driver().store.acquire("concurrency/export/big/default", Holder("other", "receipt"), seconds=600)
@@ -205,6 +191,7 @@ def test_a_job_whose_key_needs_a_worker_joins_its_line_when_it_is_blocked(open_o
 
 
 @pytest.mark.parametrize("limit", [1, 2, 5])
+@on(*STORES)
 def test_one_worker_runs_the_jobs_of_a_line_in_dispatch_order(shop, limit):
     export = register(shop, limit_of(limit))
     for number in range(9):
@@ -215,6 +202,7 @@ def test_one_worker_runs_the_jobs_of_a_line_in_dispatch_order(shop, limit):
     assert shop.noted == [f"big{number}" for number in range(9)]
 
 
+@on(*STORES)
 def test_a_backlog_under_one_key_does_not_delay_another_key(shop, releases):
     export = register(shop, limit_of(2))
     shop.jobs.dispatch_many(export("big", number) for number in range(1_200))
@@ -228,6 +216,7 @@ def test_a_backlog_under_one_key_does_not_delay_another_key(shop, releases):
 
 
 @pytest.mark.volume
+@on(*STORES)
 def test_a_backlog_of_100_000_jobs_does_not_delay_another_key(shop):
     export = register(shop, limit_of(3))
     shop.jobs.dispatch_many(export("big", number) for number in range(100_000))
@@ -241,6 +230,8 @@ def test_a_backlog_of_100_000_jobs_does_not_delay_another_key(shop):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("layers", [limit_of(3), lambda customer: [WithoutOverlapping(customer)]], ids=["3", "1"])
+@pytest.mark.usefixtures("running_clock")
+@on(*STORES)
 def test_concurrent_workers_respect_the_limit_without_polling(shop, releases, layers):
     running, counts, limit = set(), [], 1 if isinstance(layers("big")[0], WithoutOverlapping) else 3
 
@@ -269,23 +260,25 @@ def test_concurrent_workers_respect_the_limit_without_polling(shop, releases, la
     assert len(releases) <= (0 if limit == 3 else 60)
 
 
-def test_only_the_first_job_in_line_retries_while_the_lock_is_held(frozen, now, releases):
-    export = register(frozen, lambda customer: [WithoutOverlapping(customer)], max_attempts=1)
-    release_lock = hold(frozen.driver().store, WithoutOverlapping("big"))
-    frozen.jobs.dispatch_many(export("big", number) for number in range(40))
+@on(*STORES)
+def test_only_the_first_job_in_line_retries_while_the_lock_is_held(shop, travel, releases):
+    export = register(shop, lambda customer: [WithoutOverlapping(customer)], max_attempts=1)
+    release_lock = hold(shop.driver().store, WithoutOverlapping("big"))
+    shop.jobs.dispatch_many(export("big", number) for number in range(40))
 
     for _ in range(44):
-        frozen.work()
-        now.shift(0.5)
+        shop.work()
+        travel(0.5)
     release_lock()
-    now.shift(5)
-    frozen.work()
+    travel(5)
+    shop.work()
 
     assert 40 < len(releases) <= 60
     assert Counter(releases).most_common(2)[1][1] == 1
-    assert frozen.noted == [f"big{number}" for number in range(40)]
+    assert shop.noted == [f"big{number}" for number in range(40)]
 
 
+@on(*STORES)
 def test_a_job_that_backs_off_leaves_the_line(shop):
     def body(job):
         if job.number == 0:
@@ -300,6 +293,7 @@ def test_a_job_that_backs_off_leaves_the_line(shop):
     assert size(shop) == Sizes(delayed=1)
 
 
+@on(*STORES)
 def test_a_job_that_books_a_rate_limit_turn_leaves_the_line(shop):
     shop.jobs.limiter("first", lambda job: Limit.every(200_000).rolling() if job.number < 2 else None)
     export = register(shop, lambda customer: [ConcurrencyLimit(customer, 1), RateLimited("first")])
@@ -311,6 +305,7 @@ def test_a_job_that_books_a_rate_limit_turn_leaves_the_line(shop):
 
 
 @pytest.mark.parametrize(("deployed", "heads"), [(limit_of(10), 10), (limit_of(1), 2), (lambda customer: [], 19)])
+@on(*STORES)
 def test_a_deploy_that_changes_the_limit_applies_to_queued_jobs(shop, deployed, heads):
     layers = [limit_of(3)]
     export = register(shop, lambda customer: layers[-1](customer))
@@ -338,8 +333,8 @@ def test_a_deploy_that_changes_the_limit_applies_to_queued_jobs(shop, deployed, 
         (ConcurrencyLimit("big", 1), {}, {"JOBS_STORE": "other"}),
     ],
 )
-def test_options_that_count_or_time_releases_keep_polling(open_on, middleware, options, config):
-    shop = open_on(**config)
+def test_options_that_count_or_time_releases_keep_polling(open_store, middleware, options, config):
+    shop = open_store(**config)
     export = register(shop, lambda customer: [middleware], **options)
     with shop.context():
         for connection in ("main", "other"):
@@ -355,8 +350,8 @@ def test_options_that_count_or_time_releases_keep_polling(open_on, middleware, o
 
 
 @pytest.mark.parametrize("middleware", [ConcurrencyLimit("big", 1, drop=True), ConcurrencyLimit("big", 1_001)])
-def test_jobs_that_are_dropped_or_have_a_huge_limit_do_not_join_a_line(open_on, middleware):
-    shop = open_on()
+def test_jobs_that_are_dropped_or_have_a_huge_limit_do_not_join_a_line(open_store, middleware):
+    shop = open_store()
     export = register(shop, lambda customer: [middleware])
     with shop.context():
         shop.jobs.dispatch_many(export("big", number) for number in range(1_002))
@@ -364,46 +359,48 @@ def test_jobs_that_are_dropped_or_have_a_huge_limit_do_not_join_a_line(open_on, 
         assert size(shop) == Sizes(ready=1_002)
 
 
-def test_delayed_and_urgent_jobs_bypass_the_line_until_they_are_blocked(frozen, now):
-    export = register(frozen, limit_of(1))
-    frozen.jobs.dispatch(export("big", 0))
-    frozen.jobs.dispatch(export("big", 1), delay=1)
-    frozen.jobs.dispatch(export("big", 2), front=True)
-    dispatched = size(frozen)
+@on(*STORES)
+def test_delayed_and_urgent_jobs_bypass_the_line_until_they_are_blocked(shop, travel):
+    export = register(shop, limit_of(1))
+    shop.jobs.dispatch(export("big", 0))
+    shop.jobs.dispatch(export("big", 1), delay=1)
+    shop.jobs.dispatch(export("big", 2), front=True)
+    dispatched = size(shop)
 
-    hold(frozen.driver().store, ConcurrencyLimit("big", 1))
-    now.shift(1)
-    frozen.work()
+    hold(shop.driver().store, ConcurrencyLimit("big", 1))
+    travel(1)
+    shop.work()
 
     assert dispatched == Sizes(ready=2, delayed=1)
-    assert size(frozen) == Sizes(delayed=2, waiting=1)
+    assert size(shop) == Sizes(delayed=2, waiting=1)
 
 
 @pytest.mark.parametrize("options", [{"queue": "high"}, {"front": True}])
-def test_an_urgent_job_gets_the_lock_next_instead_of_waiting_for_a_busy_line(frozen, now, options):
+@pytest.mark.usefixtures("running_clock")
+@on(*STORES)
+def test_an_urgent_job_gets_the_lock_next_instead_of_waiting_for_a_busy_line(shop, travel, options):
     def body(job):
         if job.number != 0:
             return
-        frozen.jobs.dispatch(export("big", 99), **options)
+        shop.jobs.dispatch(export("big", 99), **options)
         for _ in range(3):  # another worker finds the urgent job blocked, again and again
-            now.shift(0.5)
-            other = threading.Thread(target=frozen.worker(queues=("high", "default")).run)
+            travel(0.5)
+            other = threading.Thread(target=shop.worker(queues=("high", "default")).run)
             other.start()
             other.join()
-        listed.extend(json.loads(run_command(frozen, "locks", "--json").stdout)["locks"])
+        listed.extend(json.loads(run_command(shop, "locks", "--json").stdout)["locks"])
 
-    now.move_to(time.time(), tick=True)  # the job that is due earlier goes first
-    export, listed = register(frozen, limit_of(1), body), []
-    frozen.jobs.dispatch_many(export("big", number) for number in range(4))
+    export, listed = register(shop, limit_of(1), body), []
+    shop.jobs.dispatch_many(export("big", number) for number in range(4))
 
-    frozen.work(queues=("high", "default"))
+    shop.work(queues=("high", "default"))
 
-    assert frozen.noted == ["big0", "big99", "big1", "big2", "big3"]
+    assert shop.noted == ["big0", "big99", "big1", "big2", "big3"]
     assert [lock["key"] for lock in listed] == ["concurrency/export/big"]
 
 
-def test_an_uncontended_exclusive_lock_sends_no_statement_about_lines(open_on):
-    shop, statements = open_on(), []
+def test_an_uncontended_exclusive_lock_sends_no_statement_about_lines(open_store):
+    shop, statements = open_store(), []
     export = register(shop, lambda customer: [WithoutOverlapping(customer)])
     with shop.context():
         shop.driver().prepare()
@@ -417,24 +414,26 @@ def test_an_uncontended_exclusive_lock_sends_no_statement_about_lines(open_on):
     assert not any("flask_jobs_partitions" in statement for statement in statements)
 
 
-def test_a_batch_and_a_chain_finish_although_their_jobs_wait_in_line(frozen, now):
-    export = register(frozen, limit_of(1))
-    release_lock = hold(frozen.driver().store, ConcurrencyLimit("big", 1))
+@on(*STORES)
+def test_a_batch_and_a_chain_finish_although_their_jobs_wait_in_line(shop, travel):
+    export = register(shop, limit_of(1))
+    release_lock = hold(shop.driver().store, ConcurrencyLimit("big", 1))
     members = [export("big", number) for number in range(3)]
-    batch = frozen.jobs.batch(members, then=export("then"), finally_=export("finally"))
-    frozen.jobs.chain([export("big", 3), export("big", 4)])
+    batch = shop.jobs.batch(members, then=export("then"), finally_=export("finally"))
+    shop.jobs.chain([export("big", 3), export("big", 4)])
 
-    frozen.work()
-    blocked = size(frozen)
+    shop.work()
+    blocked = size(shop)
     release_lock()
-    now.shift(5)
-    frozen.work()
+    travel(5)
+    shop.work()
 
     assert blocked == Sizes(delayed=1, waiting=3)
-    assert sorted(frozen.noted) == ["big0", "big1", "big2", "big3", "big4", "finally0", "then0"]
-    assert frozen.jobs.find_batch(batch.id).is_finished
+    assert sorted(shop.noted) == ["big0", "big1", "big2", "big3", "big4", "finally0", "then0"]
+    assert shop.jobs.find_batch(batch.id).is_finished
 
 
+@on(*STORES)
 def test_a_job_in_line_can_be_found_and_cancelled(shop):
     export = register(shop, limit_of(1))
     first, second, _ = (shop.jobs.dispatch(export("big", number)) for number in range(3))
@@ -451,66 +450,71 @@ def test_a_job_in_line_can_be_found_and_cancelled(shop):
 @pytest.mark.parametrize(
     ("seconds", "progressed_ago", "is_late"), [(5, None, False), (900, 5, False), (900, None, True)]
 )
-def test_a_line_is_late_only_if_its_holder_is_stuck(frozen, now, seconds, progressed_ago, is_late):
-    export = register(frozen, limit_of(1))
-    first, *_ = [frozen.jobs.dispatch(export("big", number)) for number in range(3)]
-    now.shift(3_600)
-    driver = frozen.driver()
+@on(*STORES)
+def test_a_line_is_late_only_if_its_holder_is_stuck(shop, travel, seconds, progressed_ago, is_late):
+    export = register(shop, limit_of(1))
+    first, *_ = [shop.jobs.dispatch(export("big", number)) for number in range(3)]
+    travel(3_600)
+    driver = shop.driver()
     (reservation,) = driver.pop(["default"], "worker", Room()).reservations
     driver.store.acquire("concurrency/export/big", Holder(first.id, reservation.receipt), seconds=60)
     job = RunningJob(first.id, "export", "default", 1, seconds, progressed_ago=progressed_ago)
     report = SupervisorReport("host", 1, ("default",), 3_600, workers=(WorkerReport(1, 2, jobs=(job,)),))
     driver.write_notes([HEARTBEATS.note(report.key, json.dumps(asdict(report)))])
 
-    assert ("is backed up" in run_command(frozen, "status").output) is is_late
+    assert ("is backed up" in run_command(shop, "status").output) is is_late
 
 
-def test_operators_see_the_line_and_its_latency(frozen, now):
-    export = register(frozen, limit_of(2))
-    dispatched = [frozen.jobs.dispatch(export("big", number)) for number in range(7)]
-    now.shift(3_600)
-    driver = frozen.driver()
+@on(*STORES)
+def test_operators_see_the_line_and_its_latency(shop, travel):
+    export = register(shop, limit_of(2))
+    dispatched = [shop.jobs.dispatch(export("big", number)) for number in range(7)]
+    travel(3_600)
+    driver = shop.driver()
     first, _ = [driver.pop(["default"], "worker", Room()).reservations[0] for _ in range(2)]
     driver.settle([Ack(first)])
     driver.pop(["default"], "worker", Room())
     Marks(driver.store).add("default")
 
-    (line,) = json.loads(run_command(frozen, "locks", "--json").stdout)["lines"]
-    (queue,) = json.loads(run_command(frozen, "status", "--json").stdout)["queues"]
-    check = run_command(frozen, "status", "--check")
-    explanation = " ".join(run_command(frozen, "explain", dispatched[-1].id).output.split())
+    (line,) = json.loads(run_command(shop, "locks", "--json").stdout)["lines"]
+    (queue,) = json.loads(run_command(shop, "status", "--json").stdout)["queues"]
+    check = run_command(shop, "status", "--check")
+    explanation = " ".join(run_command(shop, "explain", dispatched[-1].id).output.split())
 
     assert (line["key"], line["limit"], line["waiting"]) == ("concurrency/export/big", 2, 4)
-    assert "4 in line" in run_command(frozen, "locks").output
+    assert "4 in line" in run_command(shop, "locks").output
     assert (queue["ready"], queue["waiting"], round(queue["oldest_seconds"])) == (0, 4, 3_600)
     assert check.exit_code != 0
     assert "4 jobs are in line for a lock with a limit of 2" in " ".join(check.output.split())
     assert "waiting in line for the lock concurrency/export/big, which allows 2 jobs at a time" in explanation
 
 
-def test_the_wait_time_of_a_job_includes_its_time_in_line(frozen, now):
+@on(*STORES)
+def test_the_wait_time_of_a_job_includes_its_time_in_line(shop, travel):
     waits = []
-    export = register(frozen, limit_of(1))
-    frozen.jobs.dispatch_many(export("big", number) for number in range(2))
-    now.shift(100)
+    export = register(shop, limit_of(1))
+    shop.jobs.dispatch_many(export("big", number) for number in range(2))
+    travel(100)
 
     with job_processing.connected_to(lambda sender, *, waited, **details: waits.append(round(waited))):
-        frozen.work()
+        shop.work()
 
     assert waits == [100, 100]
 
 
-def test_sensitive_arguments_do_not_appear_in_the_name_of_a_line(frozen):
-    export = register(frozen, lambda customer: [ConcurrencyLimit(customer, 1)], sensitive=("customer",))
-    frozen.jobs.dispatch_many(export("ada@example.com", number) for number in range(2))
+@on(*STORES)
+def test_sensitive_arguments_do_not_appear_in_the_name_of_a_line(shop):
+    export = register(shop, lambda customer: [ConcurrencyLimit(customer, 1)], sensitive=("customer",))
+    shop.jobs.dispatch_many(export("ada@example.com", number) for number in range(2))
 
-    (line,) = json.loads(run_command(frozen, "locks", "--json").stdout)["lines"]
+    (line,) = json.loads(run_command(shop, "locks", "--json").stdout)["lines"]
 
     assert "ada@" not in line["key"]
 
 
-def test_jobs_dispatched_in_a_transaction_join_the_line_when_it_commits(store, open_on):
-    shop = open_on(store)
+@on(*STORES)
+def test_jobs_dispatched_in_a_transaction_join_the_line_when_it_commits(store, open_store):
+    shop = open_store()
     export = register(shop, limit_of(2))
     with shop.context():
         shop.add_order().state = "paid"
@@ -522,8 +526,8 @@ def test_jobs_dispatched_in_a_transaction_join_the_line_when_it_commits(store, o
         assert size(shop) == Sizes(ready=2, waiting=3)
 
 
-def test_the_fake_runs_jobs_that_wait_in_line(open_on):
-    shop = open_on()
+def test_the_fake_runs_jobs_that_wait_in_line(open_store):
+    shop = open_store()
     export = register(shop, limit_of(1))
     with shop.context(), shop.jobs.fake() as fake:
         shop.jobs.dispatch_many([*(export("big", number) for number in range(3)), export("small")])

@@ -2,17 +2,16 @@
 
 import json
 import threading
-import time
 from functools import partial
 
 import pytest
-import time_machine
 
 from flask_jobs import ConcurrencyLimit, WithoutOverlapping
 from flask_jobs.cli import jobs_cli
 from flask_jobs.driver.locks import Held, Holder
 from tests.support.apps import note
 from tests.support.processes import wait_until
+from tests.support.stores import STORES, on
 
 KINDS = {
     "overlap": partial(WithoutOverlapping, shared=True),
@@ -25,29 +24,6 @@ SEMAPHORE = ConcurrencyLimit("account", 5, shared=True)
 OLD_WORKER = Holder("0198f000-0000-7000-8000-000000000000", "receipt")
 
 each_kind = pytest.mark.parametrize("kind", KINDS)
-
-
-@pytest.fixture
-def now():
-    """A frozen clock, which the store also uses."""
-    with time_machine.travel(time.time(), tick=False) as traveller:
-        yield traveller
-
-
-@pytest.fixture
-def shop(open_on, store, now):
-    """A test app on each store, with the frozen clock."""
-    shop = open_on(store, clock="local")
-    with shop.context():
-        yield shop
-
-
-@pytest.fixture
-def on_sqlite(open_on, now):
-    """A test app for behaviour that does not depend on the store."""
-    shop = open_on(clock="local")
-    with shop.context():
-        yield shop
 
 
 def register(shop, name, *layers, body=lambda: None, **options):
@@ -86,9 +62,10 @@ def blocked_kinds(store, key="account"):
 
 
 @pytest.mark.parametrize(("first", "second"), [("overlap", "concurrency"), ("concurrency", "overlap")])
-def test_the_two_kinds_exclude_each_other(shop, now, first, second):
+@on(*STORES)
+def test_the_two_kinds_exclude_each_other(shop, travel, first, second):
     run_beside(shop, [KINDS[first]("account")], [KINDS[second]("account")])
-    now.shift(1)
+    travel(1)
     run_another_worker(shop)
 
     assert shop.noted == ["outer", "inner"]
@@ -97,31 +74,32 @@ def test_the_two_kinds_exclude_each_other(shop, now, first, second):
 
 @each_kind
 @pytest.mark.parametrize("connection", ["main", "other"])
-def test_a_job_excludes_old_workers_of_both_kinds(on_sqlite, kind, connection):
-    store, seen = on_sqlite.driver(connection).store, []
+def test_a_job_excludes_old_workers_of_both_kinds(shop, kind, connection):
+    store, seen = shop.driver(connection).store, []
     job = register(
-        on_sqlite, "job", KINDS[kind]("account", store=connection), body=lambda: seen.extend(blocked_kinds(store))
+        shop, "job", KINDS[kind]("account", store=connection), body=lambda: seen.extend(blocked_kinds(store))
     )
-    on_sqlite.jobs.dispatch(job())
+    shop.jobs.dispatch(job())
 
-    on_sqlite.work()
+    shop.work()
 
     assert (seen, blocked_kinds(store)) == ([*KINDS], [])
 
 
 @each_kind
 @pytest.mark.parametrize("old_kind", KINDS)
-def test_an_old_worker_of_either_kind_blocks_a_job(on_sqlite, kind, old_kind):
-    store = on_sqlite.driver().store
+def test_an_old_worker_of_either_kind_blocks_a_job(shop, kind, old_kind):
+    store = shop.driver().store
     store.acquire(f"{old_kind}/account", OLD_WORKER, seconds=600)
-    on_sqlite.jobs.dispatch(register(on_sqlite, "job", KINDS[kind]("account"))())
+    shop.jobs.dispatch(register(shop, "job", KINDS[kind]("account"))())
 
-    on_sqlite.work()
+    shop.work()
 
-    assert on_sqlite.noted == []
+    assert shop.noted == []
     assert [hold.job_id for hold in store.holds() if not hold.key.startswith("next/")] == [OLD_WORKER.job_id]
 
 
+@on(*STORES)
 def test_a_job_does_not_block_itself(shop):
     layers = [*(build("account") for build in KINDS.values()), SEMAPHORE]
     pairs = [(outer, inner) for outer in layers for inner in layers]
@@ -133,17 +111,18 @@ def test_a_job_does_not_block_itself(shop):
     assert shop.driver().store.holds() == []
 
 
-def test_a_job_with_the_same_key_in_two_stores_holds_both_locks(on_sqlite):
-    stores, seen = [on_sqlite.driver(name).store for name in ("main", "other")], []
+def test_a_job_with_the_same_key_in_two_stores_holds_both_locks(shop):
+    stores, seen = [shop.driver(name).store for name in ("main", "other")], []
     layers = [KINDS["overlap"]("account", store=name) for name in ("main", "other")]
-    on_sqlite.jobs.dispatch(register(on_sqlite, "job", *layers, body=lambda: seen.extend(map(blocked_kinds, stores)))())
+    shop.jobs.dispatch(register(shop, "job", *layers, body=lambda: seen.extend(map(blocked_kinds, stores)))())
 
-    on_sqlite.work()
+    shop.work()
 
     assert seen == [[*KINDS], [*KINDS]]
 
 
 @pytest.mark.parametrize("semaphore_first", [False, True])
+@on(*STORES)
 def test_a_higher_limit_with_the_same_key_is_a_separate_lock(shop, semaphore_first):
     layers = [[SEMAPHORE], [KINDS["overlap"]("account")]]
 
@@ -152,19 +131,20 @@ def test_a_higher_limit_with_the_same_key_is_a_separate_lock(shop, semaphore_fir
     assert shop.noted == ["inner", "outer"]
 
 
-def test_jobs_with_both_a_higher_limit_and_an_exclusive_lock_do_not_overlap(on_sqlite):
+def test_jobs_with_both_a_higher_limit_and_an_exclusive_lock_do_not_overlap(shop):
     layers = [SEMAPHORE, KINDS["overlap"]("account")]
 
-    run_beside(on_sqlite, layers, layers)
+    run_beside(shop, layers, layers)
 
-    assert on_sqlite.noted == ["outer"]
+    assert shop.noted == ["outer"]
 
 
-def test_a_busy_line_wakes_a_blocked_job_of_the_other_kind(shop, now):
+@on(*STORES)
+def test_a_busy_line_wakes_a_blocked_job_of_the_other_kind(shop, travel):
     def let_another_worker_try():
         for _ in range(2):  # the job joins its line, and then asks for the lock as the line's head
             run_another_worker(shop)
-            now.shift(0.06)
+            travel(0.06)
 
     shop.jobs.dispatch(register(shop, "blocked", KINDS["overlap"]("account"), queue="other")())
     shop.jobs.dispatch(register(shop, "holder", KINDS["concurrency"]("account"), body=let_another_worker_try)())
@@ -177,8 +157,9 @@ def test_a_busy_line_wakes_a_blocked_job_of_the_other_kind(shop, now):
 
 @pytest.mark.slow
 @each_kind
-def test_a_lock_in_another_store_is_extended_whole(open_on, kind):
-    shop, seen = open_on(), []
+@pytest.mark.usefixtures("running_clock")
+def test_a_lock_in_another_store_is_extended_whole(open_store, kind):
+    shop, seen = open_store(), []
 
     def expiry_times():
         return [hold.until for hold in shop.driver("other").store.holds()]
@@ -195,12 +176,13 @@ def test_a_lock_in_another_store_is_extended_whole(open_on, kind):
     assert (len(seen), shop.noted) == (2, ["job"])
 
 
-def test_a_lock_ends_whole_with_the_lease_of_its_job(shop, now):
+@on(*STORES)
+def test_a_lock_ends_whole_with_the_lease_of_its_job(shop, travel):
     store, seen = shop.driver().store, []
 
     def lose_the_lease():
         seen.append(blocked_kinds(store))
-        now.shift(4)
+        travel(4)
         seen.append(blocked_kinds(store))
 
     shop.jobs.dispatch(register(shop, "job", KINDS["overlap"]("account"), body=lose_the_lease)())
@@ -218,6 +200,7 @@ def test_a_lock_ends_whole_with_the_lease_of_its_job(shop, now):
         ("overlap", "concurrency", "a b"),
     ],
 )
+@on(*STORES)
 def test_a_lock_is_listed_once_and_released_whole(shop, kind, freed_as, key):
     store, seen = shop.driver().store, {}
 
@@ -236,14 +219,14 @@ def test_a_lock_is_listed_once_and_released_whole(shop, kind, freed_as, key):
     assert seen["blocked"] == ([], [*KINDS])
 
 
-def test_the_listing_is_not_cut_short_by_holds_that_it_hides(on_sqlite):
+def test_the_listing_is_not_cut_short_by_holds_that_it_hides(shop):
     listed = []
     layers = [KINDS["overlap"](number) for number in range(5)]
     job = register(
-        on_sqlite, "job", *layers, body=lambda: listed.extend(run_command(on_sqlite, "locks", "--limit", "1")["locks"])
+        shop, "job", *layers, body=lambda: listed.extend(run_command(shop, "locks", "--limit", "1")["locks"])
     )
-    on_sqlite.jobs.dispatch(job())
+    shop.jobs.dispatch(job())
 
-    on_sqlite.work()
+    shop.work()
 
     assert [lock["key"] for lock in listed] == ["overlap/0"]

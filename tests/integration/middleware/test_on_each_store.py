@@ -21,6 +21,7 @@ from flask_jobs.cli import jobs_cli
 from flask_jobs.driver.envelope import Event
 from tests.support.apps import Draft, note, worker
 from tests.support.processes import wait_until
+from tests.support.stores import STORES, on
 
 pytestmark = pytest.mark.slow
 
@@ -58,6 +59,7 @@ def work_in_threads(shop, count):
     return threads
 
 
+@on(*STORES)
 def test_rate_limited_jobs_are_rescheduled_to_their_own_slots_with_a_reason(shop):
     shop.jobs.limiter("emails", lambda job: Limit.every(DAYS, 2))
     mail = register(shop, layers=[RateLimited("emails")])
@@ -80,6 +82,8 @@ def test_rate_limited_jobs_are_rescheduled_to_their_own_slots_with_a_reason(shop
     assert "the limit 'emails' of 2 in 200000 s is exhausted" in " ".join(output.split())
 
 
+@on(*STORES)
+@pytest.mark.usefixtures("server_clock")
 def test_rate_limited_job_runs_when_its_slot_is_due(shop):
     shop.jobs.limiter("emails", lambda job: [Limit.per_second(1), Limit.per_minute(50).by("all")])
     mail = register(shop, layers=[RateLimited("emails")])
@@ -92,6 +96,7 @@ def test_rate_limited_job_runs_when_its_slot_is_due(shop):
     assert shop.driver().count_failed() == 0
 
 
+@on(*STORES)
 def test_each_key_has_a_separate_limit(shop):
     shop.jobs.limiter("emails", lambda job: Limit.every(DAYS).by(job.word))
     mail = register(shop, layers=[RateLimited("emails")])
@@ -103,6 +108,7 @@ def test_each_key_has_a_separate_limit(shop):
     assert len(stored(shop)) == 2
 
 
+@on(*STORES)
 def test_job_released_by_inner_middleware_does_not_consume_the_limit(shop):
     shop.jobs.limiter("emails", lambda job: Limit.every(DAYS))
     seen = []
@@ -123,6 +129,7 @@ def test_job_released_by_inner_middleware_does_not_consume_the_limit(shop):
     assert shop.noted == ["c"]
 
 
+@on(*STORES)
 def test_job_that_exceeds_max_releases_frees_its_slot(shop):
     shop.jobs.limiter("emails", lambda job: Limit.every(DAYS))
     mail = register(shop, layers=[RateLimited("emails")])
@@ -141,6 +148,7 @@ def test_job_that_exceeds_max_releases_frees_its_slot(shop):
     assert waiting.due - time.time() <= DAYS
 
 
+@on(*STORES)
 def test_job_that_exceeds_max_releases_frees_its_slot_in_another_store(shop):
     shop.jobs.limiter("emails", lambda job: Limit.every(DAYS))
     no_releases = register(shop, layers=[RateLimited("emails", store="other")], max_releases=0)
@@ -154,6 +162,8 @@ def test_job_that_exceeds_max_releases_frees_its_slot_in_another_store(shop):
     assert not shop.driver("other").store.give_back(ran.id)
 
 
+@on(*STORES)
+@pytest.mark.usefixtures("server_clock")
 def test_job_skipped_by_outer_middleware_frees_its_slot(shop):
     shop.jobs.limiter("emails", lambda job: Limit.every(2))
     skipped = []
@@ -171,6 +181,8 @@ def test_job_skipped_by_outer_middleware_frees_its_slot(shop):
     assert not shop.driver().store.give_back(second.id)
 
 
+@on(*STORES)
+@pytest.mark.usefixtures("server_clock")
 def test_overlapping_job_is_released_with_a_reason_naming_the_lock_holder(shop):
     inside, gate = threading.Event(), threading.Event()
 
@@ -197,6 +209,7 @@ def test_overlapping_job_is_released_with_a_reason_naming_the_lock_holder(shop):
     assert shop.noted == ["first", "second"]
 
 
+@on(*STORES)
 def test_dropped_overlapping_job_is_deleted_without_running(shop):
     inside, gate = threading.Event(), threading.Event()
 
@@ -222,6 +235,8 @@ def test_dropped_overlapping_job_is_deleted_without_running(shop):
     assert shop.noted == ["first"]
 
 
+@on(*STORES)
+@pytest.mark.usefixtures("server_clock")
 def test_lock_is_held_while_a_job_outlasts_its_initial_lease(shop):
     """The lock is renewed together with the 3 s lease."""
     inside, gate = threading.Event(), threading.Event()
@@ -251,6 +266,8 @@ def test_lock_is_held_while_a_job_outlasts_its_initial_lease(shop):
     assert shop.noted == ["first", "second"]
 
 
+@on(*STORES)
+@pytest.mark.usefixtures("server_clock")
 def test_concurrency_limit_caps_running_jobs_per_key(shop):
     running, concurrency = [], []
     lock = threading.Lock()
@@ -276,6 +293,7 @@ def test_concurrency_limit_caps_running_jobs_per_key(shop):
     assert sorted(shop.noted) == [str(number) for number in range(8)]
 
 
+@on(*STORES)
 def test_errors_fail_jobs_until_the_circuit_opens_and_delays_the_rest(shop):
     reported = []
 
@@ -298,6 +316,7 @@ def test_errors_fail_jobs_until_the_circuit_opens_and_delays_the_rest(shop):
     assert all(0 < job.due - time.time() <= 100 for job in waiting)
 
 
+@on(*STORES)
 def test_success_resets_the_error_count(shop):
     def body(job):
         note(job.word)
@@ -314,6 +333,7 @@ def test_success_resets_the_error_count(shop):
     assert shop.noted == ["bad", "good", "bad", "good", "bad", "bad"]
 
 
+@on(*STORES)
 def test_middleware_can_use_the_store_of_another_connection(shop):
     held = []
 
@@ -337,6 +357,8 @@ def test_middleware_can_use_the_store_of_another_connection(shop):
     assert shop.driver("other").store.tally("errors/x", 0, seconds=1).count == 0
 
 
+@on(*STORES)
+@pytest.mark.usefixtures("server_clock")
 def test_lock_in_another_store_is_renewed_while_the_job_runs(shop):
     inside, gate = threading.Event(), threading.Event()
 
@@ -366,6 +388,8 @@ def test_lock_in_another_store_is_renewed_while_the_job_runs(shop):
     assert shop.noted == ["first", "second"]
 
 
+@on(*STORES)
+@pytest.mark.usefixtures("server_clock")
 def test_waiting_job_frees_its_slot_when_its_batch_is_cancelled(shop):
     shop.jobs.limiter("emails", lambda job: Limit.every(5))
     mail = register(shop, layers=[RateLimited("emails")])
@@ -382,6 +406,8 @@ def test_waiting_job_frees_its_slot_when_its_batch_is_cancelled(shop):
     assert not shop.driver().store.give_back(waiting.envelope.id)
 
 
+@on(*STORES)
+@pytest.mark.usefixtures("server_clock")
 def test_job_discarded_for_a_missing_row_frees_its_slot(shop):
     shop.jobs.limiter("emails", lambda job: Limit.every(5))
     mail = register(shop, layers=[RateLimited("emails")])

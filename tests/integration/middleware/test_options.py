@@ -28,14 +28,6 @@ from tests.support.apps import note
 
 from .test_on_each_store import DAYS, register, stored
 
-
-@pytest.fixture
-def shop(open_on):
-    shop = open_on()
-    with shop.context():
-        yield shop
-
-
 # Limits
 
 
@@ -73,8 +65,8 @@ def test_sync_jobs_are_rate_limited_in_process_memory(shop, caplog):
     assert "this process's memory" not in caplog.text
 
 
-def test_sync_jobs_use_the_configured_store(open_on):
-    shop = open_on(JOBS_STORE="main", JOBS_DEFAULT="sync")
+def test_sync_jobs_use_the_configured_store(open_store):
+    shop = open_store(JOBS_STORE="main", JOBS_DEFAULT="sync")
     shop.jobs.limiter("emails", lambda job: Limit.every(DAYS))
     mail = register(shop, layers=[RateLimited("emails", drop=True), WithoutOverlapping("k")])
     with shop.context():
@@ -85,8 +77,8 @@ def test_sync_jobs_use_the_configured_store(open_on):
         assert shop.rows("SELECT count(*) FROM flask_jobs_limits", shop.file.parent / "jobs.sqlite") == [(1,)]
 
 
-def test_memory_store_warns_once_that_it_is_per_process(open_on, caplog):
-    shop = open_on(JOBS_STORE="memory")
+def test_memory_store_warns_once_that_it_is_per_process(open_store, caplog):
+    shop = open_store(JOBS_STORE="memory")
     shop.jobs.limiter("emails", lambda job: Limit.every(DAYS))
     mail = register(shop, layers=[RateLimited("emails", drop=True), WithoutOverlapping("k")])
     with shop.context():
@@ -275,8 +267,8 @@ def test_job_skipped_by_outer_middleware_frees_its_slot(shop):
         (False, WithoutOverlapping("k", spend_attempt=True), True),
     ],
 )
-def test_release_counts_as_an_attempt_if_configured_on_the_app_or_middleware(open_on, setting, layer, spends):
-    shop = open_on(JOBS_RELEASES_SPEND_ATTEMPTS=setting)
+def test_release_counts_as_an_attempt_if_configured_on_the_app_or_middleware(open_store, setting, layer, spends):
+    shop = open_store(JOBS_RELEASES_SPEND_ATTEMPTS=setting)
 
     class Busy:
         def handle(self, job, call_next):
@@ -369,9 +361,9 @@ def test_lock_is_freed_when_the_job_raises_or_is_released(shop):
 
 
 @pytest.mark.parametrize("middleware", [WithoutOverlapping("k"), RateLimited("emails"), ThrottlesExceptions("k")])
-def test_unavailable_store_is_recorded_as_a_job_error(open_on, middleware):
+def test_unavailable_store_is_recorded_as_a_job_error(open_store, middleware):
     unavailable = {"driver": "redis", "url": "redis://127.0.0.1:1/0"}
-    shop = open_on(also={"away": unavailable}, JOBS_STORE="away")
+    shop = open_store(also={"away": unavailable}, JOBS_STORE="away")
     shop.jobs.limiter("emails", lambda job: Limit.per_minute(1))
     mail = register(shop, layers=[middleware], backoff=5)
     with shop.context():
@@ -384,8 +376,8 @@ def test_unavailable_store_is_recorded_as_a_job_error(open_on, middleware):
     assert ConnectionLost.__name__ in waiting.history[0].reason
 
 
-def test_connection_without_lock_support_fails_the_job_with_a_hint(open_on):
-    shop = open_on()
+def test_connection_without_lock_support_fails_the_job_with_a_hint(open_store):
+    shop = open_store()
     mail = register(shop, layers=[WithoutOverlapping("k", store="sync")], max_attempts=1)
     with shop.context():
         shop.jobs.dispatch(mail())
@@ -396,9 +388,9 @@ def test_connection_without_lock_support_fails_the_job_with_a_hint(open_on):
     assert "JOBS_STORE" in failed.error.message
 
 
-def test_unknown_store_is_rejected_at_app_creation(open_on):
+def test_unknown_store_is_rejected_at_app_creation(open_store):
     with pytest.raises(ConfigurationError, match="JOBS_STORE names the store 'reddis'"):
-        open_on(JOBS_STORE="reddis")
+        open_store(JOBS_STORE="reddis")
 
 
 def test_fail_on_exception_fails_the_job_permanently_on_a_matching_error(shop):

@@ -14,16 +14,12 @@ from flask_jobs.operations.rate_limits import RaisedLimitWatch
 from flask_jobs.supervisor.leader import LeaderTasks
 from tests.support.apps import note
 from tests.support.processes import wait_until
-
-from .conftest import STORES
+from tests.support.stores import STORES, on
 
 # A rate limit window, in seconds, that does not roll over during a test.
 WINDOW = 20_000_000
 
-
-@pytest.fixture(params=[pytest.param(name, marks=() if name == "sqlite" else pytest.mark.slow) for name in STORES])
-def store(request):
-    return request.param
+on_each_store = on("sqlite", *(pytest.param(name, marks=pytest.mark.slow) for name in STORES[1:]))
 
 
 def build_backlog(shop, limits, **options):
@@ -46,6 +42,7 @@ def command(shop, *words):
     return shop.app.test_cli_runner().invoke(jobs_cli, words)
 
 
+@on_each_store
 def test_a_raised_limit_moves_the_backlog_forward_at_startup_without_using_attempts(shop, monkeypatch):
     monkeypatch.setattr("flask_jobs.supervisor.leader.ROUND_EVERY", 3_600)
     limits = [Limit.every(WINDOW, 1).by("a, b")]
@@ -74,6 +71,7 @@ def test_a_raised_limit_moves_the_backlog_forward_at_startup_without_using_attem
         pytest.param(["not a limit"], 0, 2, id="broken limiter"),
     ],
 )
+@on_each_store
 def test_a_backlog_is_woken_once_and_only_if_a_limit_was_relaxed(shop, monkeypatch, changed, woken, started):
     monkeypatch.setattr("flask_jobs.operations.rate_limits._WORK_FOR", 600)
     limits = [Limit.every(WINDOW, 2), Limit.per_hour(50)]
@@ -90,9 +88,9 @@ def test_a_backlog_is_woken_once_and_only_if_a_limit_was_relaxed(shop, monkeypat
     assert len({turn.job_id for turn in shop.driver().store.turns()}) == 7 - started
 
 
-def test_a_backlog_in_the_shared_store_is_woken_over_several_rounds(open_on, monkeypatch):
+def test_a_backlog_in_the_shared_store_is_woken_over_several_rounds(open_store, monkeypatch):
     monkeypatch.setattr("flask_jobs.operations.rate_limits._WORK_FOR", 0)
-    shop, limits = open_on(JOBS_STORE="other"), [Limit.every(WINDOW, 1).rolling()]
+    shop, limits = open_store(JOBS_STORE="other"), [Limit.every(WINDOW, 1).rolling()]
     with shop.context():
         build_backlog(shop, limits)
         limits[0] = Limit.every(WINDOW, 100).rolling()
@@ -104,6 +102,7 @@ def test_a_backlog_in_the_shared_store_is_woken_over_several_rounds(open_on, mon
             assert len(shop.noted) == count
 
 
+@on_each_store
 def test_locks_shows_one_row_per_limiter_and_says_what_it_omits(shop, monkeypatch):
     monkeypatch.setattr("flask_jobs.drivers.redis.store._TURN_CHUNK_SIZE", 2)
     build_backlog(shop, [Limit.every(WINDOW, 1).by("a hashed key"), Limit.per_hour(50)])
@@ -119,6 +118,7 @@ def test_locks_shows_one_row_per_limiter_and_says_what_it_omits(shop, monkeypatc
     assert "There are more" not in command(shop, "locks", "--limit=2").stdout
 
 
+@on_each_store
 def test_run_now_wakes_all_matching_jobs_and_the_limit_still_applies(shop):
     build_backlog(shop, [Limit.every(WINDOW, 1)])
 
@@ -131,6 +131,7 @@ def test_run_now_wakes_all_matching_jobs_and_the_limit_still_applies(shop):
     assert {command(shop, "run-now", *words).exit_code for words in ([], ["--all", "x"], ["--name=a", "x"])} == {2}
 
 
+@on_each_store
 def test_removing_the_middleware_frees_its_backlog(shop, monkeypatch):
     monkeypatch.setattr("flask_jobs.operations.rate_limits._WORK_FOR", 600)
     layers = [RateLimited("sms")]
@@ -147,6 +148,7 @@ def test_removing_the_middleware_frees_its_backlog(shop, monkeypatch):
     assert shop.driver().store.turns() == []
 
 
+@on_each_store
 def test_a_woken_job_that_meets_a_lock_first_still_gets_an_earlier_turn(shop):
     limits = [Limit.every(WINDOW, 1)]
     shop.jobs.limiter("sms", lambda job: limits)
@@ -168,6 +170,7 @@ def test_a_woken_job_that_meets_a_lock_first_still_gets_an_earlier_turn(shop):
     assert len(shop.noted) == 2
 
 
+@on_each_store
 def test_run_now_frees_a_backlog_after_only_its_key_has_changed(shop):
     limits = [Limit.every(WINDOW, 2)]
     build_backlog(shop, limits)
@@ -179,6 +182,7 @@ def test_run_now_frees_a_backlog_after_only_its_key_has_changed(shop):
     assert len(shop.noted) == 4
 
 
+@on_each_store
 def test_a_new_supervisor_wakes_an_exempted_job_in_the_middle_of_a_backlog(shop, monkeypatch):
     monkeypatch.setattr("flask_jobs.operations.rate_limits._WORK_FOR", 600)
     exempt = set()

@@ -10,8 +10,8 @@ import time_machine
 
 from flask_jobs import Limit, RateLimited
 from flask_jobs.driver.envelope import Event
+from tests.support.stores import STORES, on
 
-from .conftest import STORES
 from .test_on_each_store import register
 
 WINDOW = 20
@@ -53,8 +53,8 @@ def pops_per_job(shop, jobs, limit):
 @pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("store", STORES)
-def test_rate_limited_jobs_average_fewer_than_three_pops(open_on, store):
-    pops = pops_per_job(open_on(store, clock="local"), 200, limit=20)
+def test_rate_limited_jobs_average_fewer_than_three_pops(open_store, store):
+    pops = pops_per_job(open_store(), 200, limit=20)
     print(f"{pops:.2f} pops for each job")
 
     assert 1 < pops < 3
@@ -63,16 +63,17 @@ def test_rate_limited_jobs_average_fewer_than_three_pops(open_on, store):
 @pytest.mark.volume
 @pytest.mark.timeout(2_400)
 @pytest.mark.parametrize("store", STORES)
-def test_ten_thousand_rate_limited_jobs_average_fewer_than_three_pops(open_on, store):
-    pops = pops_per_job(open_on(store, clock="local"), 10_000, limit=100)
+def test_ten_thousand_rate_limited_jobs_average_fewer_than_three_pops(open_store, store):
+    pops = pops_per_job(open_store(), 10_000, limit=100)
     print(f"{pops:.2f} pops for each job")
 
     assert 1 < pops < 3
 
 
 @pytest.mark.slow
-def test_slot_of_a_cancelled_job_is_reused_by_a_later_job(open_on, store):
-    shop = open_on(store)
+@on(*STORES)
+def test_slot_of_a_cancelled_job_is_reused_by_a_later_job(open_store, store):
+    shop = open_store()
     shop.jobs.limiter("emails", lambda job: Limit.every(200_000))
     mail = register(shop, layers=[RateLimited("emails")])
     with shop.context():

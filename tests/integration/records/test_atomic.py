@@ -14,10 +14,10 @@ from flask_jobs import CheckpointError, ConfigurationError, Job, Jobs, JobTimeou
 from flask_jobs._internal.ids import new_id
 from flask_jobs.driver.envelope import Room
 from flask_jobs.execution.outcome import Interrupted
-from tests.integration.records.conftest import SERVERS, SQL, add, command, committed, drain, on
 from tests.support.apps import KINDS, Note, Order, note
 from tests.support.brokers import own_queues, required_rabbitmq
 from tests.support.databases import POSTGRESQL
+from tests.support.stores import SERVERS, SQL, add, command, committed, drain, on
 
 
 def take_snapshot(shop):

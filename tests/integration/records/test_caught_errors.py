@@ -9,10 +9,8 @@ import pytest
 import sqlalchemy as sa
 
 from flask_jobs import ConnectionLost, FailOnException, JobInterrupted, current_job
-from tests.integration.records.conftest import DAY, QUEUED, SQL, drain, on, wait_for_ever, wake, warnings_in
 from tests.support.apps import Note, Order
-
-pytestmark = pytest.mark.usefixtures("travel")
+from tests.support.stores import DAY, QUEUED, SQL, drain, on, wait_for_ever, wake, warnings_in
 
 
 class Declined(Exception):

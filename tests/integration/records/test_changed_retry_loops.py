@@ -6,9 +6,9 @@ from contextlib import suppress
 import pytest
 
 from flask_jobs import JobInterrupted, current_job
-from tests.integration.records.conftest import DAY, QUEUED, SQL, drain, on, wake, warnings_in
 from tests.integration.records.test_caught_errors import Declined, Gateway, fail_with
 from tests.support.apps import Order
+from tests.support.stores import DAY, QUEUED, SQL, drain, on, wake, warnings_in
 
 
 def try_to_charge(gateway, tries, pause=None):

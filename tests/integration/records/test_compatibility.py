@@ -17,9 +17,9 @@ from flask_jobs._internal.ids import new_id
 from flask_jobs.driver import WritesRecordsWithin
 from flask_jobs.driver.envelope import Progress
 from flask_jobs.testing.contract.support import pop_one
-from tests.integration.records.conftest import SERVERS, SQL, STORES, add, command, committed, drain, on
 from tests.support.apps import Burst, Note
 from tests.support.databases import own_database, required_server
+from tests.support.stores import SERVERS, SQL, STORES, add, command, committed, drain, on
 
 ROOT = Path(__file__).parents[3]
 

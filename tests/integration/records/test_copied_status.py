@@ -11,7 +11,7 @@ import pytest
 from flask import jsonify
 
 from flask_jobs import current_job
-from tests.integration.records.conftest import add, drain
+from tests.support.stores import add, drain
 
 COPIES = {
     "copy": copy.copy,

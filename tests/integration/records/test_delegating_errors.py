@@ -7,8 +7,8 @@ from urllib.error import HTTPError
 import pytest
 
 from flask_jobs import current_job
-from tests.integration.records.conftest import DAY, QUEUED, on, warnings_in
 from tests.integration.records.test_changed_retry_loops import pass_days
+from tests.support.stores import DAY, QUEUED, on, warnings_in
 
 
 class Unavailable(OSError):

@@ -8,7 +8,7 @@ import json
 import pytest
 
 from flask_jobs import Access, current_job
-from tests.integration.records.conftest import STORES, command, drain, on
+from tests.support.stores import STORES, command, drain, on
 
 
 @pytest.fixture

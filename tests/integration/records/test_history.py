@@ -10,10 +10,8 @@ from flask import g
 from sqlalchemy.orm import make_transient_to_detached
 
 from flask_jobs import CapabilityMissing, CheckpointError, InvalidArgument, Job, current_job
-from tests.integration.records.conftest import DAY, EVERYWHERE, QUEUED, SQL, add, command, drain, on, warnings_in
 from tests.support.apps import Note, Order, Ship, noted
-
-pytestmark = pytest.mark.usefixtures("travel")
+from tests.support.stores import DAY, EVERYWHERE, QUEUED, SQL, add, command, drain, on, warnings_in
 
 
 def add_order(shop):

@@ -9,8 +9,8 @@ from sqlalchemy.ext.horizontal_shard import ShardedSession
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from flask_jobs import ConfigurationError, Job, Jobs, WithoutOverlapping
-from tests.integration.records.conftest import SQL, change_elsewhere, drain, on, warnings_in
 from tests.support.apps import Base, Draft, Order
+from tests.support.stores import SQL, change_elsewhere, drain, on, warnings_in
 
 PAY = sa.update(Order).values(state="paid")
 

@@ -4,8 +4,8 @@ import pytest
 import sqlalchemy as sa
 
 from flask_jobs import ConcurrencyLimit, Job, ModelNotFound, Skip, WithoutOverlapping
-from tests.integration.records.conftest import EVERYWHERE, SERVERS, add, change_elsewhere, committed, drain, on
 from tests.support.apps import KINDS, Order
+from tests.support.stores import EVERYWHERE, SERVERS, add, change_elsewhere, committed, drain, on
 
 PAY = sa.update(Order).values(state="paid")
 

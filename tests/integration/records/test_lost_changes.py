@@ -7,8 +7,8 @@ import sqlalchemy as sa
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, relationship
 
 from flask_jobs import CheckpointError
-from tests.integration.records.conftest import add, change_elsewhere
 from tests.support.apps import Note, Order
+from tests.support.stores import add, change_elsewhere
 
 
 class Base(DeclarativeBase):

@@ -10,8 +10,8 @@ from flask.cli import with_appcontext
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
 from flask_jobs import ConfigurationError, Jobs, MissingCommit, Status, current_job
-from tests.integration.records.conftest import EVERYWHERE, SETTINGS, add, committed, drain, on
 from tests.support.apps import KINDS, Note, Order, Ship
+from tests.support.stores import EVERYWHERE, SETTINGS, add, committed, drain, on
 
 VALUES = ["discard", "store", "raise"]
 

@@ -6,7 +6,7 @@ import pytest
 import sqlalchemy as sa
 
 from flask_jobs import Job
-from tests.integration.records.conftest import add
+from tests.support.stores import add
 
 
 @contextmanager

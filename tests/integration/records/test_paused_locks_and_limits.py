@@ -12,8 +12,8 @@ from flask_jobs.errors import ConnectionLost
 from flask_jobs.execution.inline import InlineWorker
 from flask_jobs.middleware import kept_locks
 from tests.chaos.stores import held_locks
-from tests.integration.records.conftest import QUEUED, command, drain, on
 from tests.support.apps import note
+from tests.support.stores import QUEUED, command, drain, on
 
 LOCK = WithoutOverlapping("account", shared=True)
 OTHER_KIND = ConcurrencyLimit("account", 1, shared=True)

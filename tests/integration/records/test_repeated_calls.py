@@ -10,9 +10,9 @@ import pytest
 from flask import current_app, g
 
 from flask_jobs import current_job
-from tests.integration.records.conftest import DAY, QUEUED, SQL, on, warnings_in
 from tests.integration.records.test_caught_errors import Declined, Gateway
 from tests.integration.records.test_changed_retry_loops import pass_days
+from tests.support.stores import DAY, QUEUED, SQL, on, warnings_in
 
 SETTINGS = SimpleNamespace(key=None)
 sdk = ModuleType("sdk")

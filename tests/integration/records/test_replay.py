@@ -18,7 +18,8 @@ from flask_jobs import (
     current_job,
 )
 from flask_jobs.dispatch.results import Batch, Dispatched, Status
-from tests.integration.records.conftest import (
+from tests.support.apps import Note, Order, note
+from tests.support.stores import (
     DAY,
     QUEUED,
     SQL,
@@ -31,9 +32,6 @@ from tests.integration.records.conftest import (
     wake,
     warnings_in,
 )
-from tests.support.apps import Note, Order, note
-
-pytestmark = pytest.mark.usefixtures("travel")
 
 WAITS = {
     "sleep": lambda: current_job.sleep("pause", DAY),

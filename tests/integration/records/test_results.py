@@ -11,9 +11,9 @@ import pytest
 
 from flask_jobs import InvalidArgument, Job, NoResult, UnserializableJob, current_job
 from flask_jobs._internal.ids import new_id
-from tests.integration.records.conftest import EVERYWHERE, QUEUED, SQL, STORES, add, command, committed, drain, on
 from tests.support.apps import Note, Order
 from tests.support.leftovers import keys_left, tables_left
+from tests.support.stores import EVERYWHERE, QUEUED, SQL, STORES, add, command, committed, drain, on
 
 DAY = 86_400
 

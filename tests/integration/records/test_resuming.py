@@ -18,8 +18,8 @@ from flask_jobs import (
     current_job,
 )
 from flask_jobs._internal.ids import new_id
-from tests.integration.records.conftest import QUEUED, add, committed, drain, on
 from tests.support.apps import Note, Order, note
+from tests.support.stores import QUEUED, add, committed, drain, on
 
 
 @pytest.fixture

@@ -20,9 +20,9 @@ from sqlalchemy.orm.exc import StaleDataError
 
 from flask_jobs import Job, WithoutOverlapping, current_job
 from flask_jobs.sessions import row_refresh
-from tests.integration.records.conftest import SERVERS, SQL, change_elsewhere, committed, drain, on
 from tests.support.apps import KINDS, Order
 from tests.support.prefetching import prefetching_worker
+from tests.support.stores import SERVERS, SQL, change_elsewhere, committed, drain, on
 
 PAY = sa.update(Order).values(state="paid")
 

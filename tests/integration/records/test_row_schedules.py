@@ -12,9 +12,9 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
 from flask_jobs import Cursor, InvalidArgument, JobInterrupted, current_job
 from flask_jobs.app_state import row_queries
-from tests.integration.records.conftest import STORES, command, drain, on, warnings_in
 from tests.support.apps import Note
 from tests.support.brokers import own_queues
+from tests.support.stores import STORES, command, drain, on, warnings_in
 
 MINUTE, HOUR = dt.timedelta(minutes=1), dt.timedelta(hours=1)
 START = dt.datetime(2030, 1, 7, 7, 59, 1, tzinfo=dt.UTC)

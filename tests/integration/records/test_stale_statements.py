@@ -5,8 +5,8 @@ import sqlalchemy as sa
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, relationship
 
 from flask_jobs import WithoutOverlapping
-from tests.integration.records.conftest import on
 from tests.support.prefetching import prefetching_worker
+from tests.support.stores import on
 
 pytestmark = on("postgresql")
 

@@ -22,9 +22,7 @@ from flask_jobs.driver.envelope import Ack, Room
 from flask_jobs.driver.locks import Holder
 from flask_jobs.driver.notes import Note
 from flask_jobs.operations.notes.heartbeats import RunningJob, SupervisorReport, WorkerReport
-from tests.integration.records.conftest import STORES, command, drain, on
-
-pytestmark = pytest.mark.usefixtures("travel")
+from tests.support.stores import STORES, command, drain, on
 
 
 class Releases:

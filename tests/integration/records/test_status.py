@@ -14,8 +14,8 @@ import pytest
 from flask_jobs import InvalidArgument, KeyHeld, Skip, UnserializableJob, current_job
 from flask_jobs.driver.envelope import Event
 from flask_jobs.testing.contract.support import pop_one
-from tests.integration.records.conftest import EVERYWHERE, QUEUED, SQL, STORES, add, command, committed, drain, on
 from tests.support.apps import Note
+from tests.support.stores import EVERYWHERE, QUEUED, SQL, STORES, add, command, committed, drain, on
 
 DAY = 86_400
 

@@ -28,7 +28,8 @@ from flask_jobs._internal.ids import new_id
 from flask_jobs.driver.envelope import Counters
 from flask_jobs.operations.notes.stats import read_stats
 from flask_jobs.records import claim
-from tests.integration.records.conftest import (
+from tests.support.apps import Note, Order
+from tests.support.stores import (
     EVERYWHERE,
     QUEUED,
     SETTINGS,
@@ -40,7 +41,6 @@ from tests.integration.records.conftest import (
     drain,
     on,
 )
-from tests.support.apps import Note, Order
 
 
 @pytest.fixture

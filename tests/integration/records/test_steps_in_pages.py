@@ -6,8 +6,8 @@ from itertools import permutations
 import pytest
 
 from flask_jobs import current_job
-from tests.integration.records.conftest import DAY, QUEUED, on, warnings_in
 from tests.integration.records.test_changed_retry_loops import pass_days
+from tests.support.stores import DAY, QUEUED, on, warnings_in
 
 ORDERS = [order for order in permutations(["sleep", "send", "commit"]) if order.index("send") < order.index("commit")]
 

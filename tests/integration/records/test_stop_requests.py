@@ -25,8 +25,7 @@ from flask_jobs.execution import pipeline
 from flask_jobs.testing.contract.support import pop_one
 from tests.support.apps import Burst, Note, note
 from tests.support.brokers import own_queues, required_rabbitmq
-
-from .conftest import QUEUED, STORES, add, command, drain, on
+from tests.support.stores import QUEUED, STORES, add, command, drain, on
 
 HOURS = 6 * 3_600
 

@@ -8,8 +8,8 @@ import sqlalchemy as sa
 
 from flask_jobs import ConnectionLost, JobTimeout, StoreError, StoreRefused, current_job
 from flask_jobs.records import claim
-from tests.integration.records.conftest import SERVERS, STORES, drain, on
 from tests.support.apps import Order, note
+from tests.support.stores import SERVERS, STORES, drain, on
 
 RECORD_WRITES = ("claim_record", "write_record")
 

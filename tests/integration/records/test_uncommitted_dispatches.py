@@ -9,8 +9,8 @@ import sqlalchemy as sa
 from flask import abort, redirect
 
 from flask_jobs import StoreRefused, current_job
-from tests.integration.records.conftest import EVERYWHERE, SETTINGS, add, committed, drain, on
 from tests.support.apps import KINDS, Note, Order
+from tests.support.stores import EVERYWHERE, SETTINGS, add, committed, drain, on
 
 
 def dispatch_after_setting(shop, **options):

@@ -22,7 +22,8 @@ from flask_jobs import (
     WithoutOverlapping,
     current_job,
 )
-from tests.integration.records.conftest import (
+from tests.support.apps import Note, Order
+from tests.support.stores import (
     EVERYWHERE,
     QUEUED,
     SQL,
@@ -34,11 +35,8 @@ from tests.integration.records.conftest import (
     drain,
     on,
 )
-from tests.support.apps import Note, Order
 
 DAY = 86_400
-
-pytestmark = pytest.mark.usefixtures("travel")
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ from contextlib import suppress
 import pytest
 
 from flask_jobs import NoResult, current_job
-from tests.integration.records.conftest import EVERYWHERE, QUEUED, add, drain, on
+from tests.support.stores import EVERYWHERE, QUEUED, add, drain, on
 
 HOUR = 3_600
 

@@ -1,3 +1,5 @@
+"""The fixtures of tests with real worker processes."""
+
 from __future__ import annotations
 
 from collections.abc import Iterator
@@ -6,12 +8,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.faults.workers import Site
 from tests.support.databases import MARIADB, POSTGRESQL
 from tests.support.servers import own_prefix, required_redis
-
-from .workers import Site
-
-STORES = ("sqlite", "postgresql", "mariadb", "redis")
+from tests.support.stores import STORES
 
 
 @pytest.fixture(params=STORES)

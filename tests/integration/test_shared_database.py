@@ -4,23 +4,12 @@ from __future__ import annotations
 
 import time
 
-import pytest
-
 from flask_jobs import Job, Limit, RateLimited, ThrottlesExceptions, WithoutOverlapping
 from flask_jobs.drivers.database import BUSY_TIMEOUT
-from tests.support.apps import InProcessShop, Order, note
+from tests.support.apps import Order, note
 
 # A connection blocked by another connection's write lock takes at least this long.
 LOCK_WAIT = BUSY_TIMEOUT
-
-
-@pytest.fixture
-def shop(tmp_path):
-    shop = InProcessShop("flask_sqlalchemy", tmp_path)
-    with shop.context():
-        shop.driver().prepare()
-        yield shop
-    shop.close()
 
 
 def register(shop, layers, *, name="charge"):

@@ -1,7 +1,9 @@
+"""The fixtures of in-process tests: a shop on any store, with a stopped clock."""
+
 from __future__ import annotations
 
-import datetime as dt
 import logging
+import time
 from contextlib import ExitStack
 from types import SimpleNamespace
 
@@ -12,7 +14,7 @@ import time_machine
 from flask_jobs import clock, current_job
 from flask_jobs.cli import jobs_cli
 from flask_jobs.execution import pipeline
-from tests.support.apps import InProcessShop, Order
+from tests.support.apps import InProcessShop, Order, copy_template_database
 from tests.support.databases import MARIADB, POSTGRESQL
 from tests.support.servers import own_prefix, required_redis
 
@@ -41,17 +43,32 @@ def store():
 
 
 @pytest.fixture
-def open_store(store, open_shop, request):
-    """Opens a shop whose default connection is the store, on the test's clock, and enters its app context."""
+def open_store(store, travel, open_shop, tmp_path, request):
+    """Opens a shop whose default connection is the store, and enters its app context.
 
-    def open_(kind="flask_sqlalchemy", **config):
-        defaults = {"TESTING": True, "JOBS_DEFAULT": "database" if store in SQL else store}
+    On a SQL store, the jobs share the app's database. With `separate`, the options of a connection called "main", they
+    have an engine of their own, and the app's data is in SQLite.
+    """
+
+    def locate_store():
         if store in SERVERS:
-            defaults["url"] = request.getfixturevalue("databases").url(SERVERS[store]).render_as_string(False)
-        elif store == "redis":
+            url = request.getfixturevalue("databases").url(SERVERS[store])
+            return {"driver": "database", "url": url.render_as_string(hide_password=False)}
+        if store == "redis":
             url = required_redis()
-            prefix = stack.enter_context(own_prefix(url))
-            defaults["JOBS_CONNECTIONS"] = {"redis": {"url": url, "prefix": prefix, "clock": "local"}}
+            return {"driver": "redis", "url": url, "prefix": stack.enter_context(own_prefix(url))}
+        return {"driver": "database", "url": copy_template_database(tmp_path)}
+
+    def open_(kind="flask_sqlalchemy", *, separate=None, **config):
+        defaults = {"TESTING": True, "JOBS_DEFAULT": "database" if store in SQL else store}
+        if separate is not None:
+            time_source = "store" if "server_clock" in request.fixturenames else "local"
+            main = {**locate_store(), "clock": time_source, **separate}
+            defaults.update(JOBS_DEFAULT="main", JOBS_CONNECTIONS={"main": main, **config.pop("JOBS_CONNECTIONS", {})})
+        elif store in SERVERS:
+            defaults["url"] = locate_store()["url"]
+        elif store == "redis":
+            defaults["JOBS_CONNECTIONS"] = {"redis": {**locate_store(), "clock": "local"}}
         shop = open_shop(kind, **{**defaults, **config})
         stack.enter_context(shop.context())
         shop.driver().prepare()
@@ -72,9 +89,23 @@ def jobs(shop):
 
 
 @pytest.fixture
-def travel():
-    with time_machine.travel(dt.datetime.now(dt.UTC), tick=True) as traveller:
+def travel(request):
+    """Stops the wall clock, and returns a function that moves it by seconds or a `timedelta`."""
+    is_running = "running_clock" in request.fixturenames
+    # Every store keeps a whole second exactly, so no result depends on rounding.
+    with time_machine.travel(time.time() if is_running else int(time.time()), tick=is_running) as traveller:
+        time.time()  # a running clock starts at its first reading
         yield traveller.shift
+
+
+@pytest.fixture
+def running_clock():
+    """Lets time pass in a test whose clock would be stopped."""
+
+
+@pytest.fixture
+def server_clock(running_clock):
+    """Makes a separate connection use its server's clock, as in production. `travel` does not move that clock."""
 
 
 @pytest.fixture
