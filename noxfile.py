@@ -43,27 +43,46 @@ COMPARED_RELEASES = [release for release in RELEASES if release != "0.1.0"]
 
 APP_TESTS = "tests/matrix/test_app.py"
 LIBRARY_TESTS = [
-    "tests/unit/serializer",
-    "tests/unit/registry",
-    "tests/unit/test_deferred_annotations.py",
+    "tests/serializer/codec",
+    "tests/registry",
     "tests/testing",
 ]
-PRIVATE_API_TESTS = "tests/integration/test_private_apis.py"
-FRAMEWORK_TESTS = ["tests/unit/sessions", "tests/integration/transactions", "tests/integration/test_apps.py"]
-PLAN_TESTS = ["tests/faults/on_databases/test_plans.py", "tests/faults/on_databases/test_open_transactions.py"]
-FENCING_TESTS = ["tests/integration/records/test_atomic.py", "tests/faults/with_records/test_kills.py"]
+PRIVATE_API_TESTS = "tests/sessions/test_private_apis.py"
+FRAMEWORK_TESTS = [
+    "tests/sessions/test_sessions.py",
+    "tests/sessions/test_statements.py",
+    "tests/sessions/transactions",
+    "tests/app_state/test_apps.py",
+]
+PLAN_TESTS = ["tests/drivers/database/system/test_plans.py", "tests/drivers/database/system/test_open_transactions.py"]
+FENCING_TESTS = ["tests/records/test_atomic.py", "tests/records/system/test_kills.py"]
 
 # Tests in which the library sends statements in the app's transaction.
 APP_TRANSACTION_TESTS = [
-    "tests/faults/on_databases/test_open_transactions.py",
-    "tests/faults/on_databases/test_row_locks.py",
-    "tests/faults/on_databases/test_unique_keys_in_transactions.py",
-    "tests/faults/on_databases/test_waits_on_mariadb.py",
-    "tests/integration/habits",
-    "tests/integration/middleware",
-    "tests/integration/records",
-    "tests/integration/test_cancelling.py",
-    "tests/integration/workflows",
+    "tests/drivers/database/system/test_open_transactions.py",
+    "tests/drivers/database/system/test_row_locks.py",
+    "tests/drivers/database/system/test_unique_keys_in_transactions.py",
+    "tests/drivers/database/system/test_waits_on_mariadb.py",
+    "tests/habits",
+    "tests/middleware",
+    "tests/records",
+    "tests/execution/test_outage_before_the_job.py",
+    "tests/execution/test_stop_requests.py",
+    "tests/operations/health/test_stalled_jobs.py",
+    "tests/operations/jobs/test_copied_status.py",
+    "tests/operations/jobs/test_displayed_warnings.py",
+    "tests/operations/jobs/test_history.py",
+    "tests/operations/jobs/test_status.py",
+    "tests/operations/jobs/test_workflow_lookups.py",
+    "tests/scheduling/test_row_schedules.py",
+    "tests/sessions/test_lock_refresh.py",
+    "tests/sessions/test_lost_changes.py",
+    "tests/sessions/test_missing_commit.py",
+    "tests/sessions/test_row_locks.py",
+    "tests/sessions/test_stale_statements.py",
+    "tests/sessions/test_uncommitted_dispatches.py",
+    "tests/dispatch/test_cancelling.py",
+    "tests/dispatch/workflows",
 ]
 
 # For each server: its conda package, the expression that selects its tests, and their files.
@@ -75,7 +94,7 @@ SERVERS = {
         ["tests/contract/test_mariadb.py", *PLAN_TESTS, *FENCING_TESTS],
     ),
     "postgresql": ("postgresql", "postgresql", ["tests/contract/test_postgresql.py", *PLAN_TESTS]),
-    "redis": ("redis-server", "redis", ["tests/contract/test_redis.py", "tests/faults/on_redis/test_cluster.py"]),
+    "redis": ("redis-server", "redis", ["tests/contract/test_redis.py", "tests/drivers/redis/system/test_cluster.py"]),
     "rabbitmq": (
         "rabbitmq-server",
         "rabbitmq and not (OverPostgresql or OverRedis or TestRabbitMqOverSqlite)",
@@ -104,7 +123,7 @@ def lowest(session: nox.Session) -> None:
     """The lowest direct dependencies."""
     row = Row(session, lowest=True)
     row.run_app()
-    signal_tests = ["tests/unit/test_events.py", "tests/integration/test_listeners.py"]
+    signal_tests = ["tests/core/test_events.py", "tests/dispatch/test_listeners.py"]
     row.run_suite(*LIBRARY_TESTS, *signal_tests, PRIVATE_API_TESTS, "-k", "not (postgresql or mysql or redis)")
 
 
@@ -133,7 +152,7 @@ def web(session: nox.Session, library: str) -> None:
     stores = "sqlite or postgresql or mysql or redis"
     row = Row(session)
     row.run_app(library, stores=stores, env={"SHOP_SERVER": library})
-    paths = ("tests/platforms/test_green_threads.py", "tests/acceptance/test_serve.py")
+    paths = ("tests/platforms/test_green_threads.py", "tests/cli/system/test_serve.py")
     row.run_suite(*paths, "-k", library, packages=[library, "gunicorn"])
 
 

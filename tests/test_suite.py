@@ -105,11 +105,11 @@ def test_case(case): pass
 def start_pytest(tmp_path):
     (tmp_path / "conftest.py").write_text(CONFTEST)
     (tmp_path / "pytest.ini").write_text("[pytest]\nmarkers =\n slow\n alone\n repeated\n")
-    (tmp_path / "tests/faults").mkdir(parents=True)
+    (tmp_path / "tests/system").mkdir(parents=True)
     base = {"PYTHONPATH": str(Path(__file__).parents[1]), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
 
     def start(source, *arguments, **environment):
-        (tmp_path / "tests/faults/test_inner.py").write_text(source)
+        (tmp_path / "tests/system/test_inner.py").write_text(source)
         process = subprocess.Popen(
             [sys.executable, "-m", "pytest", "-q", "-p", "timeout", "--basetemp=temp", *arguments],
             env=os.environ | base | environment,
@@ -137,7 +137,7 @@ def test_an_uninterruptible_hang_fails_with_a_stack_dump_and_the_run_continues(s
 
     assert run.returncode == 1
     assert "in hang_with_the_gil" in output
-    assert f"crashed while running 'tests/faults/test_inner.py::{name}'" in output
+    assert f"crashed while running 'tests/system/test_inner.py::{name}'" in output
     assert "1 passed" in output
 
 

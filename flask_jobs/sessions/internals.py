@@ -1,6 +1,6 @@
 """Every private name of SQLAlchemy's sessions, engines and pools that the library uses, and every method it replaces.
 
-Each function says why no public API serves, and has a test in `tests/integration/test_private_apis.py`. These uses are
+Each function says why no public API serves, and has a test in `tests/sessions/test_private_apis.py`. These uses are
 the reason for the upper bound on SQLAlchemy's version.
 """
 

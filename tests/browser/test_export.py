@@ -11,7 +11,7 @@ import pytest
 from playwright.sync_api import expect
 
 from example_app.demo.shopping import add_past_orders
-from tests.acceptance.shop import ExampleShop, kill
+from tests.examples.system.shop import ExampleShop, kill
 from tests.support.browsers import served
 
 from .conftest import Open

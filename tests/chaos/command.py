@@ -12,7 +12,7 @@ from pathlib import Path
 import psutil
 
 from tests.chaos.stores import Connection
-from tests.faults.workers import Worker
+from tests.support.faults.workers import Worker
 from tests.support.processes import wait_until
 
 ROOT = Path(__file__).parents[2]

@@ -11,8 +11,8 @@ from urllib.parse import urlsplit
 from flask_jobs.driver.locks import Holder, Store, Taken
 from flask_jobs.middleware.lock_holders import holders_by_key, kept_holder
 from tests.chaos.app import SLOTS
-from tests.faults.stores import common_store, own_server, store_on
-from tests.faults.workers import Site
+from tests.support.faults.stores import common_store, own_server, store_on
+from tests.support.faults.workers import Site
 from tests.support.leftovers import keys_left, tables_left
 from tests.support.processes import ServerProcess
 from tests.support.proxy import Proxy, proxy_to

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 import yaml
 
-from tests.faults.workers import Site, Worker
+from tests.support.faults.workers import Site, Worker
 from tests.support.processes import free_port, wait_until
 
 from .pages import ROOT

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from flask_jobs import clock, events
-from tests.unit.support.worker_harness import WorkerHarness
+from tests.support.in_memory.worker_harness import WorkerHarness
 
 
 @pytest.fixture(autouse=True)

@@ -63,9 +63,9 @@ def _group_variants(items: Iterable[pytest.Item]) -> dict[str, list[pytest.Item]
         if item.get_closest_marker("sampled") or item.get_closest_marker("often_sampled"):
             continue
         path, _, parameters = item.nodeid.partition("[")
-        if path.startswith(("tests/chaos/", "tests/faults/")):
+        if path.startswith("tests/chaos/") or "/system/" in path:
             groups[path].append(item)
-        elif path.startswith(("tests/acceptance/", "tests/integration/")) and _STORE.search(parameters):
+        elif not path.startswith(("tests/contract/", "tests/stored/")) and _STORE.search(parameters):
             groups[f"{path}[{_STORE.sub('*', parameters)}"].append(item)
     return groups
 

@@ -65,7 +65,7 @@ def _describe_mysql(info: str) -> str:
     return f"MySQL {parts[0]}"
 
 
-KINDS = ("contract", "faults", "others")
+KINDS = ("contract", "system", "others")
 
 
 @dataclass
@@ -134,8 +134,8 @@ def _reason(report: Any) -> str:
 
 
 def _kind(nodeid: str) -> str:
-    folder = nodeid.removeprefix("tests/").partition("/")[0]
-    return folder if folder in KINDS else "others"
+    folders = nodeid.partition("::")[0].split("/")
+    return next((kind for kind in KINDS if kind in folders), "others")
 
 
 def _relevant_servers(used: set[str]) -> list[str]:

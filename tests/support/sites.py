@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.faults.workers import Site
 from tests.support.databases import MARIADB, POSTGRESQL
+from tests.support.faults.workers import Site
 from tests.support.servers import own_prefix, required_redis
 from tests.support.stores import STORES
 

@@ -8,27 +8,16 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
 
-# The longest matching path wins. Tests under no path belong to `make test`.
-IS_SYSTEM = {
-    "tests/acceptance/": True,
-    "tests/acceptance/cli/": False,
-    "tests/acceptance/cli/test_cli_reload.py": True,
-    "tests/acceptance/cli/test_cli_status.py": True,
-    "tests/acceptance/cli/test_cli_work.py": True,
-    "tests/acceptance/cli/test_cli_workers.py": True,
-    "tests/acceptance/test_bulk_actions.py": False,
-    "tests/browser/": True,
-    "tests/chaos/": True,
-    "tests/contract/test_brokers.py": True,
-    "tests/contract/test_example_driver.py": True,
-    "tests/contract/test_transports.py": True,
-    "tests/faults/": True,
-    "tests/faults/test_killed_worker.py": False,  # one end-to-end check of crash recovery
-    "tests/integration/test_rabbitmq_faults.py": True,
-    "tests/integration/test_sqs_faults.py": True,
-    "tests/platforms/": True,
-    "tests/test_suite.py": True,
-}
+# These cross packages, so they are in no package's `system` folder.
+SYSTEM_PATHS = (
+    "tests/browser/",
+    "tests/chaos/",
+    "tests/contract/test_brokers.py",
+    "tests/contract/test_example_driver.py",
+    "tests/contract/test_transports.py",
+    "tests/platforms/",
+    "tests/test_suite.py",
+)
 
 
 class SystemTests:
@@ -36,12 +25,11 @@ class SystemTests:
 
     def pytest_sessionstart(self) -> None:
         """Fail on a stale path, because a renamed file would otherwise change targets unnoticed."""
-        if stale := [path for path in IS_SYSTEM if not (ROOT / path).exists()]:
+        if stale := [path for path in SYSTEM_PATHS if not (ROOT / path).exists()]:
             raise pytest.UsageError(f"tests/support/system.py lists paths that do not exist: {', '.join(stale)}")
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_collection_modifyitems(self, items: list[pytest.Item]) -> None:
         for item in items:
-            matches = [path for path in IS_SYSTEM if item.nodeid.startswith(path)]
-            if matches and IS_SYSTEM[max(matches, key=len)]:
+            if "/system/" in item.nodeid.partition("::")[0] or item.nodeid.startswith(SYSTEM_PATHS):
                 item.add_marker("system")
