@@ -6,6 +6,9 @@ DEMO_READY := $(VENV)/.demo-ready
 PYTEST := $(BIN)/python -m pytest
 # The tests that `test` and `test-system` divide between them.
 ROUTINE := not slow and not repeated and not alone and not volume
+QUICK := $(if $(TESTS),not slow and not alone and not volume,not system and $(ROUTINE))
+# pytest exits with 5 if it selects no test, and most paths have no timing or load test.
+ALLOW_NONE := || [ $$? = 5 ]
 WORKERS ?= 3
 # Number of benchmark runs per library.
 RUNS ?= 3
@@ -17,22 +20,22 @@ unexport PYTHONDONTWRITEBYTECODE
 demo: $(DEMO_READY)  ## Run the demo on SQLite
 	$(BIN)/python -m example_app.demo
 
-test: $(READY)  ## Run the fast tests, and the driver contract once per store; TESTS limits the paths
-	$(PYTEST) -n $(WORKERS) -m "not system and $(ROUTINE)" $(TESTS)
+test: $(READY)  ## Run the fast tests, and the driver contract once per store; TESTS=path runs all but the slow tests there
+	$(PYTEST) -n $(WORKERS) -m "$(QUICK)" $(TESTS)
 
 test-system: $(READY)  ## Run the tests that start processes or inject faults, and the contract variants
 	$(PYTEST) -n $(WORKERS) -m "system and $(ROUTINE)" $(TESTS)
 
-test-all: test $(if $(filter 1,$(SAMPLE)),,test-system)  ## Also run slow, repeated and timing tests; SAMPLE=1 only samples the slow ones, VOLUME=1 adds load tests
+test-all: $(READY) $(if $(filter 1,$(SAMPLE)),test)  ## Run every test, or all in TESTS; SAMPLE=1 only samples the slow ones, VOLUME=1 adds load tests
 ifeq ($(SAMPLE),1)
 # One run for the system tests and the sample: it collects once, and system tests use the cores while slow tests wait.
-	$(PYTEST) -n $(WORKERS) --dist worksteal -m "(system and $(ROUTINE)) or sampled"
+	$(PYTEST) -n $(WORKERS) --dist worksteal -m "(system and $(ROUTINE)) or sampled" $(TESTS) $(ALLOW_NONE)
 else
-	$(PYTEST) -n $(WORKERS) -m "(slow or repeated) and not volume and not alone"
-	$(PYTEST) -m "alone and not volume"
+	$(PYTEST) -n $(WORKERS) --dist worksteal -m "not alone and not volume" $(TESTS)
+	$(PYTEST) -m "alone and not volume" $(TESTS) $(ALLOW_NONE)
 endif
 ifeq ($(VOLUME),1)
-	$(PYTEST) -m volume --timeout 1200
+	$(PYTEST) -m volume --timeout 1200 $(TESTS) $(ALLOW_NONE)
 endif
 
 test-matrix: $(READY)  ## Test the wheel on other Pythons, libraries and servers; ROWS lists nox sessions, APP_ONLY=1 skips their suites
