@@ -6,7 +6,7 @@ DEMO_READY := $(VENV)/.demo-ready
 PYTEST := $(BIN)/python -m pytest
 # The tests that `test` and `test-system` divide between them.
 ROUTINE := not slow and not repeated and not alone and not volume
-QUICK := $(if $(TESTS),not slow and not alone and not volume,not system and $(ROUTINE))
+QUICK := $(if $(TESTS),not slow and not alone and not volume,not (system or extended) and $(ROUTINE))
 # pytest exits with 5 if it selects no test, and most paths have no timing or load test.
 ALLOW_NONE := || [ $$? = 5 ]
 WORKERS ?= 3
@@ -15,7 +15,7 @@ RUNS ?= 3
 # Tests start many processes, each of which would compile the package again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: demo test test-system test-all test-matrix chaos lint format types docs bench bench-quick bench-count lock clean
+.PHONY: demo test test-system test-all coverage test-matrix chaos lint format types docs bench bench-quick bench-count lock clean
 
 demo: $(DEMO_READY)  ## Run the demo on SQLite
 	$(BIN)/python -m example_app.demo
@@ -23,8 +23,8 @@ demo: $(DEMO_READY)  ## Run the demo on SQLite
 test: $(READY)  ## Run the fast tests, and the driver contract once per store; TESTS=path runs all but the slow tests there
 	$(PYTEST) -n $(WORKERS) -m "$(QUICK)" $(TESTS)
 
-test-system: $(READY)  ## Run the tests that start processes or inject faults, and the contract variants
-	$(PYTEST) -n $(WORKERS) -m "system and $(ROUTINE)" $(TESTS)
+test-system: $(READY)  ## Run the tests that start processes or inject faults, the contract variants and the extended cases
+	$(PYTEST) -n $(WORKERS) -m "(system or extended) and $(ROUTINE)" $(TESTS)
 
 test-all: $(READY) $(if $(filter 1,$(SAMPLE)),test)  ## Run every test, or all in TESTS; SAMPLE=1 only samples the slow ones, VOLUME=1 adds load tests
 ifeq ($(SAMPLE),1)
@@ -37,6 +37,12 @@ endif
 ifeq ($(VOLUME),1)
 	$(PYTEST) -m volume --timeout 1200 $(TESTS) $(ALLOW_NONE)
 endif
+
+coverage: $(READY)  ## Measure the branch coverage of `make test`, or of TESTS, including subprocesses
+	$(BIN)/coverage erase
+	-$(BIN)/coverage run -m pytest -n $(WORKERS) -m "$(QUICK)" $(TESTS)
+	$(BIN)/coverage combine --quiet
+	$(BIN)/coverage report
 
 test-matrix: $(READY)  ## Test the wheel on other Pythons, libraries and servers; ROWS lists nox sessions, APP_ONLY=1 skips their suites
 	$(BIN)/nox $(if $(ROWS),--sessions $(foreach row,$(ROWS),"$(row)")) $(if $(filter 1,$(APP_ONLY)),-- --app-only)
@@ -87,4 +93,4 @@ lock: $(READY)  ## Regenerate requirements-dev.lock
 	$(BIN)/pip-compile --quiet --strip-extras --no-emit-index-url --no-emit-trusted-host --no-emit-find-links --no-header --extra dev --output-file requirements-dev.lock pyproject.toml
 
 clean:
-	rm -rf $(VENV) .venv-bench .nox docs/_build .mypy_cache .pytest_cache .ruff_cache .hypothesis
+	rm -rf $(VENV) .venv-bench .nox docs/_build .mypy_cache .pytest_cache .ruff_cache .hypothesis .coverage htmlcov

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from flask_jobs.drivers.database import schema
 from tests.support import properties, rotation
 from tests.support.apps import KINDS, InProcessShop, build_template_database
 from tests.support.databases import Databases
@@ -110,6 +111,24 @@ def pytest_collection_finish() -> None:
 def _template_database() -> None:
     """Build the template up front, so that no test's patches affect it and no test captures its log records."""
     build_template_database()
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _compare_each_sqlite_schema_once() -> Iterator[None]:
+    """Remember what each SQLite schema lacks. Every app compares its tables, which takes longer than most tests."""
+    compare, results = schema.missing_sql, {}
+
+    def compare_once(connection, *arguments):
+        if connection.dialect.name != "sqlite":
+            return compare(connection, *arguments)
+        definitions = tuple(connection.exec_driver_sql("SELECT sql FROM sqlite_master").scalars())
+        if definitions not in results:
+            results[definitions] = compare(connection, *arguments)
+        return list(results[definitions])
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(schema, "missing_sql", compare_once)
+        yield
 
 
 def pytest_runtest_setup() -> None:

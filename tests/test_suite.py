@@ -9,11 +9,13 @@ import signal
 import subprocess
 import sys
 from contextlib import ExitStack
+from itertools import combinations, product
 from pathlib import Path
 
 import psutil
 import pytest
 
+from tests.support.pairwise import choose_pairwise
 from tests.support.processes import wait_until
 from tests.support.reaper import is_alive
 
@@ -100,16 +102,24 @@ ON_A_SERVER = [pytest.param(number, marks=[pytest.mark.slow, pytest.mark.often_s
 def test_case(case): pass
 """
 
+LONG_TABLE = """
+import pytest
+
+@pytest.mark.parametrize("store", ["sqlite", "redis", "fake"])
+@pytest.mark.parametrize("row", range(8))
+def test_row(tmp_path, store, row): pass
+"""
+
 
 @pytest.fixture
 def start_pytest(tmp_path):
     (tmp_path / "conftest.py").write_text(CONFTEST)
-    (tmp_path / "pytest.ini").write_text("[pytest]\nmarkers =\n slow\n alone\n repeated\n")
+    (tmp_path / "pytest.ini").write_text("[pytest]\nmarkers =\n slow\n alone\n repeated\n extended\n")
     (tmp_path / "tests/system").mkdir(parents=True)
     base = {"PYTHONPATH": str(Path(__file__).parents[1]), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
 
-    def start(source, *arguments, **environment):
-        (tmp_path / "tests/system/test_inner.py").write_text(source)
+    def start(source, *arguments, folder="tests/system", **environment):
+        (tmp_path / folder / "test_inner.py").write_text(source)
         process = subprocess.Popen(
             [sys.executable, "-m", "pytest", "-q", "-p", "timeout", "--basetemp=temp", *arguments],
             env=os.environ | base | environment,
@@ -181,3 +191,21 @@ def test_often_sampled_tests_take_turns_while_their_quick_variant_always_runs(st
 
     assert len(first) == len(second) == 2
     assert first & second == {"quick"}
+
+
+def test_each_row_of_a_table_runs_on_one_store_and_three_are_quick(start_pytest):
+    def select(markers):
+        run = start_pytest(LONG_TABLE, "--collect-only", "-m", markers, folder="tests")
+        return sorted(re.findall(r"::test_row\[(\d)", run.communicate(timeout=60)[0]))
+
+    assert select("not repeated") == list("01234567")
+    assert len(select("not repeated and not extended")) == 3
+
+
+def test_a_pairwise_selection_has_every_pair_in_few_cases():
+    cases = ["".join(letters) for letters in product("abcde", "fghi", "jklm")]
+
+    chosen = choose_pairwise({case: case for case in cases})
+
+    assert all(any(set(pair) <= set(each) for each in chosen) for case in cases for pair in combinations(case, 2))
+    assert len(chosen) < len(cases) / 2

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import datetime as dt
 import re
 from pathlib import Path
 from typing import Any
@@ -23,6 +24,12 @@ from flask_jobs.testing import FakeQueue
 ADA = {"name": "Ada Holm", "email": "ada@mail.example", "country": "SE", "quantities": {"tea": 2}}
 BY_TRANSFER = ADA | {"method": "transfer"}
 TRANSFER = {"id": "TRF-1", "order": 1, "cents": 2225}
+
+
+@pytest.fixture(autouse=True)
+def short_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
+    """`drain(travel=True)` runs every check until the deadline, and three hours show the same as three days."""
+    monkeypatch.setattr(transfers, "PAY_WITHIN", dt.timedelta(hours=3))
 
 
 @pytest.fixture

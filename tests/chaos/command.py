@@ -13,7 +13,7 @@ import psutil
 
 from tests.chaos.stores import Connection
 from tests.support.faults.workers import Worker
-from tests.support.processes import wait_until
+from tests.support.processes import minimal_environment, wait_until
 
 ROOT = Path(__file__).parents[2]
 
@@ -36,7 +36,7 @@ class Command:
         app: str = "tests.chaos.app",
         release: Path | None = None,
     ) -> None:
-        inherited = {key: os.environ[key] for key in ("PATH", "HOME", "TMPDIR", "PYTHONPATH") if key in os.environ}
+        inherited = minimal_environment()
         path = os.pathsep.join(str(entry) for entry in (release, ROOT) if entry is not None)
         variables = {"CHAOS_FOLDER": str(folder), "CHAOS_CONNECTION": json.dumps(connection), "PYTHONPATH": path}
         flask = [sys.executable, "-m", "flask", "--app", f"{app}:create_app"]

@@ -323,10 +323,11 @@ class FeaturesMachine(RuleBasedStateMachine):
                 self.checked_outcomes[job_id] = job.state, job.outcome
 
 
+VARIANTS = [pytest.param(name, marks=pytest.mark.system) for name in ("sqlite", "redis")]
 SLOW = [pytest.param(name, marks=pytest.mark.slow) for name in ("postgresql", "mariadb")]
 
 
-@pytest.fixture(params=["memory", "sqlite", "redis", *SLOW])
+@pytest.fixture(params=["memory", *VARIANTS, *SLOW])
 def store(request, open_shop):
     """A shop whose default connection is the store and uses the local clock, and a function that empties the store."""
     with ExitStack() as stack:

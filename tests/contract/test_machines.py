@@ -96,10 +96,10 @@ on_each = pytest.mark.parametrize(
     "where",
     [
         "in_memory",
-        "on_sqlite",
+        pytest.param("on_sqlite", marks=pytest.mark.system),
         pytest.param("on_postgresql", marks=pytest.mark.slow),
         pytest.param("on_mariadb", marks=pytest.mark.slow),
-        "on_redis",
+        pytest.param("on_redis", marks=pytest.mark.system),
     ],
 )
 

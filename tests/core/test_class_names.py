@@ -4,6 +4,8 @@ import ast
 from collections import defaultdict
 from pathlib import Path
 
+import pytest
+
 import flask_jobs
 
 ROOT = Path(flask_jobs.__file__).parent
@@ -25,6 +27,7 @@ def are_parallel(paths: list[Path]) -> bool:
     return len(stores) == len(paths)
 
 
+@pytest.mark.extended
 def test_public_class_names_are_unique_except_across_drivers() -> None:
     repeated = {name: paths for name, paths in public_classes().items() if len(paths) > 1 and not are_parallel(paths)}
 

@@ -87,6 +87,7 @@ def harness(
 
 
 @pytest.mark.parametrize("amounts", [Amounts(900, 300, 600), pytest.param(Amounts(), marks=VOLUME)], ids=str)
+@pytest.mark.extended
 def test_pages_stay_within_the_query_budget_with_many_queues_and_jobs(harness: Harness) -> None:
     while harness.driver.group_failed():
         pass

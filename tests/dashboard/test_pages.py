@@ -334,7 +334,7 @@ def test_unavailable_store_returns_503_with_a_retry_link(
 
 
 def test_unchanged_page_returns_304_without_reading_the_queues(
-    ops: InProcessShop, browser: Browser, monkeypatch: pytest.MonkeyPatch
+    ops: InProcessShop, browser: Browser, monkeypatch: pytest.MonkeyPatch, travel
 ) -> None:
     def get(etag: str) -> TestResponse:
         return ops.app.test_client().get("/ops/queues", headers={"If-None-Match": etag})
@@ -346,6 +346,7 @@ def test_unchanged_page_returns_304_without_reading_the_queues(
     with monkeypatch.context() as patch:
         patch.setattr(type(ops.driver()), "queues", lambda driver: pytest.fail("The queues were read."))
         second = get(first.headers["ETag"])
+    travel(1)
     ops.driver().pause("default")
     QueueSizeRecorder(ops.driver())()
     third = get(first.headers["ETag"])

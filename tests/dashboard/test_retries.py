@@ -18,7 +18,7 @@ from .conftest import Browser
 
 
 @pytest.fixture(autouse=True)
-def outage(ops: InProcessShop) -> None:
+def outage(ops: InProcessShop, travel) -> None:
     """Three retries with two causes, next to a delayed job that has never run."""
 
     @ops.jobs.task("crm.push", max_attempts=5, backoff=600)
@@ -28,6 +28,7 @@ def outage(ops: InProcessShop) -> None:
     for n in range(3):
         ops.jobs.dispatch(push(n))
     ops.work()
+    travel(1)  # a bulk action covers the jobs from before it was requested
 
 
 def test_retries_page_groups_jobs_by_cause_and_can_run_one_group(ops: InProcessShop, browser: Browser) -> None:

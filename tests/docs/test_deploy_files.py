@@ -76,6 +76,7 @@ def is_healthy(port: int, path: str) -> bool:
 
 
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd-analyze is not installed")
+@pytest.mark.system
 def test_the_systemd_unit_is_valid(tmp_path: Path) -> None:
     unit = tmp_path / "shop-worker.service"
     text = block("ini", "[Unit]")
@@ -138,6 +139,7 @@ def test_the_compose_service_becomes_healthy_and_stops_in_time(start: Any) -> No
     assert max_shutdown_seconds(service["command"]) <= int(service["stop_grace_period"].removesuffix("s"))
 
 
+@pytest.mark.system
 def test_the_kubernetes_deployment_passes_its_probes_and_stops_in_time(start: Any) -> None:
     deployment = yaml.safe_load(block("yaml", "apiVersion: apps/v1"))["spec"]
     pod = deployment["template"]

@@ -24,7 +24,12 @@ each_page = pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.rel
 BASE_FOLDERS = (ROOT, ROOT / "flask_jobs", ROOT / "flask_jobs/cli", ROOT / "flask_jobs/operations", ROOT / "benchmarks")
 
 
-@each_page
+def as_case(page: Path):
+    starts_processes = re.search(r"(?m)^\$ (pytest|flask --app)", page.read_text("utf-8"))
+    return pytest.param(page, id=str(page.relative_to(ROOT)), marks=[pytest.mark.system] if starts_processes else [])
+
+
+@pytest.mark.parametrize("page", [as_case(page) for page in PAGES])
 def test_examples_run(page: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with open_sandbox(tmp_path, monkeypatch) as sandbox:
         for example in parse_page(page, sandbox).examples():

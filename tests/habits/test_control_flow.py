@@ -41,7 +41,7 @@ def list_cases():
         first, _, last = chosen.partition("-")
         return [(store, seed) for store in SLOW_SEEDS for seed in range(int(first), int(last or first) + 1)]
     return [
-        pytest.param(store, seed, marks=marks)
+        pytest.param(store, seed, marks=marks or ([pytest.mark.repeated] if seed % 4 else []))
         for seeds, marks in ((QUICK_SEEDS, ()), (SLOW_SEEDS, pytest.mark.slow))
         for store in seeds
         for seed in seeds[store]

@@ -19,6 +19,7 @@ from tests.habits import kinds
 from tests.habits.application import MAIL_JOB, Account, Setup, open_application
 from tests.habits.habits import HABITS, Works
 from tests.habits.kinds import KINDS, RESULT, VIEWS, Kind, Script
+from tests.support.pairwise import choose_pairwise
 from tests.support.prefetching import is_read_directly
 
 MAIN = Setup("sqlite")
@@ -28,24 +29,27 @@ SETUPS = [MAIN, *OTHER_SESSIONS, *ON_SERVERS]
 KINDS_FOR_OTHER_SESSIONS = ("plain", "step", "atomic", "forget_commit")
 
 
-def case(setup, *values):
-    """`make test` runs the cases on SQLite, and `make test-all SAMPLE=1` an eighth of the others."""
-    marks = [pytest.mark.slow, pytest.mark.often_sampled] if setup in ON_SERVERS else []
+def case(setup, *values, marks=None):
+    """`make test-all SAMPLE=1` runs an eighth of the cases on servers, unless they have other `marks`."""
+    if marks is None:
+        marks = [pytest.mark.slow, pytest.mark.often_sampled] if setup in ON_SERVERS else []
     return pytest.param(setup, *values, marks=marks, id="-".join(str(value) for value in (setup, *values) if value))
 
 
-def job_case(setup, habit, kind, disruption):
-    """Cases with a wait rotate on SQLite too. Only undisrupted ones on SQLite can be in `make test`."""
-    found = case(setup, habit, kind, disruption)
-    if not kind.waits:
-        return found
-    marks = [pytest.mark.slow] if setup in ON_SERVERS or disruption else []
-    return pytest.param(*found.values, marks=marks, id=found.id)
+def is_slow(setup, habit, kind, disruption):
+    return setup in ON_SERVERS or (kind.waits and disruption is not None)
+
+
+def list_factors(setup, habit, kind, disruption):
+    """The habit, what ends its transaction, and its circumstances."""
+    ending = kind.name if kind in VIEWS else (kind.has_checkpoints, kind.is_atomic, kind.waits)
+    return str(habit), ending, (str(setup), disruption)
 
 
 def cross(containers):
-    return [
-        job_case(setup, habit, kind, disruption)
+    """Return all combinations. `make test` runs a pairwise selection of those that are not slow."""
+    combinations = [
+        (setup, habit, kind, disruption)
         for setup in SETUPS
         for habit in HABITS
         for kind in containers
@@ -53,6 +57,14 @@ def cross(containers):
         if habit.applies_to(setup) and kind.runs_on(setup) and kind.accepts(habit)
         if setup not in OTHER_SESSIONS or (kind.name in KINDS_FOR_OTHER_SESSIONS and disruption is None)
     ]
+    chosen = choose_pairwise({values: list_factors(*values) for values in combinations if not is_slow(*values)})
+
+    def choose_marks(setup, habit, kind, disruption):
+        if is_slow(setup, habit, kind, disruption):
+            return [pytest.mark.slow] if kind.waits else None
+        return [] if (setup, habit, kind, disruption) in chosen else [pytest.mark.repeated]
+
+    return [case(*values, marks=choose_marks(*values)) for values in combinations]
 
 
 @pytest.fixture(scope="module")
@@ -225,7 +237,13 @@ STREAMING = [
 
 @pytest.mark.parametrize("checkpoint", CHECKPOINTS)
 @pytest.mark.parametrize(
-    ("setup", "kind"), [case(setup, kind) for setup in SETUPS for kind in STREAMING if kind.runs_on(setup)]
+    ("setup", "kind"),
+    [
+        case(setup, kind, marks=[pytest.mark.extended] if setup in OTHER_SESSIONS else None)
+        for setup in SETUPS
+        for kind in STREAMING
+        if kind.runs_on(setup)
+    ],
 )
 def test_a_checkpoint_is_rejected_while_a_streamed_result_is_open(find_app, caplog, setup, kind, checkpoint):
     errors = [

@@ -243,6 +243,7 @@ def test_a_lock_is_kept_if_the_reply_to_a_hand_over_is_lost(shop, jobs, start, m
 
 
 @on(*QUEUED)
+@pytest.mark.usefixtures("running_clock")
 def test_a_head_makes_way_for_the_holder_that_waits_behind_it(shop, jobs, start, monkeypatch):
     head = jobs.dispatch(rival(jobs), delay=3_600)
     holder = start()

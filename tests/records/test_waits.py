@@ -224,7 +224,7 @@ def test_an_atomic_job_waits_for_the_batch_that_it_dispatched(shop, jobs, travel
 def test_drain_travels_through_waits_without_counting_them(shop, jobs, order, fulfil, done, state, steps):
     order.state = state
     shop.session.commit()
-    jobs.dispatch(fulfil(order, days=30))
+    jobs.dispatch(fulfil(order, days=0.1))
 
     jobs.fake_queue().drain(travel=True, limit=2)[-1].assert_done()
     assert done == steps

@@ -33,6 +33,12 @@ class Report(Base):
     is_active: Mapped[bool] = mapped_column(default=True)
 
 
+class Delivery(Base):
+    __tablename__ = "scheduled_deliveries"
+    number: Mapped[int] = mapped_column(primary_key=True, autoincrement=False)
+    cron: Mapped[str] = mapped_column(sa.String(30), primary_key=True)
+
+
 class Office:
     """An app with a schedule for each report, and two supervisors that poll when the clock is moved."""
 
@@ -79,6 +85,16 @@ def office(shop):
         yield Office(shop, clock)
     shop.session.close()
     Base.metadata.drop_all(shop.engine)
+
+
+def test_a_joined_row_fires_for_all_its_timings_even_if_a_page_ends_among_them(office, monkeypatch):
+    monkeypatch.setattr(row_queries, "PAGE_SIZE", 2)
+    office.declare(cron=Delivery.cron, for_each=sa.select(Report).join(Delivery, Delivery.number == Report.number))
+    for number in (1, 2):
+        office.session.add_all(Delivery(number=number, cron=f"{minute} 8 * * *") for minute in range(3))
+        office.add(number)
+
+    assert office.run(3 * MINUTE) == ["1 08:00", "1 08:01", "1 08:02", "2 08:00", "2 08:01", "2 08:02"]
 
 
 @on("postgresql")
@@ -343,6 +359,7 @@ def is_due(report, moment):
 @pytest.mark.parametrize("missed", ["latest", "all"])
 @pytest.mark.parametrize("night", ["2030-03-30", "2030-10-26"])
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 6))])
+@pytest.mark.extended
 def test_the_jobs_match_a_minute_by_minute_reference(office, seed, night, missed):
     choose = random.Random(f"{seed} {night} {missed}").choice
     zones = ["Europe/Berlin", "Europe/London", "Asia/Kathmandu", "UTC"]

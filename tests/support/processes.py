@@ -53,6 +53,12 @@ def wait_until(
     return result
 
 
+def minimal_environment() -> dict[str, str]:
+    """Return the variables that a Python process needs to start, and to be measured by `make coverage`."""
+    names = ("PATH", "HOME", "TMPDIR", "PYTHONPATH", "COVERAGE_PROCESS_CONFIG")
+    return {name: os.environ[name] for name in names if name in os.environ}
+
+
 def free_port() -> int:
     """Return an unused port on the loopback interface."""
     with socket.socket() as probe:

@@ -14,6 +14,7 @@ import time_machine
 from flask_jobs import clock, current_job
 from flask_jobs.cli import jobs_cli
 from flask_jobs.execution import pipeline
+from flask_jobs.execution.runner import HeldJob
 from tests.support.apps import InProcessShop, Order, copy_template_database
 from tests.support.databases import MARIADB, POSTGRESQL
 from tests.support.servers import own_prefix, required_redis
@@ -71,7 +72,8 @@ def open_store(store, travel, open_shop, tmp_path, request):
             defaults["JOBS_CONNECTIONS"] = {"redis": {**locate_store(), "clock": "local"}}
         shop = open_shop(kind, **{**defaults, **config})
         stack.enter_context(shop.context())
-        shop.driver().prepare()
+        if store not in SERVERS:  # `databases` has created their tables
+            shop.driver().prepare()
         return shop
 
     with ExitStack() as stack:
@@ -89,9 +91,12 @@ def jobs(shop):
 
 
 @pytest.fixture
-def travel(request):
+def travel(request, monkeypatch):
     """Stops the wall clock, and returns a function that moves it by seconds or a `timedelta`."""
     is_running = "running_clock" in request.fixturenames
+    if not is_running:
+        # A worker adds the real time since its fetch, during which a stopped store's clock has not moved.
+        monkeypatch.setattr(HeldJob, "store_time", lambda job: job.reservation.now)
     # Every store keeps a whole second exactly, so no result depends on rounding.
     with time_machine.travel(time.time() if is_running else int(time.time()), tick=is_running) as traveller:
         time.time()  # a running clock starts at its first reading

@@ -5,6 +5,8 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable
+from functools import partial
+from types import SimpleNamespace
 
 import pytest
 
@@ -51,6 +53,19 @@ def short_jobs(monkeypatch: pytest.MonkeyPatch) -> None:
 def no_prefetch_timeout(short_jobs: None, monkeypatch: pytest.MonkeyPatch) -> None:
     """Never return prefetched jobs because the current job is slow."""
     monkeypatch.setattr("flask_jobs.worker.prefetched._RETURN_AFTER", 60.0)
+
+
+@pytest.fixture
+def run_until(short_jobs: None, monkeypatch: pytest.MonkeyPatch) -> Callable[[Callable[[], bool]], None]:
+    """Makes a job run until a condition holds. The watchdog's clock moves only then, so no other job looks slow."""
+    clock = SimpleNamespace(seconds=0.0, monotonic=lambda: clock.seconds)
+    monkeypatch.setattr("flask_jobs.worker.prefetched.clock", clock)
+
+    def tick(condition: Callable[[], bool]) -> bool:
+        clock.seconds += 0.05
+        return condition()
+
+    return lambda condition: wait_until(lambda: tick(condition))
 
 
 class Script:
@@ -160,19 +175,18 @@ def test_failure_is_settled_immediately_along_with_earlier_results(
     assert harness.store.size("default") == Sizes(delayed=1)
 
 
-def add_jobs_around_a_slow_one(harness: WorkerHarness, script: Script, until: Callable[[], bool]) -> list[str]:
+def add_jobs_around_a_slow_one(harness: WorkerHarness, script: Script, slow: Callable[[], None]) -> list[str]:
     """Add six jobs: one that establishes the mean run time, a short one, a slow one, and three behind it."""
-    script.at[3] = lambda: wait_until(until)
+    script.at[3] = slow
     return [harness.store.add("demo") for _ in range(6)]
 
 
-@pytest.mark.usefixtures("short_jobs")
 def test_waiting_jobs_are_requeued_and_finished_jobs_are_acked_while_a_slow_job_runs(
-    harness: WorkerHarness, supervised: WorkerFactory
+    harness: WorkerHarness, supervised: WorkerFactory, run_until
 ) -> None:
     script = Script(harness)
     ids = add_jobs_around_a_slow_one(
-        harness, script, lambda: harness.store.size("default") == Sizes(ready=3, reserved=1)
+        harness, script, partial(run_until, lambda: harness.store.size("default") == Sizes(ready=3, reserved=1))
     )
 
     supervised().run()
@@ -183,9 +197,8 @@ def test_waiting_jobs_are_requeued_and_finished_jobs_are_acked_while_a_slow_job_
     assert "recover" in harness.store.calls
 
 
-@pytest.mark.usefixtures("short_jobs")
 def test_requeued_jobs_lose_no_attempt_and_are_available_to_other_workers(
-    harness: WorkerHarness, supervised: WorkerFactory
+    harness: WorkerHarness, supervised: WorkerFactory, run_until
 ) -> None:
     script = Script(harness)
     elsewhere: list[tuple[str, Counters]] = []
@@ -196,7 +209,7 @@ def test_requeued_jobs_lose_no_attempt_and_are_available_to_other_workers(
             elsewhere.append((held.envelope.id, held.counters))
         return len(elsewhere) == 3
 
-    ids = add_jobs_around_a_slow_one(harness, script, all_three)
+    ids = add_jobs_around_a_slow_one(harness, script, partial(run_until, all_three))
 
     supervised().run()
 
@@ -205,9 +218,8 @@ def test_requeued_jobs_lose_no_attempt_and_are_available_to_other_workers(
     assert harness.store.size("default") == Sizes(reserved=3)
 
 
-@pytest.mark.usefixtures("short_jobs")
 def test_returned_jobs_are_not_run_when_the_recover_reply_is_lost(
-    harness: WorkerHarness, scoreboard: Scoreboard, supervised: WorkerFactory
+    harness: WorkerHarness, scoreboard: Scoreboard, supervised: WorkerFactory, run_until
 ) -> None:
     script = Script(harness)
     harness.store.after["recover"] = [connection_lost()]
@@ -219,7 +231,7 @@ def test_returned_jobs_are_not_run_when_the_recover_reply_is_lost(
             taken.append(held.envelope.id)
         return bool(taken)
 
-    ids = add_jobs_around_a_slow_one(harness, script, another_has_one)
+    ids = add_jobs_around_a_slow_one(harness, script, partial(run_until, another_has_one))
 
     supervised().run()
 
@@ -229,13 +241,14 @@ def test_returned_jobs_are_not_run_when_the_recover_reply_is_lost(
     assert harness.store.size("default") == Sizes(reserved=1)
 
 
-@pytest.mark.usefixtures("short_jobs")
 def test_finished_jobs_are_settled_once_when_the_reply_is_lost(
-    harness: WorkerHarness, supervised: WorkerFactory
+    harness: WorkerHarness, supervised: WorkerFactory, run_until
 ) -> None:
     script = Script(harness)
     harness.store.after["settle"] = [connection_lost()]
-    ids = add_jobs_around_a_slow_one(harness, script, lambda: harness.store.calls.count("settle") == 2)
+    ids = add_jobs_around_a_slow_one(
+        harness, script, partial(run_until, lambda: harness.store.calls.count("settle") == 2)
+    )
 
     supervised().run()
 
@@ -244,11 +257,12 @@ def test_finished_jobs_are_settled_once_when_the_reply_is_lost(
     assert "settlement-lost" not in harness.signals()
 
 
-@pytest.mark.usefixtures("short_jobs")
-def test_finished_jobs_are_acked_while_a_slow_last_job_runs(harness: WorkerHarness, supervised: WorkerFactory) -> None:
+def test_finished_jobs_are_acked_while_a_slow_last_job_runs(
+    harness: WorkerHarness, supervised: WorkerFactory, run_until
+) -> None:
     script = Script(harness)
     ids = [harness.store.add("demo") for _ in range(4)]
-    script.at[4] = lambda: wait_until(lambda: harness.store.size("default") == Sizes(reserved=1))
+    script.at[4] = lambda: run_until(lambda: harness.store.size("default") == Sizes(reserved=1))
 
     supervised().run()
 
@@ -257,16 +271,15 @@ def test_finished_jobs_are_acked_while_a_slow_last_job_runs(harness: WorkerHarne
     assert harness.signals().count("job-processed") == 4
 
 
-@pytest.mark.usefixtures("short_jobs")
 def test_failure_is_settled_before_earlier_successes_are_reported(
-    harness: WorkerHarness, scoreboard: Scoreboard, supervised: WorkerFactory
+    harness: WorkerHarness, scoreboard: Scoreboard, supervised: WorkerFactory, run_until
 ) -> None:
     script = Script(harness, backoff=30)
     ids = [harness.store.add("demo") for _ in range(3)]
     received: list[tuple[str, Sizes, JobStage]] = []
 
     def fail_late() -> None:
-        wait_until(lambda: harness.store.size("default") == Sizes(reserved=1))
+        run_until(lambda: harness.store.size("default") == Sizes(reserved=1))
         raise ValueError
 
     def receive(sender: object, job_id: str, **_: object) -> None:

@@ -3,7 +3,6 @@ from __future__ import annotations
 import importlib.util
 import json
 import logging
-import os
 import signal
 import subprocess
 import sys
@@ -20,6 +19,7 @@ from flask_jobs._internal.ids import new_id
 from flask_jobs.cli import jobs_cli
 from flask_jobs.driver import Driver
 from flask_jobs.driver.envelope import Counters, ErrorRecord, Fail, Reservation, Room
+from tests.support.processes import minimal_environment
 
 HERE = Path(__file__).parent
 
@@ -70,7 +70,7 @@ class CliShop:
     @property
     def subprocess_env(self) -> dict[str, str]:
         """The environment for a subprocess. It inherits only the variables that it needs to start."""
-        inherited = {key: os.environ[key] for key in ("PATH", "HOME", "TMPDIR", "PYTHONPATH") if key in os.environ}
+        inherited = minimal_environment()
         shop_variables = {"SHOP_INSTANCE": str(self.folder), "SHOP_CONFIG": json.dumps(self.config)}
         return {**inherited, **shop_variables, **self.environment}
 
@@ -167,7 +167,7 @@ def shop_module() -> ModuleType:
 
 @pytest.fixture
 def shop(request: pytest.FixtureRequest, shop_module: ModuleType, tmp_path: Path) -> Iterator[CliShop]:
-    """The shop with a stopped clock. A test that starts a process asks for `running_clock`, or is a system test."""
+    """The shop with a stopped clock. A system test, which starts processes, keeps real time."""
     has_stopped_clock = "running_clock" not in request.fixturenames and not request.node.get_closest_marker("system")
     if has_stopped_clock:
         request.getfixturevalue("travel")

@@ -53,11 +53,12 @@ def test_the_batches_command_prints_a_message_when_there_are_no_batches(shop: An
     assert shop.invoke("batches").stdout == "No batches.\n"
 
 
-def test_prune_deletes_old_entries_and_keeps_running_batches(shop: Any) -> None:
+def test_prune_deletes_old_entries_and_keeps_running_batches(shop: Any, travel) -> None:
     batch(shop, "a")
     shop.invoke("work", "--stop-when-empty")
     running = batch(shop, "b", queue="mail")
     shop.fail(2)
+    travel(1)
 
     too_recent = shop.json("prune", "--force")
     only_batches = shop.json("prune", "--hours", "0", "--batches", "--force")

@@ -116,7 +116,7 @@ def test_the_error_for_an_unknown_schedule_suggests_a_similar_name(scheduled: An
 def test_schedules_of_a_connection_without_workers_are_reported(
     scheduled: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
-    scheduled.config["JOBS_DEFAULT"] = "sync"
+    scheduled.config.update(JOBS_DEFAULT="sync", TESTING=False)
 
     for _ in range(2):
         scheduled.app.test_client().get("/")
@@ -138,7 +138,7 @@ def test_run_now_makes_a_delayed_job_due(shop: Any) -> None:
     assert shop.json("run-now", "0" * 32, exit_code=1)["unknown"] != []
 
 
-@pytest.mark.usefixtures("running_clock")
+@pytest.mark.system
 def test_stop_when_empty_option_fires_due_schedules_before_exiting(shop: Any) -> None:
     shop.config["NOTE_EVERY"] = 1
 

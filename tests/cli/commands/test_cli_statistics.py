@@ -20,7 +20,7 @@ def outcomes(shop: Any) -> dict[str, int]:
         return dict(sum_stats(read_stats(driver, since=0.0).values()).total().outcomes)
 
 
-@pytest.mark.usefixtures("running_clock")
+@pytest.mark.system
 def test_attempts_are_counted_across_workers_including_a_killed_one(shop: Any) -> None:
     for number in range(20):
         shop.dispatch(shop.module.Note(str(number)))
@@ -55,6 +55,7 @@ def test_a_worker_without_supervisor_counts_its_attempts_too(shop: Any) -> None:
     assert outcomes(shop) == {"done": 1}
 
 
+@pytest.mark.usefixtures("running_clock")
 def test_finished_jobs_are_paginated_newest_first(shop: Any) -> None:
     ids = [
         shop.dispatch(shop.module.Sleep(0.01), queue="mail") for _ in range(3)

@@ -1,12 +1,10 @@
 from __future__ import annotations
 
-import time
 from typing import Any
 
 import pytest
 
 from flask_jobs.driver.envelope import Hook
-from tests.support.processes import wait_until
 
 
 def chain(shop: Any, *links: Any, **options: Any) -> Any:
@@ -145,15 +143,11 @@ def test_show_reports_the_state_of_the_failed_hook(shop: Any, hook: str) -> None
     assert shown == ([labels[hook].split()] if hook in labels else [])
 
 
-def test_expired_lease_is_shown_as_ended(shop: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_expired_lease_is_shown_as_ended(shop: Any, monkeypatch: pytest.MonkeyPatch, travel) -> None:
     shop.config["JOBS_CONNECTIONS"] = {"database": {"retry_after": 0.01}}
     job_id = shop.dispatch(shop.module.Note("x"))
     shop.reserve()
-    wait_until(
-        lambda: shop.json("list")["jobs"][0]["state"] == "ready", what="the end of the lease by the store's clock"
-    )
-    later = time.time() + 17
-    monkeypatch.setattr("flask_jobs.clock.now", lambda: later)
+    travel(17)
     monkeypatch.setenv("COLUMNS", "120")
 
     assert "ready, lease ended 1" in shop.invoke("list").stdout

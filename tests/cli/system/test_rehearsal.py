@@ -145,7 +145,9 @@ def deployment(tmp_path, server, store):
 
 @pytest.mark.timeout(300)  # five apps start, which is slow on a busy machine
 @pytest.mark.parametrize("store", ["database", "redis"])
-@pytest.mark.parametrize("server", [POSTGRESQL, MARIADB], ids=["postgresql", "mariadb"])
+@pytest.mark.parametrize(
+    "server", [pytest.param(POSTGRESQL, marks=pytest.mark.sampled), MARIADB], ids=["postgresql", "mariadb"]
+)
 def test_every_job_succeeds_once_during_a_deployment(deployment, server, store):
     migrations = MIGRATIONS[server] + ([REBUILD_JOBS_TABLE[server]] if store == "database" else [])
     # A worker with threads also prefetches rows.

@@ -41,7 +41,7 @@ def test_fake_reschedules_rate_limited_jobs_without_writing_to_the_store(shop):
     assert sorted(shop.noted) == [str(number) for number in range(6)]
     released = [result for result in results if result.delay is not None]
     assert len(released) == 4
-    assert shop.rows("SELECT * FROM flask_jobs_limits", shop.file.parent / "jobs.sqlite") == []
+    assert shop.rows("SELECT * FROM flask_jobs_limits", shop.driver("main").engine.url.database) == []
 
 
 def test_run_helper_does_not_persist_rate_limit_usage(shop):
@@ -51,7 +51,7 @@ def test_run_helper_does_not_persist_rate_limit_usage(shop):
     for _ in range(3):
         shop.jobs.run(mail()).assert_done()
 
-    assert shop.rows("SELECT * FROM flask_jobs_slices", shop.file.parent / "jobs.sqlite") == []
+    assert shop.rows("SELECT * FROM flask_jobs_slices", shop.driver("main").engine.url.database) == []
 
 
 def test_sync_jobs_are_rate_limited_in_process_memory(shop, caplog):
@@ -74,7 +74,7 @@ def test_sync_jobs_use_the_configured_store(open_store):
             shop.jobs.dispatch(mail(word))
 
         assert shop.noted == ["a"]
-        assert shop.rows("SELECT count(*) FROM flask_jobs_limits", shop.file.parent / "jobs.sqlite") == [(1,)]
+        assert shop.rows("SELECT count(*) FROM flask_jobs_limits", shop.driver("main").engine.url.database) == [(1,)]
 
 
 def test_memory_store_warns_once_that_it_is_per_process(open_store, caplog):
@@ -238,7 +238,7 @@ def test_release_after_method_sets_a_fixed_delay_and_reserves_no_slot(shop):
 
     waiting = stored(shop)
     assert [round(job.history[0].until - job.history[0].at) for job in waiting] == [7, 7]
-    assert shop.rows("SELECT count(*) FROM flask_jobs_bookings", shop.file.parent / "jobs.sqlite") == [(0,)]
+    assert shop.rows("SELECT count(*) FROM flask_jobs_bookings", shop.driver("main").engine.url.database) == [(0,)]
 
 
 def test_job_skipped_by_outer_middleware_frees_its_slot(shop):

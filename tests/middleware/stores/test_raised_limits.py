@@ -119,8 +119,9 @@ def test_locks_shows_one_row_per_limiter_and_says_what_it_omits(shop, monkeypatc
 
 
 @on_each_store
-def test_run_now_wakes_all_matching_jobs_and_the_limit_still_applies(shop):
+def test_run_now_wakes_all_matching_jobs_and_the_limit_still_applies(shop, travel):
     build_backlog(shop, [Limit.every(WINDOW, 1)])
+    travel(1)
 
     filters = (["--name=other"], ["--queue=other"], ["--search=queue:other"], ["--search=number=6"], [])
     counts = [json.loads(command(shop, "run-now", "--all", "--json", *each).stdout)["promoted"] for each in filters]
@@ -171,9 +172,10 @@ def test_a_woken_job_that_meets_a_lock_first_still_gets_an_earlier_turn(shop):
 
 
 @on_each_store
-def test_run_now_frees_a_backlog_after_only_its_key_has_changed(shop):
+def test_run_now_frees_a_backlog_after_only_its_key_has_changed(shop, travel):
     limits = [Limit.every(WINDOW, 2)]
     build_backlog(shop, limits)
+    travel(1)
 
     limits[0] = Limit.every(WINDOW, 2).by("tenant")
     command(shop, "run-now", "--all", "--name", "sms.send")

@@ -23,6 +23,7 @@ from flask_jobs.operations.notes.kinds import HEARTBEATS, OPEN_FINDINGS
 from flask_jobs.operations.notes.queue_marks import Marks
 from flask_jobs.operations.notes.stats import HOUR, MINUTE, Stats, raw_note
 from flask_jobs.supervisor import alerts
+from tests.support.stores import command
 
 STEP = 10 * MINUTE
 
@@ -286,6 +287,20 @@ def test_a_job_that_retries_too_often_for_its_history_is_reported(simulation) ->
         simulation.now += 2 * MINUTE
 
     assert simulation.signals == [("opened", "poll")]
+
+
+def test_a_job_that_waits_to_retry_is_not_reported_while_its_queue_is_paused(simulation) -> None:
+    def is_reported() -> bool:
+        return any("poll is not succeeding" in finding.problem for finding in simulation.findings())
+
+    simulation.shop.jobs.dispatch(simulation.define("poll", 1, backoff=6 * HOUR)())
+    simulation.shop.work()
+    command(simulation.shop, "pause", "default")
+    simulation.now += 2 * HOUR
+    assert not is_reported()
+
+    command(simulation.shop, "resume", "default")
+    assert is_reported()
 
 
 def test_a_success_that_only_the_statistics_know_ends_the_finding(simulation) -> None:

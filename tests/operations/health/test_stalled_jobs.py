@@ -78,10 +78,11 @@ def test_a_job_that_loses_its_lock_to_one_job_after_another_is_told_to_wait_in_l
 
 
 @on(*STORES)
-def test_held_jobs_are_listed_as_retries_and_can_be_run_now(shop, jobs):
+def test_held_jobs_are_listed_as_retries_and_can_be_run_now(shop, jobs, travel):
     task = jobs.task("sms", backoff=600, middleware=[ThrottlesExceptions(max_exceptions=1, decay=600)])(lambda: 1 / 0)
     jobs.dispatch_many([task(), task(), task()])
     drain(jobs)
+    travel(1)
 
     causes = json.loads(command(shop, "retries", "--by-cause", "--json"))["causes"]
     assert [(cause["count"], cause["next"]["error"]["type"]) for cause in causes] == [
@@ -207,6 +208,7 @@ def test_a_replaced_supervisor_is_reported_while_a_late_job_is_still_leased_to_i
 
 
 @on("sqlite", "redis")
+@pytest.mark.extended
 def test_an_hour_of_ordinary_load_raises_no_finding(shop, jobs, travel):
     chance = random.Random(1)
     jobs.limiter("slow", lambda job: Limit.per_hour(5))

@@ -165,9 +165,10 @@ def test_a_carried_value_without_a_declared_scope_warns_once(jobs, order, caplog
 
 
 @on(*QUEUED)
-def test_only_a_missing_commit_reads_as_discarded(shop, jobs, order):
+def test_only_a_missing_commit_reads_as_discarded(shop, jobs, order, travel):
     done = jobs.dispatch(Ship(order), id=uuid.uuid4())
     drain(jobs)
+    travel(1)
     order.state = "paid"
     rolled_back = jobs.dispatch(Ship(order))
     shop.session.rollback()

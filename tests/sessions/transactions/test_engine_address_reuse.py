@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import gc
+
 import sqlalchemy as sa
 from sqlalchemy.pool import StaticPool
 
@@ -20,6 +22,7 @@ def test_savepoint_begins_a_transaction_on_an_engine_with_a_reused_address() -> 
             missed.append(id(engine))
         engine.dispose()
         del engine
+        gc.collect(0)
 
     assert len(addresses) < 300
     assert missed == []

@@ -21,7 +21,7 @@ from flask_jobs import Job
 from flask_jobs.cli import jobs_cli
 from flask_jobs.driver import Driver
 from flask_jobs.driver.stored import FailedJob, StoredJob
-from tests.support.processes import wait_until
+from tests.support.processes import minimal_environment, wait_until
 
 from .app import create_app, db, jobs
 
@@ -146,7 +146,7 @@ class Site:
         """Start `flask ...` as a subprocess."""
         _ = self.app  # creates the tables
         command = [sys.executable, "-m", "flask", "--app", f"{APP}:create_app", *arguments]
-        inherited = {key: os.environ[key] for key in ("PATH", "HOME", "TMPDIR", "PYTHONPATH") if key in os.environ}
+        inherited = minimal_environment()
         ours = {"FAULTS_FOLDER": str(self.folder), "FAULTS_CONFIG": json.dumps(self._config)}
         worker = Worker(
             command,
