@@ -51,10 +51,10 @@ def test_the_checks_of_a_wait_are_one_line_of_history(ops: InProcessShop, browse
         assert "released" not in text
 
 
+@pytest.mark.usefixtures("running_clock")
 def test_a_running_job_leads_with_its_time_progress_and_steps(
-    ops: InProcessShop, browser: Browser, waiting: str, travel
+    ops: InProcessShop, browser: Browser, waiting: str
 ) -> None:
-    travel(1)
     ops.jobs.run_now(waiting)
     ops.driver().pop(["default"], new_id(), Room())
     report(ops, WorkerReport(1, 4712, jobs=(RunningJob(waiting, "fulfil", "default", 1, 0.0),)))
