@@ -1,8 +1,8 @@
 """Names the tables of a model that uses concrete inheritance, where a primary key alone does not identify a row.
 
 Such a row is stored under ``<model>@<table>``. A release that does not know this form fails the job instead of loading
-another table's row. A polymorphic union over other keys, such as UUIDs, finds the row without the table, so its
-references keep the form that every release reads.
+another table's row. A polymorphic union finds the row without its table, so its references keep the form that every
+release reads.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ def is_union(mapper: Mapper[Any]) -> bool:
 def qualify(name: str, registered: Mapper[Any], actual: Mapper[Any]) -> str:
     """Return the stored name for a row of `actual`, which is or inherits from the model registered as `name`."""
     owner = find_key_owner(actual)
-    needs_table = _numbers_its_rows(owner) if is_union(registered) else owner is not find_key_owner(registered)
+    needs_table = owner is not find_key_owner(registered) and not is_union(registered)
     return f"{name}{TABLE_SEPARATOR}{_table_name(owner)}" if needs_table else name
 
 
@@ -46,12 +46,6 @@ def find_class(registered: type, table: str) -> type | None:
     owners = set() if mapper is None else set(map(find_key_owner, mapper.self_and_descendants))
     classes = [owner.class_ for owner in owners if _table_name(owner) == table]
     return classes[0] if len(classes) == 1 else None
-
-
-def _numbers_its_rows(mapper: Mapper[Any]) -> bool:
-    """Whether the table has its own counter for ids, so that other tables have the same ids."""
-    column = getattr(mapper.local_table, "autoincrement_column", None)
-    return column is not None and column.default is None
 
 
 def _table_name(mapper: Mapper[Any]) -> str:

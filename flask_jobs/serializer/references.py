@@ -2,41 +2,29 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
-from dataclasses import replace
 from enum import Enum
-from functools import lru_cache, partial
 from typing import Any
 
 import sqlalchemy as sa
 from sqlalchemy import exc
-from sqlalchemy.orm import InstanceState, Mapper, Session, class_mapper, make_transient_to_detached
+from sqlalchemy.orm import InstanceState, Mapper, Session, make_transient_to_detached
 from sqlalchemy.orm.attributes import instance_state, set_committed_value
-from sqlalchemy.orm.exc import UnmappedClassError
 from sqlalchemy.types import TypeDecorator, TypeEngine
 
 from ..errors import ModelNotFound, NotRegistered, UnrebuildableJob, UnserializableJob
-from ..registry.inheritance import TABLE_SEPARATOR, find_key_owner, is_union, qualify
+from ..registry.inheritance import qualify
 from ..registry.registry import Model, Registry, kebab
 from ..sessions.internals import is_flushing, marked_as_flushing
-from ..sessions.own_reads import AUTOCOMMIT, own_reads
+from ..sessions.own_reads import own_reads
 from ..sessions.plain_rows import read_plain_rows
 from ..sessions.row_refresh import refresh_after_locks
-from ..sessions.snapshot_isolation import without_snapshot_isolation
 from ..sessions.transactions import end_loading
 from .codec import SCALAR_CLASSES, ColumnValue, Reference, unfrozen
-
-VALUES = 500
-"""The maximum number of key values in one query. Every database accepts this many."""
-
-_KEY = "flask_jobs_key"
-
-_Key = tuple[Any, ...]
+from .key_query import VALUES, KeyQuery, PrimaryKey, key_mismatch, mapper_of
 
 _COMMON_KEYS = frozenset({int, str})
-
-_SNAPSHOT_LEVELS = ("REPEATABLE READ", "SERIALIZABLE")
 
 
 class ModelReferences:
@@ -60,8 +48,7 @@ class ModelReferences:
         if mapper is None:
             return None
         model = self._model_of(type(value), mapper)
-        is_plain = model.cls is type(value) and not mapper.with_polymorphic
-        name = model.name if is_plain else qualify(model.name, _mapper_of(model), mapper)
+        name = model.name if model.cls is type(value) else qualify(model.name, mapper_of(model), mapper)
         state = instance_state(value)
         if state.was_deleted and not allow_deleted:
             raise UnserializableJob(
@@ -112,7 +99,7 @@ class ModelReferences:
             if model != name or len(identity) != 1 or type(identity[0]) is ColumnValue or len(by_key) == VALUES:
                 return {}
             by_key[identity[0]] = reference
-        rows = read_plain_rows(session, _mapper_of(self._registry.model_named(name)), list(by_key))
+        rows = read_plain_rows(session, mapper_of(self._registry.model_named(name)), list(by_key))
         return {by_key[key]: row for key, row in rows.items() if key in by_key}
 
     def load_existing(self, references: Collection[Reference]) -> Mapping[Reference, object]:
@@ -158,16 +145,16 @@ class ModelReferences:
 
     def find_identity_key(self, reference: Reference) -> Any:
         """Return the key under which a session holds the row."""
-        mapper = _mapper_of(self._registry.model_named(reference.model))
+        mapper = mapper_of(self._registry.model_named(reference.model))
         return mapper.identity_key_from_primary_key(self._key_of(reference))
 
     def _find_in(self, session: Session, reference: Reference) -> Any:
         return session.identity_map.get(self.find_identity_key(reference))
 
-    def _key_of(self, reference: Reference) -> _Key:
+    def _key_of(self, reference: Reference) -> PrimaryKey:
         """Return the primary key in the form that `session.get()` expects."""
         model = self._registry.model_named(reference.model)
-        mapper = _mapper_of(model)
+        mapper = mapper_of(model)
         if len(reference.identity) != len(mapper.primary_key):
             raise UnrebuildableJob(
                 f"A stored reference to {model.name!r} has {len(reference.identity)} key columns, its table has "
@@ -176,7 +163,7 @@ class ModelReferences:
         try:
             return _convert(_from_stored, reference.identity, mapper, self._session)
         except Exception as error:  # an application's column type may raise anything
-            raise _key_mismatch(model) from error
+            raise key_mismatch(model) from error
 
     def _load(
         self, references: Collection[Reference], *, is_open: bool = False
@@ -188,15 +175,13 @@ class ModelReferences:
         session = self._session()
         is_ours = not session.in_transaction()
         held = set(session.identity_map.all_states())
+        query = KeyQuery(session, self._registry, autocommit=self._autocommit and is_ours and not is_open)
         # Read from the primary. A replica may lack the rows, or have versions from before the dispatch.
         with marked_as_flushing(session), own_reads():
             for name in sorted({reference.model for reference in references}):
                 model = self._registry.model_named(name)
                 keys = {reference: self._key_of(reference) for reference in references if reference.model == name}
-                if is_open:
-                    rows |= _load_latest(session, model, keys)
-                else:
-                    rows |= _load_model(session, model, keys, locks=False, autocommit=self._autocommit and is_ours)
+                rows |= query.load_latest(model, keys) if is_open else query.load(model, keys)
                 missing |= {reference: model for reference in keys if reference not in rows}
         # New instances include the related rows that were loaded eagerly.
         refresh_after_locks(session, set(session.identity_map.all_states()) - held)
@@ -225,15 +210,7 @@ def _mapper(cls: type) -> Mapper[Any] | None:
     return mapper if isinstance(mapper, Mapper) else None
 
 
-def _mapper_of(model: Model) -> Mapper[Any]:
-    try:
-        return class_mapper(model.cls)
-    except UnmappedClassError:
-        message = f"{model.cls.__qualname__}, registered as {model.name!r}, is not a mapped class."
-        raise UnrebuildableJob(message) from None
-
-
-def _current_identity(state: InstanceState[Any]) -> _Key | None:
+def _current_identity(state: InstanceState[Any]) -> PrimaryKey | None:
     """Return the primary key, even during a flush. `state.identity` is only updated after the flush events."""
     if (session := state.session) is None or not is_flushing(session):
         return state.identity
@@ -242,7 +219,9 @@ def _current_identity(state: InstanceState[Any]) -> _Key | None:
     return state.identity if any(part is None for part in key) else key
 
 
-def _convert(convert: Callable[..., object], key: _Key, mapper: Mapper[Any], session: Callable[[], Session]) -> _Key:
+def _convert(
+    convert: Callable[..., object], key: PrimaryKey, mapper: Mapper[Any], session: Callable[[], Session]
+) -> PrimaryKey:
     return tuple(
         convert(part, column.type, lambda: session().get_bind(mapper=mapper).dialect)
         for part, column in zip(key, mapper.primary_key, strict=True)
@@ -296,140 +275,7 @@ def _expire_unchanged(session: Session, rows: Iterable[Any]) -> None:
             session.expire(row, unchanged)
 
 
-def _load_latest(session: Session, model: Model, keys: Mapping[Reference, _Key]) -> dict[Reference, object]:
-    """Load rows in the app's open transaction, bypassing its snapshot if it has one."""
-    connection = session.connection(bind_arguments={"mapper": _mapper_of(model)})
-    if not _has_snapshot(connection):
-        return _load_model(session, model, keys, locks=False, autocommit=False)
-    with without_snapshot_isolation(connection):
-        return _load_model(session, model, keys, locks=True, autocommit=False)
-
-
-def _load_model(
-    session: Session, model: Model, keys: Mapping[Reference, _Key], *, locks: bool, autocommit: bool
-) -> dict[Reference, object]:
-    """Load the rows of a model, including those that have become another class of its hierarchy."""
-    mapper = _mapper_of(model)
-    owner = find_key_owner(mapper)
-    if owner is mapper or owner.polymorphic_on is None:
-        return _load_keys(session, model, keys, locks=locks, autocommit=autocommit)
-    load = partial(_load_keys, session, locks=locks, autocommit=autocommit)
-    others = [identity for identity, each in owner.polymorphic_map.items() if not each.isa(mapper)]
-    # With joined inheritance, the table of the former class may still have a row, which SQLAlchemy refuses to load.
-    rows = load(model, keys, condition=_adapt(mapper, owner.polymorphic_on).not_in(others))
-    # The condition keeps this query from returning a row that the app's filter for the subclass hides.
-    missing = {reference: key for reference, key in keys.items() if reference not in rows}
-    has_changed = _adapt(owner, owner.polymorphic_on).in_(others)
-    return rows | load(replace(model, cls=owner.class_), missing, condition=has_changed)
-
-
-def _load_keys(
-    session: Session,
-    model: Model,
-    keys: Mapping[Reference, _Key],
-    *,
-    locks: bool,
-    autocommit: bool,
-    condition: sa.ColumnElement[bool] | None = None,
-) -> dict[Reference, object]:
-    mapper = _mapper_of(model)
-    found: dict[_Key, object] = {}
-    if len(keys) > 1:
-        values = [key if len(key) > 1 else key[0] for key in keys.values()]
-        size, select = VALUES // len(mapper.primary_key), _select_many(mapper, autocommit=autocommit)
-        with suppress(NotImplementedError):  # SQLAlchemy cannot put a type with a `bind_expression` in a tuple
-            for start in range(0, len(values), size):
-                rows = _query(
-                    session, model, select, {_KEY: values[start : start + size]}, locks=locks, condition=condition
-                )
-                found |= {sa.inspect(row).identity: row for row in rows}
-    # Look up missing keys individually, because the database may have returned them padded or in another time zone.
-    for key in keys.values():
-        if key not in found:
-            select = _select_one(mapper, nulls=tuple(part is None for part in key), autocommit=autocommit)
-            parameters = {f"{_KEY}_{index}": part for index, part in enumerate(key) if part is not None}
-            if rows := _query(session, model, select, parameters, locks=locks, condition=condition):
-                found[key] = rows[0]
-    return {reference: found[key] for reference, key in keys.items() if key in found}
-
-
-def _has_snapshot(connection: sa.Connection) -> bool:
-    """Whether the transaction reads from a snapshot, so that plain reads miss later commits.
-
-    A locking read of a changed row returns the new data on MySQL, and raises an error on PostgreSQL.
-    """
-    return connection.dialect.name != "sqlite" and connection.get_isolation_level() in _SNAPSHOT_LEVELS
-
-
-@lru_cache(maxsize=256)
-def _select_many(mapper: Mapper[Any], *, autocommit: bool) -> sa.Select[Any]:
-    """Select the rows whose key is in the parameter `_KEY`.
-
-    Cached, because building a statement and its cache key takes longer than executing it.
-    """
-    keys = [_adapt(mapper, column) for column in mapper.primary_key]
-    key = keys[0] if len(keys) == 1 else sa.tuple_(*keys)
-    return _select(mapper, autocommit).where(key.in_(sa.bindparam(_KEY, type_=key.type, expanding=True)))
-
-
-@lru_cache(maxsize=256)
-def _select_one(mapper: Mapper[Any], *, nulls: tuple[bool, ...], autocommit: bool) -> sa.Select[Any]:
-    """Select a row as `session.get()` does, with one parameter for each key column that is not NULL."""
-    conditions = [
-        column.is_(None) if nulls[index] else column == sa.bindparam(f"{_KEY}_{index}", type_=column.type)
-        for index, column in enumerate(_adapt(mapper, column) for column in mapper.primary_key)
-    ]
-    return _select(mapper, autocommit).where(*conditions)
-
-
-def _adapt(mapper: Mapper[Any], column: Any) -> Any:
-    """Return the column as the mapper's queries see it. They may select from a union instead of the table."""
-    adapted = mapper.selectable.corresponding_column(column) if mapper.with_polymorphic else None
-    return column if adapted is None else adapted
-
-
-def _select(mapper: Mapper[Any], autocommit: bool) -> sa.Select[Any]:
-    return sa.select(mapper.class_).execution_options(**{AUTOCOMMIT: True} if autocommit else {})
-
-
-def _query(
-    session: Session,
-    model: Model,
-    select: sa.Select[Any],
-    parameters: Mapping[str, object],
-    *,
-    locks: bool,
-    condition: sa.ColumnElement[bool] | None,
-) -> Sequence[Any]:
-    select = select if condition is None else select.where(condition)
-    select = select.with_for_update(read=True, of=model.cls) if locks else select
-    try:
-        rows = session.scalars(select, parameters).unique().all()
-    except exc.DBAPIError as error:
-        if isinstance(error, exc.DataError):
-            raise _key_mismatch(model) from error
-        raise
-    except (exc.StatementError, OverflowError, TypeError, ValueError) as error:
-        raise _key_mismatch(model) from error  # the type of the key column has changed since the dispatch
-    return _pick_from_union(model, rows) if is_union(_mapper_of(model)) else rows
-
-
-def _pick_from_union(model: Model, rows: Sequence[Any]) -> Sequence[Any]:
-    """Return the rows of the table that the reference names. If it names none, its key must be unambiguous."""
-    if TABLE_SEPARATOR in model.name:
-        return [row for row in rows if find_key_owner(instance_state(row).mapper).class_ is model.cls]
-    if len({instance_state(row).identity for row in rows}) < len(rows):
-        raise UnrebuildableJob(
-            f"A stored reference to {model.name!r} matches rows in several tables. Pass the job the key instead."
-        )
-    return rows
-
-
-def _key_mismatch(model: Model) -> UnrebuildableJob:
-    return UnrebuildableJob(f"A stored reference to {model.name!r} does not fit the key columns of its table.")
-
-
-def _stand_in(model: Model, key: _Key) -> object:
+def _stand_in(model: Model, key: PrimaryKey) -> object:
     mapper: Mapper[Any] = sa.inspect(model.cls)
     row = mapper.class_manager.new_instance()
     for column, value in zip(mapper.primary_key, key, strict=True):

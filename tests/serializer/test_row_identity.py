@@ -53,8 +53,9 @@ def define(name, *bases, columns=None, **options):
     return type(name, bases, {"__tablename__": table, "__mapper_args__": options, **columns})
 
 
-@pytest.mark.parametrize("has_own_name", [False, True])
-@pytest.mark.parametrize("kind", ["plain", "union", "abstract"])
+@pytest.mark.parametrize(
+    ("kind", "has_own_name"), [("plain", False), ("plain", True), ("union", True), ("abstract", True)]
+)
 def test_concrete_tables_with_the_same_ids_are_not_confused(site, kind, has_own_name):
     if kind == "abstract":
         base = type("Document", (AbstractConcreteBase, site.db.Model), {"__tablename__": None})
@@ -81,21 +82,18 @@ def test_concrete_tables_with_the_same_ids_are_not_confused(site, kind, has_own_
     assert isinstance(site.jobs.work_one().error, ModelNotFound)
 
 
-def test_a_union_with_assigned_keys_keeps_the_plain_name_and_refuses_an_ambiguous_key(site):
-    def define_concrete(name, *bases):
-        columns = {"id": sa.Column(sa.String(9), primary_key=True)}
-        return define(name, *bases, columns=columns, concrete=True, polymorphic_identity=name)
-
-    live = site.jobs.model("document")(define_concrete("Live", ConcreteBase, site.db.Model))
-    archived = define_concrete("Archived", live)
-    unique, shared, _ = site.save(archived(id="a"), archived(id="b"), live(id="b"))
+def test_a_union_keeps_the_plain_name_and_refuses_an_ambiguous_key(site):
+    live = define("Live", ConcreteBase, site.db.Model, concrete=True, polymorphic_identity="live")
+    archived = define("Archived", live, concrete=True, polymorphic_identity="archived")
+    site.jobs.model("document")(live)
+    unique, shared, _ = site.save(archived(id=1), archived(id=2), live(id=2))
     site.dispatch(unique)
     site.dispatch(shared)
 
-    assert "document@" not in str(site.session.execute(sa.text("SELECT * FROM flask_jobs")).all())
+    assert '{"$model":["document",[1]]}' in str(site.session.execute(sa.text("SELECT * FROM flask_jobs")).all())
     site.jobs.work_one().assert_done()
     assert "several tables" in str(site.jobs.work_one().error)
-    assert site.seen == [(archived, "a")]
+    assert site.seen == [(archived, 1)]
 
 
 @pytest.mark.parametrize("kind", ["single", "joined", "joined with leftover"])
