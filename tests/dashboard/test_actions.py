@@ -56,9 +56,11 @@ def test_retry_submitted_twice_happens_once(ops: InProcessShop, browser: Browser
     assert len(ops.driver().jobs("default")) == before + 2
 
 
-def test_history_lists_a_retry_before_its_outcome(ops: InProcessShop, browser: Browser) -> None:
+def test_history_lists_a_retry_before_its_outcome(ops: InProcessShop, browser: Browser, travel) -> None:
     def work(sender: object, **details: object) -> None:
+        travel(1)
         ops.work()
+        travel(1)
 
     with job_retried.connected_to(work):
         history = browser.press(browser.open("failures"), "Retry one").text
