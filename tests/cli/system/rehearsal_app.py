@@ -18,7 +18,7 @@ from flask_jobs import (
 )
 
 MIDDLEWARE = [
-    ConcurrencyLimit("exports", 2, release_after=0.05),
+    ConcurrencyLimit("exports", 2),
     FailOnException(ValueError),
     RateLimited("mail"),
     Skip.when(lambda job: job.arguments["order"].paid),
