@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-from contextlib import ExitStack
 from unittest import mock
 
 import pytest
@@ -13,9 +12,7 @@ from flask_jobs._internal.ids import new_id
 from flask_jobs.driver.envelope import Room
 from flask_jobs.driver.stored import Sizes
 from flask_jobs.drivers.memory.driver import MemoryDriver
-from tests.support.apps import InProcessShop, Note, Order, note
-from tests.support.databases import MARIADB, POSTGRESQL
-from tests.support.servers import own_prefix, required_redis
+from tests.support.apps import Note, Order, note
 
 # In the app's own database, a cancellation is part of the commit. In other stores it follows the commit.
 STORES = ("own sqlite", "own postgresql", "own mariadb", "other sqlite", "redis", "fake")
@@ -32,29 +29,12 @@ class Reminder(Job):
 
 
 @pytest.fixture(params=STORES)
-def shop(request, tmp_path):
-    """A test app on each kind of store, inside an app context."""
-    with ExitStack() as stack:
-        url, connection = None, {"driver": "database", "url": None}
-        match request.param.split():
-            case ["own", ("postgresql" | "mariadb") as server]:
-                databases = request.getfixturevalue("databases")
-                own = databases.url(POSTGRESQL if server == "postgresql" else MARIADB)
-                url = own.render_as_string(hide_password=False)
-            case ["other", _]:
-                connection["url"] = f"sqlite:///{tmp_path / 'jobs.db'}"
-            case ["redis"]:
-                prefix = stack.enter_context(own_prefix(required_redis()))
-                connection = {"driver": "redis", "url": required_redis(), "prefix": prefix}
-        shop = InProcessShop(
-            "flask_sqlalchemy", tmp_path, url=url, JOBS_CONNECTIONS={"main": connection}, JOBS_DEFAULT="main"
-        )
-        shop.jobs.register("reminder")(Reminder)
-        stack.callback(shop.close)
-        stack.enter_context(shop.context())
-        if request.param == "fake":
-            stack.enter_context(shop.jobs.fake())
-        yield shop
+def shop(request, open_store):
+    """A shop that knows `Reminder`, on each kind of store."""
+    place, _, store = request.param.rpartition(" ")
+    shop = open_store(store=store, separate={} if place == "other" else None)
+    shop.jobs.register("reminder")(Reminder)
+    return shop
 
 
 def size(shop):

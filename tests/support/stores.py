@@ -51,7 +51,7 @@ def open_store(store, travel, open_shop, tmp_path, request):
     have an engine of their own, and the app's data is in SQLite.
     """
 
-    def locate_store():
+    def locate_store(store):
         if store in SERVERS:
             url = request.getfixturevalue("databases").url(SERVERS[store])
             return {"driver": "database", "url": url.render_as_string(hide_password=False)}
@@ -60,16 +60,16 @@ def open_store(store, travel, open_shop, tmp_path, request):
             return {"driver": "redis", "url": url, "prefix": stack.enter_context(own_prefix(url))}
         return {"driver": "database", "url": copy_template_database(tmp_path)}
 
-    def open_(kind="flask_sqlalchemy", *, separate=None, **config):
+    def open_(kind="flask_sqlalchemy", *, store=store, separate=None, **config):
         defaults = {"TESTING": True, "JOBS_DEFAULT": "database" if store in SQL else store}
         if separate is not None:
             time_source = "store" if "server_clock" in request.fixturenames else "local"
-            main = {**locate_store(), "clock": time_source, **separate}
+            main = {**locate_store(store), "clock": time_source, **separate}
             defaults.update(JOBS_DEFAULT="main", JOBS_CONNECTIONS={"main": main, **config.pop("JOBS_CONNECTIONS", {})})
         elif store in SERVERS:
-            defaults["url"] = locate_store()["url"]
+            defaults["url"] = locate_store(store)["url"]
         elif store == "redis":
-            defaults["JOBS_CONNECTIONS"] = {"redis": {**locate_store(), "clock": "local"}}
+            defaults["JOBS_CONNECTIONS"] = {"redis": {**locate_store(store), "clock": "local"}}
         shop = open_shop(kind, **{**defaults, **config})
         stack.enter_context(shop.context())
         if store not in SERVERS:  # `databases` has created their tables

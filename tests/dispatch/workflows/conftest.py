@@ -8,8 +8,7 @@ import pytest
 
 from flask_jobs import Job, current_job
 from tests.support.apps import InProcessShop, note
-from tests.support.databases import MARIADB, POSTGRESQL
-from tests.support.servers import own_prefix, required_redis
+from tests.support.stores import QUEUED, STORES
 
 
 class Step(Job):
@@ -64,9 +63,6 @@ class UntilRunning(Once):
 
 JOBS = {"step": Step, "once": Once, "until-running": UntilRunning}
 
-SERVERS = {"postgresql": POSTGRESQL, "mariadb": MARIADB}
-QUEUED = ("fake", "database", "redis", *SERVERS)
-
 
 class Stage:
     """A test app bound to one kind of connection, with helpers to dispatch and run jobs on it."""
@@ -113,16 +109,8 @@ class Stage:
 
 def open_stage(request: pytest.FixtureRequest, stack: ExitStack) -> Stage:
     """Return a `Stage` for the fixture's parameter, inside an app context."""
-    kind, open_shop = request.param, request.getfixturevalue("open_shop")
-    if kind in SERVERS:
-        shop = open_shop(url=request.getfixturevalue("databases").url(SERVERS[kind]).render_as_string(False))
-    elif kind == "redis":
-        url = required_redis()
-        prefix = stack.enter_context(own_prefix(url))
-        shop = open_shop(JOBS_CONNECTIONS={"redis": {"url": url, "prefix": prefix}})
-    else:
-        shop = open_shop()
-    stack.enter_context(shop.context())
+    kind = request.param
+    shop = request.getfixturevalue("open_store")(store=kind if kind in STORES else "sqlite", TESTING=False)
     return Stage(shop, kind, stack.enter_context)
 
 

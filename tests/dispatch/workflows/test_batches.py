@@ -266,7 +266,7 @@ def test_adding_to_or_cancelling_a_batch_fails_fast_if_the_caller_holds_the_sqli
     session.add(Order())
     session.flush()
     start = time.monotonic()
-    if queued.kind == "database":
+    if queued.kind == "sqlite":
         with pytest.raises(StoreRefused, match="commit"):
             call(batch)
     else:
@@ -296,4 +296,4 @@ def test_members_that_are_cleared_or_cancelled_count_as_skipped(queued: Stage) -
     queued.work()
 
     assert counts(batch) == (0, 0, 0, 3)
-    assert queued.noted == ["finally"] or queued.kind == "database"
+    assert queued.noted == ["finally"] or queued.kind == "sqlite"

@@ -11,7 +11,7 @@ from flask_jobs.operations.notes.kinds import store_time
 
 from .conftest import Stage, Step
 
-pytestmark = pytest.mark.parametrize("queued", ["database", "postgresql", "mariadb", "redis"], indirect=True)
+pytestmark = pytest.mark.parametrize("queued", ["sqlite", "postgresql", "mariadb", "redis"], indirect=True)
 
 
 class InOrder(Step):
@@ -42,12 +42,13 @@ def delete_matching(stage: Stage, text: str) -> None:
 
 
 @pytest.mark.parametrize("how", ["prune", "flush", "flush a partition", "keep_failed", "search"])
-def test_cleanup_does_not_trigger_callbacks_or_chain_links(queued: Stage, how: str) -> None:
+def test_cleanup_does_not_trigger_callbacks_or_chain_links(queued: Stage, how: str, travel) -> None:
     queued.shop.jobs.register("in-order")(InOrder)
     member = (InOrder if how == "flush a partition" else Step)("member", "fail")
     queued.batch([member], then=Step("then"), finally_=Step("finally"), allow_failures=True)
     queued.chain([Step("link", "fail"), Step("next link")])
     queued.work()
+    travel(1)
 
     match how:
         case "prune":

@@ -17,7 +17,7 @@ from tests.support.apps import Order, note
 
 from .conftest import Once, Stage, Step, UntilRunning, open_stage
 
-on_sqlite = pytest.mark.parametrize("stage", ["database"], indirect=True)
+on_sqlite = pytest.mark.parametrize("stage", ["sqlite"], indirect=True)
 
 
 class Report(Job):
@@ -29,7 +29,7 @@ class Report(Job):
         note(str(g.get("tenant")))
 
 
-@pytest.fixture(params=["database", "postgresql", "mariadb"])
+@pytest.fixture(params=["sqlite", "postgresql", "mariadb"])
 def sql(request: pytest.FixtureRequest) -> Iterator[Stage]:
     with ExitStack() as stack:
         yield open_stage(request, stack)
@@ -267,7 +267,7 @@ def test_the_holder_is_not_read_while_the_apps_transaction_is_open(sql: Stage, m
 def test_the_holder_is_not_read_within_an_outer_transaction(open_shop: Any, monkeypatch: Any) -> None:
     shop = open_shop("scoped_session")
     with shop.context(), shop.engine.connect() as connection:
-        stage = Stage(shop, "database", lambda fake: None)
+        stage = Stage(shop, "sqlite", lambda fake: None)
         carry_tenant(stage)
         dispatch_for(stage, "acme")
         looked_up = record_lookups(stage, monkeypatch)

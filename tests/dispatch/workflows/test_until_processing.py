@@ -59,7 +59,7 @@ def test_job_is_a_duplicate_if_the_holder_is_still_queued_after_the_commit(
     assert [record.levelname for record in caplog.records if second.id in record.getMessage()] == ["INFO"]
 
 
-@pytest.mark.parametrize("queued", ["database", "postgresql", "mariadb"], indirect=True)
+@pytest.mark.parametrize("queued", ["sqlite", "postgresql", "mariadb"], indirect=True)
 def test_a_joined_session_does_not_block_on_a_key_held_by_its_outer_transaction(queued: Stage) -> None:
     results = []
     with queued.shop.engine.connect() as connection, connection.begin(), Session(connection) as session:
@@ -72,7 +72,7 @@ def test_a_joined_session_does_not_block_on_a_key_held_by_its_outer_transaction(
     assert [result.status for result in results] == [Status.PUSHED, Status.DUPLICATE]
 
 
-@pytest.mark.parametrize("queued", ["database", "redis", "postgresql"], indirect=True)
+@pytest.mark.parametrize("queued", ["sqlite", "redis", "postgresql"], indirect=True)
 def test_key_holder_sees_a_change_committed_after_its_rows_were_loaded(queued: Stage) -> None:
     @queued.shop.jobs.register("index")
     class Index(Ship):
