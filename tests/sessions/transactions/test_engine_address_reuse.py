@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import gc
-
 import sqlalchemy as sa
 from sqlalchemy.pool import StaticPool
 
@@ -11,21 +9,16 @@ from flask_jobs.sessions import session_events
 
 
 def test_savepoint_begins_a_transaction_on_an_engine_with_a_reused_address() -> None:
-    kept, addresses, missed = [], set(), []
-    for _ in range(300):
-        engine = sa.create_engine("sqlite://", poolclass=StaticPool)
-        is_reused = id(engine) in addresses
-        addresses.add(id(engine))
-        kept.append(engine.dialect)  # as the compiled statement cache does
-        session_events.begin_before_savepoint(engine)
-        if is_reused and not has_begun_after_a_savepoint(engine):
-            missed.append(id(engine))
-        engine.dispose()
-        del engine
-        gc.collect(0)
+    engine, new = (sa.create_engine("sqlite://", poolclass=StaticPool) for _ in range(2))
+    old_dialect = engine.dialect  # outlives its engine, as it does in the compiled statement cache
+    session_events.begin_before_savepoint(engine)
+    engine.__dict__ = vars(new)  # the allocator reuses an address only by chance
 
-    assert len(addresses) < 300
-    assert missed == []
+    session_events.begin_before_savepoint(engine)
+
+    assert engine.dialect is not old_dialect
+    assert has_begun_after_a_savepoint(engine)
+    engine.dispose()
 
 
 def has_begun_after_a_savepoint(engine: sa.Engine) -> bool:
