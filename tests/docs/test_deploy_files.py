@@ -139,7 +139,6 @@ def test_the_compose_service_becomes_healthy_and_stops_in_time(start: Any) -> No
     assert max_shutdown_seconds(service["command"]) <= int(service["stop_grace_period"].removesuffix("s"))
 
 
-@pytest.mark.system
 def test_the_kubernetes_deployment_passes_its_probes_and_stops_in_time(start: Any) -> None:
     deployment = yaml.safe_load(block("yaml", "apiVersion: apps/v1"))["spec"]
     pod = deployment["template"]

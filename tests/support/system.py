@@ -31,5 +31,7 @@ class SystemTests:
     @pytest.hookimpl(tryfirst=True)
     def pytest_collection_modifyitems(self, items: list[pytest.Item]) -> None:
         for item in items:
+            if item.get_closest_marker("smoke"):
+                continue
             if "/system/" in item.nodeid.partition("::")[0] or item.nodeid.startswith(SYSTEM_PATHS):
                 item.add_marker("system")
