@@ -100,6 +100,7 @@ def pytest_collection() -> Iterator[None]:
         gc.collect()
         gc.freeze()
         gc.enable()
+        gc.set_threshold(50_000)  # most of a test's app is then garbage before it is scanned once
 
 
 def pytest_collection_finish() -> None:

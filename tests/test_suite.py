@@ -193,13 +193,13 @@ def test_often_sampled_tests_take_turns_while_their_quick_variant_always_runs(st
     assert first & second == {"quick"}
 
 
-def test_each_row_of_a_table_runs_on_one_store_and_three_are_quick(start_pytest):
+def test_each_row_of_a_table_runs_on_one_store_and_two_are_quick(start_pytest):
     def select(markers):
         run = start_pytest(LONG_TABLE, "--collect-only", "-m", markers, folder="tests")
         return sorted(re.findall(r"::test_row\[(\d)", run.communicate(timeout=60)[0]))
 
     assert select("not repeated") == list("01234567")
-    assert len(select("not repeated and not extended")) == 3
+    assert len(select("not repeated and not extended")) == 2
 
 
 def test_a_pairwise_selection_has_every_pair_in_few_cases():

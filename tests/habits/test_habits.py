@@ -47,7 +47,7 @@ def list_factors(setup, habit, kind, disruption):
 
 
 def cross(containers):
-    """Return all combinations. `make test` runs a pairwise selection of those that are not slow."""
+    """Return all combinations. CI runs a pairwise selection, of which `make test` runs each habit and kind once."""
     combinations = [
         (setup, habit, kind, disruption)
         for setup in SETUPS
@@ -58,11 +58,15 @@ def cross(containers):
         if setup not in OTHER_SESSIONS or (kind.name in KINDS_FOR_OTHER_SESSIONS and disruption is None)
     ]
     chosen = choose_pairwise({values: list_factors(*values) for values in combinations if not is_slow(*values)})
+    pairwise = [values for values in combinations if values in chosen]
+    quick = {factor: values for values in pairwise for factor in values}.values()
 
     def choose_marks(setup, habit, kind, disruption):
         if is_slow(setup, habit, kind, disruption):
             return [pytest.mark.slow] if kind.waits else None
-        return [] if (setup, habit, kind, disruption) in chosen else [pytest.mark.repeated]
+        if (setup, habit, kind, disruption) not in chosen:
+            return [pytest.mark.repeated]
+        return [] if (setup, habit, kind, disruption) in quick else [pytest.mark.system]
 
     return [case(*values, marks=choose_marks(*values)) for values in combinations]
 

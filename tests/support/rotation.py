@@ -18,7 +18,7 @@ SLOW_SHARE = 1 / 16
 OFTEN_SAMPLED_SHARE = 1 / 8
 """The same for the slow tests that are marked `often_sampled`. `-k sampled` selects all of them, as noxfile.py does."""
 
-QUICK_ROWS = 3
+QUICK_ROWS = 2
 """How many rows of its table `make test` runs, for a test that builds an app for each."""
 
 _STORE = re.compile(r"(?<![^- _])(sqlite|postgresql|mariadb|redis|database|fake|sync)(?=[-\]])")
