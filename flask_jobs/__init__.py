@@ -41,6 +41,7 @@ if TYPE_CHECKING:
         StoreRefused,
         UnknownJob,
         UnrebuildableJob,
+        UnreliableTestWarning,
         UnserializableJob,
     )
     from .events import (
@@ -134,6 +135,7 @@ __all__ = [
     "ThrottlesExceptions",
     "UnknownJob",
     "UnrebuildableJob",
+    "UnreliableTestWarning",
     "UnserializableJob",
     "WithoutOverlapping",
     "WorkerInfo",

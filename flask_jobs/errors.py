@@ -204,3 +204,7 @@ class PushFailed(StoreError):
 
 class NoCurrentJob(JobsError, RuntimeError):
     """`current_job` was used outside a running job."""
+
+
+class UnreliableTestWarning(UserWarning):
+    """A test may pass although production would fail, or an assertion cannot check what it states."""

@@ -30,7 +30,7 @@ def test_an_export_can_be_downloaded_once_it_is_done(client: FlaskClient, jobs_f
     page = client.post("/exports").location
     assert client.get(f"{page}/orders.csv").status_code == 404
 
-    jobs_fake.drain()
+    jobs_fake.drain(raise_errors=True)
 
     with client.get(f"{page}/orders.csv") as download:
         assert download.get_data(as_text=True).startswith("order,")
@@ -40,7 +40,7 @@ def test_a_waiting_export_can_be_cancelled(client: FlaskClient, jobs_fake: FakeQ
     page = client.post("/exports").location
 
     assert "was cancelled" in client.post(f"{page}/cancel", follow_redirects=True).text
-    assert jobs_fake.drain() == []
+    assert jobs_fake.drain(raise_errors=True) == []
 
 
 def test_the_cancel_button_cancels_only_exports(app: Flask, client: FlaskClient, jobs_fake: FakeQueue) -> None:

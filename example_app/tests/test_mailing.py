@@ -55,12 +55,12 @@ def test_a_mail_over_the_rate_limit_is_sent_in_the_next_minute(
     place_orders(app, 31)
     send_invoices(app)
 
-    results = jobs_fake.drain()
+    results = jobs_fake.drain(raise_errors=True)
     results[-1].assert_released(60)
     assert mails(tmp_path) == {"invoice": 30}
 
     clock.shift(61)
-    jobs_fake.drain()
+    jobs_fake.drain(raise_errors=True)
     assert mails(tmp_path) == {"invoice": 31}
 
 
@@ -70,10 +70,10 @@ def test_sending_statements_leaves_room_in_the_rate_limit_for_invoices(
     place_orders(app, 25)
     with app.app_context():
         send_all(MAY)
-    jobs_fake.drain()
+    jobs_fake.drain(raise_errors=True)
     assert mails(tmp_path) == {"statement": 20}
 
     send_invoices(app)
-    jobs_fake.drain()
+    jobs_fake.drain(raise_errors=True)
 
     assert mails(tmp_path) == {"statement": 20, "invoice": 10}

@@ -24,8 +24,9 @@ def test_an_order_is_charged_then_invoiced_then_shipped(app: Flask, client: Flas
 
     assert response.status_code == 201
     with app.app_context():
-        steps = [ChargeOrder, SendInvoice, ShipOrder]
-        jobs_fake.assert_chained(steps, lambda job: job.order.customer.name == "Ada Holm")
+        order = db.session.scalars(sa.select(Order)).one()
+        assert order.customer.name == "Ada Holm"
+        jobs_fake.assert_chained([ChargeOrder(order), SendInvoice(order), ShipOrder(order)])
         jobs_fake.assert_pushed_once(ChargeOrder)  # each later link is pushed when the previous one succeeds
         jobs_fake.assert_count(1)
 
@@ -103,7 +104,7 @@ def test_the_form_shows_errors_and_keeps_the_input(client: FlaskClient, jobs_fak
 
 def test_the_order_list_shows_statuses_and_invoices(client: FlaskClient, jobs_fake: FakeQueue) -> None:
     client.post("/orders", json=ADA)
-    jobs_fake.drain()
+    jobs_fake.drain(raise_errors=True)
     client.post("/orders", json=ADA | {"name": "Bo <b>Kern</b>", "email": "bo@mail.example", "country": "DR"})
     jobs_fake.drain(travel=True, limit=20)
     client.post("/orders", json=ADA)
@@ -120,7 +121,7 @@ def test_a_review_request_is_dispatched_with_a_delay_of_two_weeks(client: FlaskC
     client.post("/orders", json=ADA)
     jobs_fake.assert_not_pushed(AskForReview)
 
-    jobs_fake.drain()
+    jobs_fake.drain(raise_errors=True)
 
     jobs_fake.assert_pushed_in(AskForReview, dt.timedelta(days=14).total_seconds())
     jobs_fake.assert_pushed_on("low", AskForReview)
@@ -129,7 +130,7 @@ def test_a_review_request_is_dispatched_with_a_delay_of_two_weeks(client: FlaskC
 def test_the_report_route_dispatches_a_task(client: FlaskClient, jobs_fake: FakeQueue) -> None:
     client.post("/reports")
 
-    jobs_fake.assert_pushed(daily_sales, lambda job: job.arguments == {"day": now().date()})
+    jobs_fake.assert_pushed(daily_sales(now().date()))
 
 
 def test_a_report_requested_twice_is_pushed_once(client: FlaskClient, jobs_fake: FakeQueue) -> None:
@@ -137,7 +138,7 @@ def test_a_report_requested_twice_is_pushed_once(client: FlaskClient, jobs_fake:
     second = client.post("/reports", follow_redirects=True)
 
     jobs_fake.assert_pushed_once(daily_sales)
-    jobs_fake.assert_duplicate(daily_sales, lambda job: job.arguments == {"day": now().date()})
+    jobs_fake.assert_duplicate(daily_sales(now().date()))
     (pushed,) = jobs_fake.pushed()
     assert f"A worker will write the report (job {pushed.id})." in first.text
     assert f"The report is already on its way (job {pushed.id})." in second.text
@@ -145,7 +146,7 @@ def test_a_report_requested_twice_is_pushed_once(client: FlaskClient, jobs_fake:
 
 def test_a_finished_report_can_be_requested_again(client: FlaskClient, jobs_fake: FakeQueue) -> None:
     client.post("/reports")
-    jobs_fake.drain()
+    jobs_fake.drain(raise_errors=True)
 
     client.post("/reports")
 

@@ -41,7 +41,7 @@ def test_each_customer_who_ordered_gets_a_statement(client: FlaskClient, jobs_fa
     client.post("/statements", data={"month": "2030-05"})
 
     jobs_fake.assert_batched([SendStatement, SendStatement], lambda batch: batch.name == "statements of 2030-05")
-    jobs_fake.drain()
+    jobs_fake.drain(raise_errors=True)
     bodies = mails(tmp_path)
     assert set(bodies) == {"ada@mail.example", "bo@mail.example", "shop@shop.example"}
     assert "2030-05-31  order 2, placed: € 17.80 before tax" in bodies["bo@mail.example"]
@@ -52,7 +52,7 @@ def test_statements_go_out_at_nine_local_time_on_the_first(jobs_fake: FakeQueue,
     jobs_fake.reset()
 
     jobs_fake.travel(60)
-    jobs_fake.drain()
+    jobs_fake.drain(raise_errors=True)
 
     assert set(mails(tmp_path)) == {"ada@mail.example", "bo@mail.example"}
 
@@ -60,7 +60,7 @@ def test_statements_go_out_at_nine_local_time_on_the_first(jobs_fake: FakeQueue,
 def test_the_statements_page_shows_batch_progress(client: FlaskClient, jobs_fake: FakeQueue) -> None:
     location = client.post("/statements", data={"month": "2030-05"}).headers["Location"]
     before = client.get(location).text
-    jobs_fake.drain()
+    jobs_fake.drain(raise_errors=True)
     after = client.get(location).text
 
     assert '<progress id="progress" value="0" max="2">' in before

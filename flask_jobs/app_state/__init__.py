@@ -20,6 +20,7 @@ from ..sessions.discovery import watch_from_first_context
 from ..sessions.refresh_rule import REFRESH_RULE, RefreshRule
 from ..sessions.transactions import watch_request_errors
 from .bound import BoundConnection
+from .shared_context import begin_request, watch_requests
 from .state import EXTENSION, AppState, is_in_job
 from .surroundings import build_surroundings
 from .urls import apply_base_url
@@ -49,15 +50,18 @@ def attach(app: Flask, *, registry: Registry, session: Any, factories: Mapping[s
         state.sessions.on_dispose(state.connections.close_idle)
         exclude_tables_from_autogenerate()  # Flask-Migrate may have been imported since `Jobs()`
 
-    def log_warnings(sender: Flask, **_: object) -> None:
-        request_started.disconnect(log_warnings, app)
+    def on_first_request(sender: Flask, **_: object) -> None:
+        request_started.disconnect(on_first_request, app)
+        if app.testing or state.config.connection(None).driver == "fake":
+            watch_requests(app)
+            begin_request(app)
         for message in () if app.testing else (*state.config.warnings(), *state.idle_schedules()):
             log.write(logger, logging.WARNING, "%s", message)
 
     state.stop_session_discovery = watch_from_first_context(app, lambda: state.sessions, also=begin)
     # Warn at the first request rather than in every CLI command, since many commands are unrelated to jobs.
-    state.on_first_request = log_warnings
-    request_started.connect(log_warnings, app)
+    state.on_first_request = on_first_request
+    request_started.connect(on_first_request, app)
 
 
 def _find_job_name() -> str | None:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 from flask import Flask, current_app, has_app_context
 
 from .. import config, drivers
+from .._internal.app_warnings import warn_test
 from .._internal.cron import Timing
 from ..config import ConnectionSettings
 from ..dispatch.builder import NamedConnection
@@ -27,6 +28,7 @@ from ..driver.pushes import Push, Pushed
 from ..driver.stored import FailedJob, StoredJob
 from ..drivers import DriverFactory, Surroundings
 from ..drivers.connections import Connections
+from ..drivers.fake import replaces_store
 from ..errors import ConfigurationError, InvalidArgument
 from ..events import JobEvents
 from ..execution.executor import AttemptScope, Executor, JobLoader
@@ -63,6 +65,11 @@ if TYPE_CHECKING:
     from ..tracing import Tracing
 
 EXTENSION = "flask_jobs"
+
+_NO_KEY = (
+    "Stored jobs are signed, and the app has no SECRET_KEY. Set app.config['SECRET_KEY'], or JOBS_SIGN = False if "
+    "everybody who can write to the store may run code."
+)
 
 _job_connection: ContextVar[str | None] = ContextVar("flask_jobs.job_connection", default=None)
 
@@ -113,6 +120,7 @@ class AppState:
             check=self.check_job,
             encode_meta=lambda meta: meta_option(self.records.values, meta),
             find_rollback_fixture=self.find_rollback_fixture,
+            faked_engines=self.records.atomic.faked_engines,
             count_members=batches.count_members,
             on_missing_commit=self.config.on_missing_commit,
         )
@@ -141,11 +149,11 @@ class AppState:
 
     def serializer_for(self, driver: Driver) -> Serializer:
         """Return the serializer, or raise if this driver's jobs must be signed and there is no key."""
-        if driver.durable and self.config.sign and not self.app.secret_key:
-            raise ConfigurationError(
-                "Stored jobs are signed, and the app has no SECRET_KEY. Set app.config['SECRET_KEY'], or "
-                "JOBS_SIGN = False if everybody who can write to the store may run code."
-            )
+        if self.config.sign and not self.app.secret_key:
+            if driver.durable:
+                raise ConfigurationError(_NO_KEY)
+            if replaces_store(driver):
+                warn_test(f"Without the fake, this call raises ConfigurationError. {_NO_KEY}")
         return self.serializer
 
     def stored_connections(self) -> list[str]:

@@ -160,13 +160,17 @@ class Config:
 
     def job_defaults_of(self, connection: ConnectionSettings, queue: str) -> JobDefaults:
         """Return the defaults for a queue's jobs: those of the pool that owns it, then those of the connection."""
+        pools = self.pools_of(connection)
+        return apply_pool(connection.job_defaults, pools, queue=queue, default_queue=connection.queue)
+
+    def pools_of(self, connection: ConnectionSettings) -> dict[str, Mapping[str, object]]:
+        """Return the entries of `JOBS_POOLS` that belong to this connection."""
         configured = self.pools if isinstance(self.pools, Mapping) else {}
-        pools = {
+        return {
             name: pool
             for name, pool in configured.items()
             if isinstance(pool, Mapping) and pool.get("connection", self.default) == connection.name
         }
-        return apply_pool(connection.job_defaults, pools, queue=queue, default_queue=connection.queue)
 
     def url_of_trace(self, trace_id: str) -> str | None:
         """Return the URL of this trace, or None if JOBS_TRACE_URL is not set."""

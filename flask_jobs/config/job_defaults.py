@@ -46,13 +46,18 @@ def apply_pool(
     defaults: JobDefaults, pools: Mapping[str, Mapping[str, object]], *, queue: str, default_queue: str
 ) -> JobDefaults:
     """Return the defaults, overridden by the first of these entries of `JOBS_POOLS` that owns the queue."""
-    owners = find_owners(queue, {name: _queue_names(pool.get("queue", default_queue)) for name, pool in pools.items()})
+    owners = find_owners(queue, list_queues(pools, default_queue))
     pool = pools[owners[0]] if owners else {}
     for name, key in POOL_KEYS.items():
         if key in pool:
             with suppress(InvalidArgument):  # only `work` and `check` reject an invalid pool
                 defaults = replace(defaults, **{name: read_job_option(name, JOB_OPTIONS[name](pool[key]), what=key)})
     return defaults
+
+
+def list_queues(pools: Mapping[str, Mapping[str, object]], default_queue: str) -> dict[str, list[str]]:
+    """Return the queues of each pool, in the order in which it lists them."""
+    return {name: _queue_names(pool.get("queue") or default_queue) for name, pool in pools.items()}
 
 
 def _queue_names(value: object) -> list[str]:

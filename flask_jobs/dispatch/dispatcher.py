@@ -23,12 +23,14 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, TypeVar, cast
 
 from .._internal import log
-from ..config import OnMissingCommit
+from .._internal.app_warnings import warn_test
+from ..config import ConnectionSettings, OnMissingCommit
 from ..driver import CancelsWithin, Driver, HoldsKeys, KeepsLocks, Transactional
 from ..driver.operator_capabilities import Promotable
 from ..driver.pushes import Package, pushes_in
 from ..driver.validation import job_id as checked_id
 from ..drivers.connections import Connections
+from ..drivers.fake import replaces_store
 from ..errors import CapabilityMissing, InvalidArgument, StoreError, StoreRefused
 from ..events import JobEvents
 from ..job import Job, Middleware, require_job
@@ -57,6 +59,11 @@ logger = logging.getLogger(__name__)
 REPUSH_RETENTION = 90 * 86_400.0
 """How long a re-pushed job's id is kept for deduplication, in seconds."""
 
+_LOCKED = (
+    "The current transaction has written to the SQLite database that stores the jobs of the connection {!r}, and "
+    "SQLite allows only one writer at a time: commit it first, or let the job wait for the commit (after_commit=True)."
+)
+
 P = TypeVar("P", PendingPush, PendingCancel, Pending)
 
 
@@ -76,12 +83,14 @@ class Dispatcher:
         check: Callable[[Job, NamedConnection], Sequence[Middleware]],
         encode_meta: Callable[[object], Mapping[str, object]],
         find_rollback_fixture: Callable[[], RollbackFixture | None],
+        faked_engines: Callable[[ConnectionSettings], Sequence[sa.Engine]],
         count_members: CountMembers,
         on_missing_commit: OnMissingCommit,
     ) -> None:
         self._on_missing_commit = on_missing_commit
         self._serializer = serializer
         self._sessions = sessions
+        self._faked_engines = faked_engines
         self._events = events
         self._connections = connections
         self.builder = EnvelopeBuilder(connections, serializer, check, encode_meta)
@@ -204,14 +213,15 @@ class Dispatcher:
     def require_free_lock(self, connection: NamedConnection, session: Session | None) -> None:
         """Raise `StoreRefused` if the driver would wait for a lock that the caller's own transaction holds."""
         driver = connection.driver
-        if session is None or not isinstance(driver, Transactional) or not driver.has_one_writer:
+        if session is None:
             return
-        if transactions.holds_write_lock(session, driver.shares):
-            raise StoreRefused(
-                "The current transaction has written to the SQLite database that stores the jobs of the connection "
-                f"{connection.settings.name!r}, and SQLite allows only one writer at a time: commit it first, or let "
-                "the job wait for the commit (after_commit=True). Nothing was changed."
-            )
+        if isinstance(driver, Transactional):
+            if driver.has_one_writer and transactions.holds_write_lock(session, driver.shares):
+                raise StoreRefused(f"{_LOCKED.format(connection.settings.name)} Nothing was changed.")
+        elif replaces_store(driver):
+            pools = [each.pool for each in self._faked_engines(connection.settings) if each.dialect.name == "sqlite"]
+            if transactions.holds_write_lock(session, lambda engine: engine.pool in pools):
+                warn_test(f"On SQLite, this call raises StoreRefused. {_LOCKED.format(connection.settings.name)}")
 
     def session_for(self, options: Options) -> Session | None:
         """Return the session passed by the caller, defaulting to the current context's existing session, if any."""
@@ -287,11 +297,10 @@ class Dispatcher:
         """Store or discard the jobs of a transaction that was closed uncommitted, as `JOBS_ON_MISSING_COMMIT` says."""
         # A released job has not ended. It repeats its dispatches when it runs again.
         setting = "discard" if uncommitted.is_released else self._on_missing_commit
-        may_store = setting == "store" and not (uncommitted.has_failed_commit or uncommitted.aborted_by)
         orphans = missing_commit.find_orphans(uncommitted, self._serializer)
         stored, discarded = [], []
         for job in uncommitted.jobs:
-            if may_store and not job.needs_commit and job.item not in orphans:
+            if missing_commit.is_stored(job, uncommitted, setting, orphans):
                 stored.append(cast("Pending", job.item))
             else:
                 discarded.append(job)

@@ -22,7 +22,7 @@ from ..drivers.connections import Connections
 from ..errors import JobsError, MissingCommit
 from ..serializer.serializer import Serializer
 from ..sessions import transactions
-from ..sessions.commit_queue import Uncommitted
+from ..sessions.commit_queue import QueuedItem, Uncommitted
 from .pusher import PendingPush
 
 if TYPE_CHECKING:
@@ -61,6 +61,12 @@ def find_orphans(uncommitted: Uncommitted, serializer: Callable[[Driver], Serial
         if any(inserted.may_include(*row) for push in pushes_in(pending.package) for row in rows_of(push.envelope)):
             orphans.add(pending)
     return orphans
+
+
+def is_stored(job: QueuedItem, uncommitted: Uncommitted, setting: str, orphans: Container[object]) -> bool:
+    """Whether this value of `JOBS_ON_MISSING_COMMIT` stores the job without its transaction."""
+    may_store = setting == "store" and not (uncommitted.has_failed_commit or uncommitted.aborted_by)
+    return may_store and not job.needs_commit and job.item not in orphans
 
 
 def describe(uncommitted: Uncommitted) -> str:

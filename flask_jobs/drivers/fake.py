@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from .. import clock
 from .._internal import log
-from ..config import ConnectionSettings
+from ..config import WITHOUT_STORE, ConnectionSettings
+from ..driver import Driver
 from ..driver.digests import digests_in
-from ..driver.envelope import Settled, Settlement
+from ..driver.envelope import Envelope, Popped, Settled, Settlement
 from ..driver.notes import ScheduleStep
 from ..driver.pushes import BatchPush, ChainPush, Package, Push, Pushed, pushes_in
+from ..driver.stored import State
 from . import Surroundings
 from .memory.driver import MemoryDriver
 from .memory.store import MemoryStore
@@ -79,13 +81,13 @@ class FakeDriver(MemoryDriver):
 
     def __init__(self, settings: ConnectionSettings, recording: Recording) -> None:
         self.recording = recording
-        self._settings = settings
+        self.settings = settings
         self.keep_history, self.max_history = settings.keep_history, settings.max_history
         self.reset()
 
     def reset(self) -> None:
         """Delete all jobs, locks and limits."""
-        settings = self._settings
+        settings = self.settings
         super().__init__(now=self.recording.now, retry_after=settings.retry_after, remember_ids=settings.remember_ids)
 
     def push(self, pushes: Sequence[Push]) -> list[Pushed]:
@@ -93,6 +95,23 @@ class FakeDriver(MemoryDriver):
         results = super().push(pushes)
         self._record_stored(pushes, results)
         return results
+
+    def pop_matching(self, queues: Sequence[str], token: str, accepts: Callable[[Envelope], bool]) -> Popped:
+        """Like `pop` for a single job, but leave the jobs that are not accepted in their places."""
+        with self.lock:
+            now = self.now()
+            waiting = [
+                job
+                for queue in self.unpaused(queues)
+                for state in (State.READY, State.DELAYED)
+                for job in self.table.in_state(queue, state)
+            ]
+            due_times = []
+            for job in filter(lambda job: accepts(job.envelope), waiting):
+                if job.is_free(now):
+                    return Popped((self.reserve_alone(job, token),), now)
+                due_times.append(job.at)
+            return Popped((), now, min(due_times, default=None))
 
     def advance(self, steps: Sequence[ScheduleStep]) -> list[Pushed | bool]:
         """Advance the schedules, and record the jobs that they dispatch."""
@@ -129,7 +148,7 @@ class FakeDriver(MemoryDriver):
 
     def duplicate_dropped(self, push: Push, holder: str) -> None:
         """Record that a job was dropped as a duplicate."""
-        self.recording.duplicates.append(Recorded(self._settings.name, push, self.now(), holder))
+        self.recording.duplicates.append(Recorded(self.settings.name, push, self.now(), holder))
 
     def cancel(self, job_id: str) -> bool:
         """Cancel a waiting job, and record its id."""
@@ -159,7 +178,12 @@ class FakeDriver(MemoryDriver):
                 self._record(push)
 
     def _record(self, package: Package) -> None:
-        self.recording.pushed.append(Recorded(self._settings.name, package, self.now()))
+        self.recording.pushed.append(Recorded(self.settings.name, package, self.now()))
+
+
+def replaces_store(driver: Driver) -> bool:
+    """Whether the driver is a fake for a connection that otherwise stores its jobs."""
+    return type(driver) is FakeDriver and driver.settings.driver not in WITHOUT_STORE
 
 
 def create(settings: ConnectionSettings, surroundings: Surroundings) -> FakeDriver:

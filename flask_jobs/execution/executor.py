@@ -71,6 +71,8 @@ class Executor:
 
     def __init__(self, *, loader: JobLoader, scope: AttemptScope, app: AppRuntime, events: JobEvents) -> None:
         self.holds_sqlite_lock = scope.holds_sqlite_lock
+        self.on_hook_error: Callable[[BaseException], None] = lambda error: None
+        """Called with the error that a job's `failed()` has raised."""
         self._loader = loader
         self._scope = scope
         self._app = app
@@ -213,6 +215,7 @@ class Executor:
             _explain_url_error(raised)
             message = "failed() of job %s (%s) raised."
             log.write(logger, logging.ERROR, message, envelope.id, envelope.name, fields=fields, error=raised)
+            self.on_hook_error(raised)
             return Hook.RAISED
         return Hook.RAN
 

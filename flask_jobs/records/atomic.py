@@ -41,7 +41,7 @@ class AtomicRequirements:
                 f"{name} is atomic, but the app has no session for the library to commit. Use Flask-SQLAlchemy, "
                 "Flask-SQLAlchemy-Lite or Jobs(session=scoped_session(...))."
             ) from None
-        engine = self._shared_engine(driver) if driver.durable else next(iter(self._faked_engines(settings)), None)
+        engine = self._shared_engine(driver) if driver.durable else next(iter(self.faked_engines(settings)), None)
         is_shared = engine is not None or (not driver.durable and not self._engines() and self._would_join(settings))
         if not is_shared:
             raise ConfigurationError(
@@ -57,7 +57,7 @@ class AtomicRequirements:
     def find_other_binds(self, cls: type[Job]) -> list[str]:
         """Return the job's arguments that are annotated with models from a database other than the job store's."""
         context, session = self._context, self._context.sessions.current()
-        engines = self._faked_engines(context.config.connection(read_or_default(cls, "connection")))
+        engines = self.faked_engines(context.config.connection(read_or_default(cls, "connection")))
         models = {field: model for field, model in annotated_classes(cls) if context.registry.model_of(model)}
         return [field for field, model in models.items() if session.get_bind(mapper=model).engine not in engines]
 
@@ -68,7 +68,7 @@ class AtomicRequirements:
         """
         state = transactions.state_of(session)
         connection = self._connection(session, driver) if isinstance(driver, WritesRecordsWithin) else None
-        allowed = self._faked_engines(settings) if connection is None else [connection.engine]
+        allowed = self.faked_engines(settings) if connection is None else [connection.engine]
         changed = state.changed_engines
         engine = next((each for each in allowed if each in changed), next(iter(allowed), None))
         if len(changed if engine is None else changed | {engine}) > 1:
@@ -91,7 +91,7 @@ class AtomicRequirements:
             if item.connection.driver.durable:
                 joins = engine is not None and dispatcher.shares(item, engine)
             else:
-                joins = self._would_join(settings) and (engine is None or engine in self._faked_engines(settings))
+                joins = self._would_join(settings) and (engine is None or engine in self.faked_engines(settings))
             if not joins:
                 raise CheckpointError(
                     f"An atomic job dispatched to the connection {settings.name!r}, which cannot join its transaction: "
@@ -120,7 +120,7 @@ class AtomicRequirements:
         """Whether the driver would use the app's database. Checks settings only, as tests may lack the real store."""
         return not (settings.driver == "redis" or settings.options.get("url") or "store" in settings.options)
 
-    def _faked_engines(self, settings: ConnectionSettings) -> list[sa.Engine]:
+    def faked_engines(self, settings: ConnectionSettings) -> list[sa.Engine]:
         """Return the app's engines in which a faked connection would normally store its jobs.
 
         A `sync` or `fake` connection may stand in for any of the app's database connections.
@@ -128,7 +128,7 @@ class AtomicRequirements:
         config, sessions = self._context.config, self._context.sessions
         if settings.driver in WITHOUT_STORE:
             stored = (each for each in config.connections.values() if each.driver == "database")
-            return [engine for each in stored for engine in self._faked_engines(each)] or self._engines()[:1]
+            return [engine for each in stored for engine in self.faked_engines(each)] or self._engines()[:1]
         store = config.connection(str(settings.options.get("store", settings.name)))
         if not self._would_join(store):
             return []

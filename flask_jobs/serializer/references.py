@@ -86,7 +86,7 @@ class ModelReferences:
         if missing and not stand_ins:
             raise _not_found(missing)
         for reference, model in missing.items():
-            rows[reference] = _stand_in(model, self._key_of(reference))
+            rows[reference] = new_stand_in(model.cls, self._key_of(reference))
             self._session().add(rows[reference])
         return rows
 
@@ -111,7 +111,9 @@ class ModelReferences:
     ) -> tuple[Mapping[Reference, object], Mapping[Reference, object]]:
         """Load the rows that still exist. Each deleted row is returned as a detached instance with only its key."""
         rows, missing = self._load(references)
-        return rows, {reference: _stand_in(model, self._key_of(reference)) for reference, model in missing.items()}
+        return rows, {
+            reference: new_stand_in(model.cls, self._key_of(reference)) for reference, model in missing.items()
+        }
 
     def reload(self, references: Collection[Reference]) -> Mapping[Reference, object]:
         """Like `load`, but refresh rows that the session has already loaded. Unflushed changes are kept."""
@@ -275,8 +277,9 @@ def _expire_unchanged(session: Session, rows: Iterable[Any]) -> None:
             session.expire(row, unchanged)
 
 
-def _stand_in(model: Model, key: PrimaryKey) -> object:
-    mapper: Mapper[Any] = sa.inspect(model.cls)
+def new_stand_in(cls: type, key: PrimaryKey) -> object:
+    """Return a detached instance that has only its primary key."""
+    mapper: Mapper[Any] = sa.inspect(cls)
     row = mapper.class_manager.new_instance()
     for column, value in zip(mapper.primary_key, key, strict=True):
         set_committed_value(row, mapper.get_property_by_column(column).key, value)

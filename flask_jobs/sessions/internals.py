@@ -14,6 +14,8 @@ from itertools import chain
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any
 
+import flask.globals
+
 if TYPE_CHECKING:
     import sqlalchemy as sa
     from flask import Flask
@@ -281,6 +283,16 @@ def intercept_request_errors(app: Flask, before: Callable[[], None]) -> None:
         return handle_user_exception(*args, **kwargs)
 
     vars(app)["handle_user_exception"] = handle
+
+
+def shares_app_context() -> bool:
+    """Whether the current request runs in an app context that was pushed before it. No signal says who pushed one.
+
+    From Flask 3.2 on, each request has its own context, and the attribute is gone.
+    """
+    context = getattr(flask.globals, "_cv_request", None)
+    tokens = getattr(context and context.get(None), "_cv_tokens", None)
+    return tokens is not None and tokens[0][1] is None
 
 
 def wrap_initialization(dialect: sa.Dialect, around: Callable[[Any], AbstractContextManager[object]]) -> None:

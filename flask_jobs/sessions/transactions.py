@@ -106,6 +106,11 @@ def mark_failed(session: Session | None) -> None:
         queue.record_failure()
 
 
+def has_failed(session: Session) -> bool:
+    """Whether the request or job that deferred this session's jobs has failed."""
+    return _queue_of(session).has_failed
+
+
 def find_missing_commit(session: Session) -> Uncommitted | None:
     """Describe what would be lost if the session were closed now, or return None if that would lose no job."""
     queue: CommitQueue = session.info[QUEUE]

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+import math
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext
 from datetime import datetime, timedelta
 from functools import partial, wraps
@@ -10,42 +11,64 @@ from typing import Any, ClassVar, Concatenate, ParamSpec, Protocol, TypeVar, cas
 
 from flask import current_app, has_app_context
 
-from .._internal.ids import new_id
+from .._internal.app_warnings import warn_test
 from ..app_state import EXTENSION, AppState
+from ..app_state.shared_context import watch_requests
 from ..config import ConnectionSettings
 from ..dispatch.pusher import PendingPush, leading_pushes
-from ..driver import Driver
-from ..driver.envelope import Room, instant
-from ..driver.history import WITHOUT_TIMEOUT
+from ..driver.envelope import instant
 from ..driver.pushes import BatchPush, ChainPush, Push
 from ..driver.stored import FailedJob
-from ..driver.validation import did_you_mean, when
+from ..driver.validation import queue_name, when
 from ..driver.validation import seconds as as_seconds
-from ..drivers.connections import Replacement, Subject
 from ..drivers.fake import FakeDriver, Recorded, Recording
-from ..errors import ConfigurationError, InvalidArgument, UnknownJob
-from ..execution.outcome import Yielded
-from ..execution.runner import HeldJob
-from ..job import Job, Task
-from ..registry.registry import Registry
+from ..errors import ConfigurationError
+from ..job import Job
+from ..registry.options import read_or_default
 from ..scheduling.scheduler import KIND, ScheduleKeeper, report_tick
 from ..sessions.transactions import queued_for
-from .pushed import Condition, PushedBatch, PushedChain, PushedJob, batches_text, chains_text, nearest_text, pushed_text
-from .run import Result, run_attempt
+from .draining import Drain
+from .matching import ExpectedJob, JobKind, JobPattern, match_any
+from .pushed import (
+    ROW_DELETED,
+    Condition,
+    PushedBatch,
+    PushedChain,
+    PushedJob,
+    batches_text,
+    chains_text,
+    compare_links,
+    compare_members,
+    difference_text,
+    nearest_text,
+    pushed_text,
+)
+from .row_equality import seems_to_compare_identity
+from .run import Result
+from .scope import FakeScope
 
 __tracebackhide__ = True  # make pytest show the failing line of the test instead of this module
 
-JobKind = type[Job] | Task[Any, Any] | str
+_PASS_THE_JOB = "Pass the job itself, as in assert_not_pushed(SendInvoice(order)), which compares rows by key."
 
 P = ParamSpec("P")
 R_co = TypeVar("R_co", covariant=True)
 
 
-class _HybridMethod(Protocol[P, R_co]):
-    def __get__(self, instance: object, owner: type | None = None) -> Callable[P, R_co]: ...
+class _NoActiveFake(ConfigurationError, AttributeError):
+    """Also an `AttributeError`, so that tools which list the members of `FakeQueue` skip its properties."""
 
 
-def _hybrid(method: Callable[Concatenate[FakeQueue, P], R_co]) -> _HybridMethod[P, R_co]:
+class _Hybrid(Protocol[R_co]):
+    def __get__(self, instance: object, owner: type | None = None) -> R_co: ...
+
+
+class _HybridProperty(property):
+    def __get__(self, instance: Any, owner: type | None = None) -> Any:
+        return super().__get__(instance or FakeQueue._find_active(), owner)
+
+
+def _hybrid(method: Callable[Concatenate[FakeQueue, P], R_co]) -> _Hybrid[Callable[P, R_co]]:
     """Allow calling the method on the class, where it applies to the active fake."""
 
     @wraps(method)
@@ -54,16 +77,22 @@ def _hybrid(method: Callable[Concatenate[FakeQueue, P], R_co]) -> _HybridMethod[
             return method(*args, **kwargs)
         return method(FakeQueue._find_active(), *args, **kwargs)
 
-    return cast("_HybridMethod[P, R_co]", call)
+    return cast("_Hybrid[Callable[P, R_co]]", call)
+
+
+def _hybrid_property(getter: Callable[[FakeQueue], R_co]) -> _Hybrid[R_co]:
+    """Like `_hybrid`, for a property."""
+    return cast("_Hybrid[R_co]", _HybridProperty(getter))
 
 
 class FakeQueue:
     """The jobs that a fake has recorded. They are serialized, kept in memory, and run on demand.
 
-    In the methods, `job` is a job class, a task function or a registered name. `where` is called with the rebuilt job,
-    whose models are loaded. If a model instance was deleted, only its primary key is available.
+    In the methods, `job` is a job class, a task function or a registered name. It can also be a job, such as
+    ``SendInvoice(order)``, whose arguments must then match. `where` is called with the rebuilt job, whose models are
+    loaded. If a model instance was deleted, only its primary key is available.
 
-    Called on the class, as in ``FakeQueue.assert_pushed(SendInvoice)``, an assertion applies to the active fake.
+    Used on the class, as in ``FakeQueue.assert_pushed(SendInvoice)``, each member applies to the active fake.
     """
 
     _active: ClassVar[list[FakeQueue]] = []
@@ -71,7 +100,7 @@ class FakeQueue:
     def __init__(self, state: AppState, recording: Recording | None = None) -> None:
         self._state = state
         self._recording = Recording() if recording is None else recording
-        self._replacement: Replacement | None = None
+        self._replacement: FakeScope | None = None
 
     @classmethod
     @contextmanager
@@ -80,7 +109,8 @@ class FakeQueue:
     ) -> Iterator[FakeQueue]:
         """Replace connections with fakes inside the block; see `Jobs.fake`. Blocks can be nested."""
         queue = cls(state)
-        queue._replacement = queue._build_replacement(only, connection)
+        queue._replacement = FakeScope(state, queue._recording, only=only, connection=connection)
+        watch_requests(state.app)
         cls._active.append(queue)
         try:
             with state.connections.diverted(queue._replacement):
@@ -97,61 +127,63 @@ class FakeQueue:
                 return queue
         if state is not None and state.connections.settings(None).driver == "fake":
             return queue_of(state, None)
-        raise ConfigurationError(
+        raise _NoActiveFake(
             "No fake queue is active. Add the `jobs_fake` fixture to the test, or assert inside `with jobs.fake():`."
         )
 
     @_hybrid
-    def pushed(self, job: JobKind | None = None, where: Condition | None = None) -> list[PushedJob]:
+    def pushed(self, job: ExpectedJob | None = None, where: Condition | None = None) -> list[PushedJob]:
         """Return the pushed jobs in order, optionally filtered by `job` and `where`."""
         return self._matching(self._recorded(self._recording.pushed), job, where)
 
     @_hybrid
-    def duplicates(self, job: JobKind | None = None, where: Condition | None = None) -> list[PushedJob]:
+    def duplicates(self, job: ExpectedJob | None = None, where: Condition | None = None) -> list[PushedJob]:
         """Return the jobs dropped as duplicates, in order. `holder` identifies the job that held the unique key."""
         return self._matching(self._recorded(self._recording.duplicates), job, where)
 
     @_hybrid
-    def cancelled(self, job: JobKind | None = None, where: Condition | None = None) -> list[PushedJob]:
+    def cancelled(self, job: ExpectedJob | None = None, where: Condition | None = None) -> list[PushedJob]:
         """Return the jobs that were pushed and then cancelled, in order. They also appear in `pushed`."""
         return [push for push in self.pushed(job, where) if push.id in self._recording.cancelled_ids]
 
     @_hybrid
-    def has_pushed(self, job: JobKind, where: Condition | None = None) -> bool:
+    def has_pushed(self, job: ExpectedJob, where: Condition | None = None) -> bool:
         """Whether a matching job was pushed."""
-        return bool(self.pushed(job, where))
+        return bool(self._find_or_warn(job, where))
 
     @_hybrid
-    def assert_pushed(self, job: JobKind, where: Condition | None = None) -> None:
+    def assert_pushed(self, job: ExpectedJob, where: Condition | None = None) -> None:
         """Assert that at least one matching job was pushed."""
         if not self.pushed(job, where):
-            self._fail(f"{_title(job)} was not pushed{_condition_text(where)}", job, where)
+            self._fail(f"{self._pattern(job)} was not pushed{_condition_text(where)}", job, where)
 
     @_hybrid
-    def assert_not_pushed(self, job: JobKind, where: Condition | None = None) -> None:
+    def assert_not_pushed(self, job: ExpectedJob, where: Condition | None = None) -> None:
         """Assert that no matching job was pushed."""
-        found = self.pushed(job, where)
+        found = self._find_or_warn(job, where)
         if found:
-            raise AssertionError(f"{_title(job)} was pushed{_condition_text(where)}:\n{pushed_text(found)}")
+            raise AssertionError(f"{self._pattern(job)} was pushed{_condition_text(where)}:\n{pushed_text(found)}")
 
     @_hybrid
-    def assert_pushed_once(self, job: JobKind, where: Condition | None = None) -> None:
+    def assert_pushed_once(self, job: ExpectedJob, where: Condition | None = None) -> None:
         """Assert that exactly one matching job was pushed."""
         self.assert_pushed_times(job, 1, where)
 
     @_hybrid
-    def assert_pushed_times(self, job: JobKind, times: int, where: Condition | None = None) -> None:
+    def assert_pushed_times(self, job: ExpectedJob, times: int, where: Condition | None = None) -> None:
         """Assert that exactly `times` matching jobs were pushed."""
-        found = len(self.pushed(job, where))
+        found = len(self.pushed(job, where) if times else self._find_or_warn(job, where))
         if found != times:
-            self._fail(f"{_title(job)} was pushed {found} times{_condition_text(where)}, not {times}", job, where)
+            self._fail(
+                f"{self._pattern(job)} was pushed {found} times{_condition_text(where)}, not {times}", job, where
+            )
 
     @_hybrid
-    def assert_pushed_on(self, queue: str, job: JobKind, where: Condition | None = None) -> None:
+    def assert_pushed_on(self, queue: str, job: ExpectedJob, where: Condition | None = None) -> None:
         """Assert that at least one matching job was pushed on this queue."""
         if not any(p.queue == queue for p in self.pushed(job, where)):
             self._fail(
-                f"{_title(job)} was not pushed on the queue {queue!r}{_condition_text(where)}",
+                f"{self._pattern(job)} was not pushed on the queue {queue!r}{_condition_text(where)}",
                 job,
                 where,
                 differs=lambda push: f"it is on the queue {push.queue!r}, not {queue!r}",
@@ -159,13 +191,17 @@ class FakeQueue:
 
     @_hybrid
     def assert_pushed_in(
-        self, job: JobKind, seconds: float | timedelta, delta: float | timedelta = 1.0, where: Condition | None = None
+        self,
+        job: ExpectedJob,
+        seconds: float | timedelta,
+        delta: float | timedelta = 1.0,
+        where: Condition | None = None,
     ) -> None:
         """Assert that at least one matching job was pushed with this delay, with a tolerance of `delta` seconds."""
         delay, tolerance = as_seconds(seconds, what="seconds"), as_seconds(delta, what="delta")
         if not any(abs(p.delay - delay) <= tolerance for p in self.pushed(job, where)):
             self._fail(
-                f"{_title(job)} was not pushed with a delay of {delay:g} s{_condition_text(where)}",
+                f"{self._pattern(job)} was not pushed with a delay of {delay:g} s{_condition_text(where)}",
                 job,
                 where,
                 differs=lambda push: f"its delay is {push.delay:g} s, not {delay:g} s",
@@ -173,51 +209,69 @@ class FakeQueue:
             )
 
     @_hybrid
-    def assert_pushed_after_commit(self, job: JobKind, where: Condition | None = None) -> None:
+    def assert_pushed_after_commit(self, job: ExpectedJob, where: Condition | None = None) -> None:
         """Assert that at least one matching job was pushed after waiting for a commit."""
         if not any(p.after_commit for p in self.pushed(job, where)):
             self._fail(
-                f"{_title(job)} was not pushed after a commit{_condition_text(where)}",
+                f"{self._pattern(job)} was not pushed after a commit{_condition_text(where)}",
                 job,
                 where,
                 differs=lambda push: "it was pushed at once, because no transaction with changes was open",
             )
 
     @_hybrid
-    def assert_duplicate(self, job: JobKind, where: Condition | None = None) -> None:
+    def assert_duplicate(self, job: ExpectedJob, where: Condition | None = None) -> None:
         """Assert that at least one matching job was dropped because its unique key was already held."""
         if not self.duplicates(job, where):
             dropped = pushed_text(self.duplicates(), nothing="No job was dropped as a duplicate.")
-            raise AssertionError(f"{_title(job)} was not dispatched as a duplicate{_condition_text(where)}.\n{dropped}")
+            dropped += difference_text(self.duplicates(), self._pattern(job))
+            raise AssertionError(
+                f"{self._pattern(job)} was not dispatched as a duplicate{_condition_text(where)}.\n{dropped}"
+            )
 
     @_hybrid
-    def assert_cancelled(self, job: JobKind, where: Condition | None = None) -> None:
+    def assert_cancelled(self, job: ExpectedJob, where: Condition | None = None) -> None:
         """Assert that at least one matching job was pushed and then cancelled."""
         if not self.cancelled(job, where):
             cancelled = pushed_text(self.cancelled(), nothing="No job was cancelled.")
-            raise AssertionError(f"{_title(job)} was not cancelled{_condition_text(where)}.\n{cancelled}")
+            cancelled += difference_text(self.cancelled(), self._pattern(job))
+            raise AssertionError(f"{self._pattern(job)} was not cancelled{_condition_text(where)}.\n{cancelled}")
 
     @_hybrid
-    def assert_chained(self, jobs: Sequence[JobKind], where: Condition | None = None) -> None:
+    def assert_chained(self, jobs: Sequence[ExpectedJob], where: Condition | None = None) -> None:
         """Assert that a chain of exactly these jobs, in this order, was dispatched. `where` receives the first job."""
-        names = list(map(self._name, jobs))
-        if not any(chain.is_of(names) and (where is None or chain.links[0].satisfies(where)) for chain in self.chains):
-            expected = " → ".join(map(_title, jobs))
-            raise AssertionError(
-                f"The chain {expected} was not dispatched{_condition_text(where)}.\n{chains_text(self.chains)}"
-            )
+        patterns = list(map(self._pattern, jobs))
+        mismatches = []
+        for chain in self.chains:
+            if chain.is_of([pattern.name for pattern in patterns]):
+                differences = compare_links(chain, patterns)
+                if not differences and (where is None or chain.links[0].satisfies(where)):
+                    return
+                mismatches.append(differences)
+        expected, closest = " → ".join(map(str, patterns)), min(mismatches, key=len, default=[])
+        raise AssertionError(
+            f"The chain {expected} was not dispatched{_condition_text(where)}.{''.join(closest)}\n"
+            f"{chains_text(self.chains)}"
+        )
 
     @_hybrid
-    def assert_batched(self, jobs: Sequence[JobKind], where: Callable[[PushedBatch], bool] | None = None) -> None:
+    def assert_batched(self, jobs: Sequence[ExpectedJob], where: Callable[[PushedBatch], bool] | None = None) -> None:
         """Assert that a batch of exactly these jobs, in any order, was dispatched. `where` receives the batch."""
-        names = list(map(self._name, jobs))
-        if not any(batch.is_of(names) and (where is None or where(batch)) for batch in self.batches):
-            expected = ", ".join(map(_title, jobs))
-            raise AssertionError(
-                f"A batch of {expected} was not dispatched{_condition_text(where)}.\n{batches_text(self.batches)}"
-            )
+        patterns = list(map(self._pattern, jobs))
+        mismatches = []
+        for batch in self.batches:
+            if batch.is_of([pattern.name for pattern in patterns]):
+                differences = compare_members(batch, patterns)
+                if not differences and (where is None or where(batch)):
+                    return
+                mismatches.append(differences)
+        expected, closest = ", ".join(map(str, patterns)), min(mismatches, key=len, default=[])
+        raise AssertionError(
+            f"A batch of {expected} was not dispatched{_condition_text(where)}.{''.join(closest)}\n"
+            f"{batches_text(self.batches)}"
+        )
 
-    @property
+    @_hybrid_property
     def batches(self) -> list[PushedBatch]:
         """The dispatched batches, in order."""
         return [
@@ -226,7 +280,7 @@ class FakeQueue:
             if isinstance(one.package, BatchPush)
         ]
 
-    @property
+    @_hybrid_property
     def chains(self) -> list[PushedChain]:
         """The dispatched chains, in order."""
         return [
@@ -249,13 +303,24 @@ class FakeQueue:
                 f"{len(pushed)} jobs were pushed, not {count}:\n{pushed_text(pushed)}{self._deferred_text()}"
             )
 
-    @property
+    @_hybrid_property
     def failed(self) -> list[FailedJob]:
         """The jobs that failed permanently in `drain()`, oldest first."""
         failed = [job for driver in self._drivers.values() for job in driver.failed(limit=driver.count_failed())]
         return sorted(failed, key=lambda job: job.failed_at)
 
-    def drain(self, *, travel: bool = False, limit: int = 1_000, resume: bool = False) -> list[Result]:
+    @_hybrid
+    def drain(
+        self,
+        *,
+        travel: bool = False,
+        limit: int = 1_000,
+        resume: bool = False,
+        raise_errors: bool = False,
+        queue: str | Sequence[str] | None = None,
+        only: ExpectedJob | Iterable[ExpectedJob] | None = None,
+        until: float | timedelta | datetime | None = None,
+    ) -> list[Result]:
         """Run all due jobs and their retries as a worker would, and return the results.
 
         The test's clock decides which jobs are due. With `travel`, the fake's own clock jumps to the next due time when
@@ -264,25 +329,24 @@ class FakeQueue:
 
         With `resume`, a job that begins a wait is replayed once, without running a step or check. The test fails if it
         takes another path, or repeats a commit or dispatch.
-        """
-        results: list[Result] = []
-        waits = 0
-        connections, replacement = self._state.connections, self._replacement
-        # Follow-up dispatches must not reach a real store, even after the `jobs.fake()` block has exited.
-        with nullcontext() if replacement is None else connections.diverted(replacement):
-            while (reserved := self._reserve_next(token := new_id(), travel)) is not None:
-                connection, job = reserved
-                driver = self._drivers[connection]
-                if len(results) - waits >= limit:
-                    driver.recover(token)
-                    raise AssertionError(
-                        f"drain() has run {limit} attempts, and there are still jobs due:\n{self._waiting()}"
-                    )
-                results.append(run_attempt(self._state, driver, job, connection, replay=resume))
-                if isinstance(outcome := results[-1].outcome, Yielded) and outcome.wait:
-                    waits += not (travel and outcome.wait.endswith(WITHOUT_TIMEOUT))
-        return results
 
+        With `raise_errors`, the first error of a job or its `failed` hook is raised, even if the job would be retried.
+        `queue` names one or more queues in priority order, and `only` selects one or more jobs. Others stay queued.
+        `until` is like `travel`, but ends after this duration or at this aware datetime, and leaves the clock there.
+        """
+        seconds = math.inf if travel else 0.0
+        if until is not None:
+            now = self._recording.now()
+            seconds = instant(when(until, what="until"), now) - now
+        names = queue.split(",") if isinstance(queue, str) else queue
+        queues = None if names is None else [queue_name(name) for name in names]
+        accepts = None if only is None else match_any(self._state, only)
+        drain = Drain(self._state, self._recording, queues=queues, accepts=accepts, seconds=seconds)
+        # Follow-up dispatches must not reach a real store, even after the `jobs.fake()` block has exited.
+        with nullcontext() if self._replacement is None else self._state.connections.diverted(self._replacement):
+            return drain.run(limit=limit, resume=resume, raise_errors=raise_errors, list_waiting=self._waiting)
+
+    @_hybrid
     def travel(self, to: float | timedelta | datetime) -> None:
         """Move the fake's clock, and dispatch the jobs of all schedules that fall due in between.
 
@@ -301,27 +365,16 @@ class FakeQueue:
             _fire(self._schedule_keepers())
             self._dispatch_rows(int(now), int(self._recording.now()))
 
+    @_hybrid
     def reset(self) -> None:
         """Delete all recorded and waiting jobs."""
         self._recording.reset()
+        if self._replacement is not None:
+            self._replacement.bypassed.clear()
 
     @property
     def _drivers(self) -> Mapping[str, FakeDriver]:
         return self._recording.drivers
-
-    def _reserve_next(self, token: str, travel: bool) -> tuple[str, HeldJob] | None:
-        """Reserve the next due job, and return it with the name of its connection."""
-        due_times = []
-        for connection, driver in list(self._drivers.items()):
-            popped = driver.pop(driver.queues(), token, Room())
-            if popped.reservations:
-                return connection, HeldJob(popped.reservations[0])
-            if popped.next_due is not None:
-                due_times.append(popped.next_due)
-        if not travel or not due_times:
-            return None
-        self._recording.seconds_ahead += max(0.0, min(due_times) - self._recording.now())
-        return self._reserve_next(token, travel)
 
     def _schedule_keepers(self) -> Iterator[ScheduleKeeper]:
         """Yield a `ScheduleKeeper` for each connection whose scheduled jobs this fake records."""
@@ -347,29 +400,7 @@ class FakeQueue:
                         schedule.rows.dispatch_between(since, until)
 
     def _replaces(self, settings: ConnectionSettings, kind: type[Job]) -> bool:
-        return self._replacement is None or self._replacement(settings, [kind]) is not None
-
-    def _build_replacement(self, only: Iterable[JobKind] | None, connection: str | Iterable[str] | None) -> Replacement:
-        """Return a function that substitutes fakes for the given connections and jobs. A filter of None matches all."""
-        if isinstance(only, str | type | Task):
-            raise InvalidArgument(f"only= takes a list of jobs: only=[{_title(only)}].")
-        names = None if only is None else set(map(self._name, only))
-        selected = [connection] if isinstance(connection, str) else connection
-        connections = None if selected is None else {self._state.connections.settings(each).name for each in selected}
-
-        def replacement(settings: ConnectionSettings, subject: Subject) -> Driver | None:
-            if connections is not None and settings.name not in connections:
-                return None
-            if names is not None and not self._matches_subject(names, subject):
-                return None
-            return self._recording.driver(settings)
-
-        return replacement
-
-    def _matches_subject(self, names: Collection[str], subject: Subject) -> bool:
-        if isinstance(subject, str):
-            return self._recording.has(subject)
-        return any(self._state.registry.name_of(cls) in names for cls in subject)
+        return self._replacement is None or self._replacement.covers(settings, [kind])
 
     def _recorded(self, entries: Iterable[Recorded]) -> list[PushedJob]:
         return [self._push(entry.package, entry) for entry in entries if isinstance(entry.package, Push)]
@@ -377,36 +408,57 @@ class FakeQueue:
     def _push(self, push: Push, entry: Recorded) -> PushedJob:
         return PushedJob(push, entry.connection, entry.at, self._state, entry.holder)
 
-    def _matching(self, found: Sequence[PushedJob], job: JobKind | None, where: Condition | None) -> list[PushedJob]:
+    def _pattern(self, job: ExpectedJob) -> JobPattern:
+        return JobPattern(self._state, job)
+
+    def _matching(
+        self, found: Sequence[PushedJob], job: ExpectedJob | None, where: Condition | None
+    ) -> list[PushedJob]:
         if job is not None:
-            names = self._names(job)  # checked even if no job was pushed, so that a wrong name always raises
-            found = [p for p in found if p.name in names]
-        return [p for p in found if where is None or p.satisfies(where)]
+            pattern = self._pattern(job)  # built even if no job was pushed, so that a wrong name always raises
+            found = [push for push in found if pattern.matches(push.push.envelope)]
+        return [push for push in found if where is None or push.satisfies(where)]
 
-    def _names(self, job: JobKind) -> set[str]:
-        return {self._name(job), job} if isinstance(job, str) else {self._name(job)}
-
-    def _name(self, job: JobKind) -> str:
-        registry = self._state.registry
-        if isinstance(job, str):
-            return registry.name_of(_class_named(registry, job))
-        if isinstance(job, Job):
-            raise InvalidArgument(
-                f"{type(job).__name__}(…) is an instance, whose fields would be ignored: give the class, and where= "
-                "with a condition for the fields."
+    def _find_or_warn(self, job: ExpectedJob, where: Condition | None) -> list[PushedJob]:
+        """Like `pushed`, but warn if an empty result does not prove that no such job was dispatched."""
+        pushed = self.pushed(job)
+        reasons = ["" if where is None else push.why_not(where) for push in pushed]
+        found = [push for push, reason in zip(pushed, reasons, strict=True) if not reason]
+        if found:
+            return found
+        pattern = self._pattern(job)
+        if not self._records(pattern):
+            warn_test(
+                f"This fake does not record {pattern.name}, so it cannot tell whether that job was dispatched. Use "
+                "jobs.fake() without only= or connection=."
             )
-        return registry.name_of(job.job if isinstance(job, Task) else job)
+        if ROW_DELETED in reasons:
+            warn_test(
+                f"The condition reads a deleted row of {pattern.name}, so it cannot be evaluated. {_PASS_THE_JOB}"
+            )
+        elif pushed and where is not None and seems_to_compare_identity(where):
+            warn_test(f"The condition gets copies of the rows, so `is` never matches. {_PASS_THE_JOB}")
+        return []
+
+    def _records(self, pattern: JobPattern) -> bool:
+        """Whether the fake sees the dispatches of this job, as far as is known."""
+        if self._replacement is not None and pattern.cls in self._replacement.bypassed:
+            return False
+        if self.pushed(pattern.cls):
+            return True
+        settings = self._state.connections.settings(read_or_default(pattern.cls, "connection"))
+        return settings.name in self._drivers if self._replacement is None else self._replaces(settings, pattern.cls)
 
     def _fail(
         self,
         message: str,
-        job: JobKind,
+        job: ExpectedJob,
         where: Condition | None,
         *,
         differs: Callable[[PushedJob], str] = lambda push: "",
         distance: Callable[[PushedJob], float] = lambda push: 0.0,
     ) -> None:
-        nearest = nearest_text(self.pushed(), self._names(job), where, differs=differs, distance=distance)
+        nearest = nearest_text(self.pushed(), self._pattern(job), where, differs=differs, distance=distance)
         raise AssertionError(f"{message}.\n{nearest}{self._deferred_text()}")
 
     def _deferred_text(self) -> str:
@@ -435,24 +487,13 @@ def queue_of(state: AppState, connection: str | None) -> FakeQueue:
     """Return the `FakeQueue` of a connection that is a fake or is currently replaced by one."""
     driver = state.connections.driver(connection)
     if isinstance(driver, FakeDriver):
-        return FakeQueue(state, driver.recording)
+        installed = (queue for queue in FakeQueue._active if queue._recording is driver.recording)
+        return next(installed, None) or FakeQueue(state, driver.recording)
     settings = state.connections.settings(connection)
     raise ConfigurationError(
         f"The connection {settings.name!r} is not a fake (driver {settings.driver!r}), so it records nothing. Use "
         'jobs.fake(), or a connection with "driver": "fake".'
     )
-
-
-def _class_named(registry: Registry, name: str) -> type[Job]:
-    try:
-        return registry.job_class(name)
-    except UnknownJob:
-        hint = did_you_mean(name, registry.jobs()) or " Is its module imported when the app is created?"
-        raise UnknownJob(f"No job is registered under {name!r}.{hint}") from None
-
-
-def _title(job: JobKind) -> str:
-    return job if isinstance(job, str) else job.__name__
 
 
 def _condition_text(where: Condition | None) -> str:

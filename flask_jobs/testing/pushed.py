@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import difflib
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import ExitStack
+from contextvars import copy_context
 from dataclasses import dataclass
-from functools import cached_property, partial
-from typing import TYPE_CHECKING, Any, cast
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
+from flask import current_app, has_app_context
 from sqlalchemy.orm.exc import ObjectDeletedError
 
 from ..app_state import AppState
@@ -15,6 +18,10 @@ from ..driver.envelope import After
 from ..driver.pushes import BatchPush, Push
 from ..errors import ModelNotFound
 from ..job import Job, fields_of
+from ..serializer.codec import Reference
+from ..serializer.references import ModelReferences
+from .matching import JobPattern, find_unpaired
+from .row_equality import comparing_by_key, find_named_rows
 
 if TYPE_CHECKING:
 
@@ -26,7 +33,9 @@ if TYPE_CHECKING:
 
 Condition = Callable[[Any], bool]
 
-_ROW_DELETED = "its row is gone"
+T = TypeVar("T")
+
+ROW_DELETED = "its row is gone"
 
 
 @dataclass(frozen=True, repr=False)
@@ -70,8 +79,19 @@ class PushedJob:
 
     @cached_property
     def job(self) -> AnyJob:
-        """The job, rebuilt from the dispatched values. Reading this loads its models in the app context's session."""
-        return cast("AnyJob", self.state.serializer.decode(self.push.envelope))
+        """The job, rebuilt from the dispatched values.
+
+        Its rows are loaded in the app context's session. Without a context, they are detached.
+        """
+        state, envelope = self.state, self.push.envelope
+        has_context = has_app_context() and current_app.extensions is state.app.extensions
+        if has_context and not state.registry.carried.by_name:
+            return cast("AnyJob", state.serializer.decode(envelope))
+        load = None
+        if has_context and state.serializer.rows_of(envelope):
+            session = state.sessions.current()
+            load = ModelReferences(state.registry, lambda: session).load
+        return cast("AnyJob", self._call_isolated(lambda: state.serializer.decode(envelope, load, restores=True)))
 
     @cached_property
     def fields(self) -> Mapping[str, object]:
@@ -86,20 +106,40 @@ class PushedJob:
 
     def why_not(self, where: Condition) -> str:
         """Explain why the job does not satisfy the condition, or return an empty string if it does."""
-        with self.state.isolated_context():
-            serializer = self.state.serializer
+        test_rows = [*(self.state.sessions.existing() or ()), *find_named_rows(where).values()]
+        return self._call_isolated(lambda: self._evaluate(where, test_rows))
+
+    def _evaluate(self, where: Condition, test_rows: Sequence[object]) -> str:
+        serializer, is_deleted = self.state.serializer, False
+
+        def load(references: Collection[Reference]) -> Mapping[Reference, object]:
+            nonlocal is_deleted
             try:
-                job, is_deleted = serializer.decode(self.push.envelope), False
+                rows = serializer.references.load(references)
             except ModelNotFound:
                 # Use stand-ins for deleted rows, since the condition may need only primary keys or other fields.
-                load = partial(serializer.references.load, stand_ins=True)
-                job, is_deleted = serializer.decode(self.push.envelope, load), True
+                rows, is_deleted = serializer.references.load(references, stand_ins=True), True
+            # This begins before the job is rebuilt, because a set among its arguments hashes its rows.
+            stack.enter_context(comparing_by_key(self.state.sessions.current(), test_rows))
+            return rows
+
+        with ExitStack() as stack:
+            job = serializer.decode(self.push.envelope, load, restores=True)
             try:
                 return "" if where(job) else "the condition is false for it"
             except ObjectDeletedError:
                 if not is_deleted:  # the deleted object belongs to the test, not to the job
                     raise
-                return _ROW_DELETED
+                return ROW_DELETED
+
+    def _call_isolated(self, function: Callable[[], T]) -> T:
+        """Call the function in a new app context, from which no carried value reaches the test."""
+
+        def call() -> T:
+            with self.state.isolated_context():
+                return function()
+
+        return copy_context().run(call)
 
     def __repr__(self) -> str:
         return f"<PushedJob {_line(self)}>"
@@ -178,33 +218,62 @@ def batches_text(batches: Sequence[PushedBatch]) -> str:
 
 def nearest_text(
     pushed: Sequence[PushedJob],
-    names: Collection[str],
+    pattern: JobPattern,
     where: Condition | None,
     *,
     differs: Callable[[PushedJob], str],
     distance: Callable[[PushedJob], float],
 ) -> str:
-    """Describe how the closest match differs from a job with one of these names, and list the pushed jobs.
+    """Describe how the closest match differs from the expected job, and list the pushed jobs.
 
     If a job also satisfies `where` but still fails the assertion, `differs` describes the mismatch and `distance`
     measures it.
     """
     if not pushed:
         return "Nothing was pushed."
-    same_name = [push for push in pushed if push.name in names]
-    reasons = ["" if where is None else push.why_not(where) for push in same_name]
-    if matching := [push for push, reason in zip(same_name, reasons, strict=True) if not reason]:
+    same_name = [push for push in pushed if pattern.has_name(push.name)]
+    same_arguments = [push for push in same_name if pattern.matches(push.push.envelope)]
+    reasons = ["" if where is None else push.why_not(where) for push in same_arguments]
+    if matching := [push for push, reason in zip(same_arguments, reasons, strict=True) if not reason]:
         closest = min(matching, key=distance)
         difference = differs(closest)
+    elif same_arguments:
+        number = reasons.index(ROW_DELETED) if ROW_DELETED in reasons else -1
+        closest, difference = same_arguments[number], reasons[number]
     elif same_name:
-        number = reasons.index(_ROW_DELETED) if _ROW_DELETED in reasons else -1
-        closest, difference = same_name[number], reasons[number]
+        closest, difference = _find_closest(same_name, pattern)
     else:
-        name = next(iter(names))
+        name = pattern.name
         closest = max(pushed, key=lambda push: difflib.SequenceMatcher(None, name, push.name).ratio())
         difference = f"its name is {closest.name!r}, not {name!r}"
     match = f"{_line(closest)}: {difference}" if difference else _line(closest)
     return f"The closest match is {match}.\nPushed jobs:\n{pushed_text(pushed)}"
+
+
+def compare_links(chain: PushedChain, patterns: Sequence[JobPattern]) -> list[str]:
+    """Return a line for each link that has other arguments. The chain must have the expected names."""
+    lines = (difference_text([link], pattern) for link, pattern in zip(chain.links, patterns, strict=True))
+    return [line for line in lines if line]
+
+
+def compare_members(batch: PushedBatch, patterns: Sequence[JobPattern]) -> list[str]:
+    """Return a line for each expected job that the batch lacks."""
+    missing, extra = find_unpaired(patterns, batch.members, lambda pattern, job: pattern.matches(job.push.envelope))
+    return [difference_text(extra, pattern) for pattern in missing]
+
+
+def difference_text(pushed: Sequence[PushedJob], pattern: JobPattern) -> str:
+    """Return a line about the arguments of the closest job of the expected name, or nothing if none differs."""
+    others = [push for push in pushed if pattern.has_name(push.name) and not pattern.matches(push.push.envelope)]
+    if not others:
+        return ""
+    closest, difference = _find_closest(others, pattern)
+    return f"\nThe closest match for {pattern} is {_line(closest)}: {difference}."
+
+
+def _find_closest(same_name: Sequence[PushedJob], pattern: JobPattern) -> tuple[PushedJob, str]:
+    closest = min(same_name, key=lambda push: len(pattern.find_differences(push.push.envelope)))
+    return closest, "; ".join(pattern.find_differences(closest.push.envelope))
 
 
 def _line(push: PushedJob) -> str:

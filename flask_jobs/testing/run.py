@@ -151,7 +151,7 @@ def run_attempt(
     settings, queue = state.connections.settings(connection), held_job.reservation.envelope.queue
     defaults = _worker_defaults(settings, driver, config=state.config, queue=queue)
     with state.set_session_aside(), SignalTimer() as timer:
-        executor = executor or _executor_for(state, driver, connection)
+        executor = executor or executor_for(state, driver, connection)
         worker = InlineWorker(driver, executor, state.events(connection), timer=timer, defaults=defaults)
         attempt = worker.runner.attempt(held_job)
         stop = attempt.outcome.error if isinstance(attempt.outcome, Raised) else None
@@ -197,7 +197,8 @@ def _is_renewed(settings: ConnectionSettings, driver: Driver) -> bool:
     return settings.renew and isinstance(driver, Renewable)
 
 
-def _executor_for(state: AppState, driver: Driver, connection: str) -> Executor:
+def executor_for(state: AppState, driver: Driver, connection: str) -> Executor:
+    """Return the connection's executor, or a new one for a fake."""
     if not isinstance(driver, FakeDriver):
         return state.executor(connection)
     # Locks and limits must not reach a real store either.

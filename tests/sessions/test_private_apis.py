@@ -381,3 +381,14 @@ def test_no_other_module_uses_the_private_names_of_sqlalchemy_or_replaces_a_meth
     others = [path for path in own.parent.parent.rglob("*.py") if path != own]
 
     assert [(path.name, found[0]) for path in others for found in re.finditer(pattern, path.read_text())] == []
+
+
+def test_a_request_reveals_whether_it_shares_the_app_context():
+    app = Flask("shop")
+    app.add_url_rule("/", "index", lambda: [internals.shares_app_context(), "outer" in g])
+
+    assert app.test_client().get("/").json == [False, False]
+    with app.app_context():
+        g.outer = True
+        is_detected, is_shared = app.test_client().get("/").json
+    assert is_detected == is_shared

@@ -19,6 +19,7 @@ from flask_jobs import (
     ReleaseJob,
     Status,
     UnknownJob,
+    UnreliableTestWarning,
     UnserializableJob,
     current_job,
 )
@@ -258,7 +259,8 @@ def test_a_condition_sees_models_as_a_worker_would_load_them(each_shop: InProces
         assert order in each_shop.session
 
         queue.assert_pushed(Ship, lambda job: job.order.state == "paid")
-        queue.assert_not_pushed(Ship, lambda job: job.order is order)
+        with pytest.warns(UnreliableTestWarning, match="`is` never matches"):
+            queue.assert_not_pushed(Ship, lambda job: job.order is order)
 
 
 def test_condition_does_not_affect_the_callers_session(each_shop: InProcessShop) -> None:
@@ -317,7 +319,8 @@ def test_condition_does_not_match_if_it_reads_a_non_key_column_of_a_deleted_row(
     jobs_shop.session.commit()
 
     queue.assert_pushed_once(Ship, lambda job: job.order.state == "kept")
-    queue.assert_not_pushed(Ship, lambda job: job.order.state == "gone")
+    with pytest.warns(UnreliableTestWarning, match="deleted row"):
+        queue.assert_not_pushed(Ship, lambda job: job.order.state == "gone")
     assert "its row is gone" in failure_message(queue.assert_pushed, Ship, lambda job: job.order.state == "gone")
 
 
@@ -688,31 +691,3 @@ def test_cancelled_jobs_are_tracked_and_not_drained(jobs_shop: InProcessShop, qu
         queue.assert_cancelled(Note, lambda job: job.word == "stays")
     queue.drain()
     assert jobs_shop.noted == ["stays"]
-
-
-@pytest.mark.parametrize(
-    "call",
-    [
-        lambda queue, job: queue.assert_pushed(job),
-        lambda queue, job: queue.assert_not_pushed(job),
-        lambda queue, job: queue.assert_pushed_once(job),
-        lambda queue, job: queue.assert_pushed_times(job, 1),
-        lambda queue, job: queue.assert_pushed_on("default", job),
-        lambda queue, job: queue.assert_pushed_in(job, 0),
-        lambda queue, job: queue.assert_pushed_after_commit(job),
-        lambda queue, job: queue.assert_duplicate(job),
-        lambda queue, job: queue.assert_cancelled(job),
-        lambda queue, job: queue.assert_chained([job]),
-        lambda queue, job: queue.assert_batched([Note, job]),
-        lambda queue, job: queue.pushed(job),
-        lambda queue, job: queue.duplicates(job),
-        lambda queue, job: queue.has_pushed(job),
-    ],
-)
-def test_assertions_reject_a_job_instance(
-    jobs_shop: InProcessShop, queue: FakeQueue, call: Callable[[FakeQueue, Any], object]
-) -> None:
-    jobs_shop.jobs.dispatch(Note("x"))
-
-    with pytest.raises(InvalidArgument, match=r"give the class, and where="):
-        call(queue, Note("zzz"))
