@@ -50,7 +50,7 @@ def _check_request(app: Flask, **_: object) -> None:
     names = ", ".join(dict.fromkeys(map(_name_of, deferred)))
     production = _predict(state, session, had_written=had_written)
     warn_test(
-        f"The endpoint {request.endpoint!r} ended with jobs still deferred: {names}. {production} This test holds an "
+        f"A request to {request.endpoint!r} ended with jobs still deferred: {names}. {production} This test holds an "
         "app context, so the session stays open and any later commit stores them. Make the request outside the "
         "context."
     )

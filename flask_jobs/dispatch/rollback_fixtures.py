@@ -40,6 +40,14 @@ class RollbackFixture:
             transactions.end_snapshot(self._session)
             begin_implicitly(self._session)  # so that the next commit() or rollback() still expires instances
 
+    def begin_savepoint(self) -> None:
+        """Begin the session's savepoint now, so that it encloses that of another session which ends first."""
+        if self._session is None or not self._session.is_active:
+            return
+        with self._session.no_autoflush:
+            for connection in self._connections:
+                self._session.execute(sa.select(1), bind_arguments={"bind": connection})
+
     def store(self, driver: Driver, packages: Sequence[Package], within: Callable[[sa.Connection], object]) -> bool:
         """Ensure that the jobs are removed when the test ends. Return True if `within` was called to store them.
 

@@ -134,7 +134,7 @@ class FakeQueue:
     @_hybrid
     def pushed(self, job: ExpectedJob | None = None, where: Condition | None = None) -> list[PushedJob]:
         """Return the pushed jobs in order, optionally filtered by `job` and `where`."""
-        return self._matching(self._recorded(self._recording.pushed), job, where)
+        return self._find(None, where) if job is None else self._find_or_warn(job, where)
 
     @_hybrid
     def duplicates(self, job: ExpectedJob | None = None, where: Condition | None = None) -> list[PushedJob]:
@@ -144,7 +144,7 @@ class FakeQueue:
     @_hybrid
     def cancelled(self, job: ExpectedJob | None = None, where: Condition | None = None) -> list[PushedJob]:
         """Return the jobs that were pushed and then cancelled, in order. They also appear in `pushed`."""
-        return [push for push in self.pushed(job, where) if push.id in self._recording.cancelled_ids]
+        return [push for push in self._find(job, where) if push.id in self._recording.cancelled_ids]
 
     @_hybrid
     def has_pushed(self, job: ExpectedJob, where: Condition | None = None) -> bool:
@@ -154,7 +154,7 @@ class FakeQueue:
     @_hybrid
     def assert_pushed(self, job: ExpectedJob, where: Condition | None = None) -> None:
         """Assert that at least one matching job was pushed."""
-        if not self.pushed(job, where):
+        if not self._find(job, where):
             self._fail(f"{self._pattern(job)} was not pushed{_condition_text(where)}", job, where)
 
     @_hybrid
@@ -172,7 +172,7 @@ class FakeQueue:
     @_hybrid
     def assert_pushed_times(self, job: ExpectedJob, times: int, where: Condition | None = None) -> None:
         """Assert that exactly `times` matching jobs were pushed."""
-        found = len(self.pushed(job, where) if times else self._find_or_warn(job, where))
+        found = len(self._find(job, where) if times else self._find_or_warn(job, where))
         if found != times:
             self._fail(
                 f"{self._pattern(job)} was pushed {found} times{_condition_text(where)}, not {times}", job, where
@@ -181,7 +181,7 @@ class FakeQueue:
     @_hybrid
     def assert_pushed_on(self, queue: str, job: ExpectedJob, where: Condition | None = None) -> None:
         """Assert that at least one matching job was pushed on this queue."""
-        if not any(p.queue == queue for p in self.pushed(job, where)):
+        if not any(p.queue == queue for p in self._find(job, where)):
             self._fail(
                 f"{self._pattern(job)} was not pushed on the queue {queue!r}{_condition_text(where)}",
                 job,
@@ -199,7 +199,7 @@ class FakeQueue:
     ) -> None:
         """Assert that at least one matching job was pushed with this delay, with a tolerance of `delta` seconds."""
         delay, tolerance = as_seconds(seconds, what="seconds"), as_seconds(delta, what="delta")
-        if not any(abs(p.delay - delay) <= tolerance for p in self.pushed(job, where)):
+        if not any(abs(p.delay - delay) <= tolerance for p in self._find(job, where)):
             self._fail(
                 f"{self._pattern(job)} was not pushed with a delay of {delay:g} s{_condition_text(where)}",
                 job,
@@ -211,7 +211,7 @@ class FakeQueue:
     @_hybrid
     def assert_pushed_after_commit(self, job: ExpectedJob, where: Condition | None = None) -> None:
         """Assert that at least one matching job was pushed after waiting for a commit."""
-        if not any(p.after_commit for p in self.pushed(job, where)):
+        if not any(p.after_commit for p in self._find(job, where)):
             self._fail(
                 f"{self._pattern(job)} was not pushed after a commit{_condition_text(where)}",
                 job,
@@ -419,9 +419,12 @@ class FakeQueue:
             found = [push for push in found if pattern.matches(push.push.envelope)]
         return [push for push in found if where is None or push.satisfies(where)]
 
+    def _find(self, job: ExpectedJob | None, where: Condition | None = None) -> list[PushedJob]:
+        return self._matching(self._recorded(self._recording.pushed), job, where)
+
     def _find_or_warn(self, job: ExpectedJob, where: Condition | None) -> list[PushedJob]:
-        """Like `pushed`, but warn if an empty result does not prove that no such job was dispatched."""
-        pushed = self.pushed(job)
+        """Like `_find`, but warn if an empty result does not prove that no such job was dispatched."""
+        pushed = self._find(job)
         reasons = ["" if where is None else push.why_not(where) for push in pushed]
         found = [push for push, reason in zip(pushed, reasons, strict=True) if not reason]
         if found:
@@ -444,7 +447,7 @@ class FakeQueue:
         """Whether the fake sees the dispatches of this job, as far as is known."""
         if self._replacement is not None and pattern.cls in self._replacement.bypassed:
             return False
-        if self.pushed(pattern.cls):
+        if self._find(pattern.cls):
             return True
         settings = self._state.connections.settings(read_or_default(pattern.cls, "connection"))
         return settings.name in self._drivers if self._replacement is None else self._replaces(settings, pattern.cls)
@@ -458,7 +461,10 @@ class FakeQueue:
         differs: Callable[[PushedJob], str] = lambda push: "",
         distance: Callable[[PushedJob], float] = lambda push: 0.0,
     ) -> None:
-        nearest = nearest_text(self.pushed(), self._pattern(job), where, differs=differs, distance=distance)
+        pattern = self._pattern(job)
+        nearest = nearest_text(self.pushed(), pattern, where, differs=differs, distance=distance)
+        if any(pattern.name in chain.names[1:] for chain in self.chains):
+            nearest += "\nA chain has this job as a later link, which is pushed in its turn. See assert_chained()."
         raise AssertionError(f"{message}.\n{nearest}{self._deferred_text()}")
 
     def _deferred_text(self) -> str:

@@ -18,7 +18,7 @@ from ..errors import InvalidArgument, UnknownJob
 from ..job import Job, Task, TaskJob, fields_of
 from ..registry.registry import OPTIONS, Registry
 from ..serializer.annotations import Annotations, Scope
-from ..serializer.codec import JSON, SCALAR_READERS, InvalidValue
+from ..serializer.codec import JSON, SCALAR_READERS, InvalidValue, read_key_part
 from ..serializer.describing import readable
 from ..serializer.encoding import Encoder
 from ..serializer.references import new_stand_in
@@ -111,7 +111,9 @@ class _PatternEncoder(Encoder):
         if isinstance(state, InstanceState):
             key = state.identity or state.mapper.primary_key_from_instance(value)
             if all(part is None for part in key):
-                raise InvalidValue(f"has a {type(value).__name__} without a primary key. Flush it, or set its key.")
+                raise InvalidValue(
+                    f"has a row ({type(value).__name__}) without a primary key. Flush it, or set its key."
+                )
             value = new_stand_in(type(value), key)
         return super()._object(value, depth, scope)
 
@@ -162,6 +164,9 @@ def _has_same_members(expected: JSON, actual: JSON) -> bool:
 
 def _read_scalar(stored: JSON) -> object:
     tag = next(iter(stored), None) if isinstance(stored, dict) else None
+    if tag == "$model":  # as text, because a test may take the key from a URL
+        model, key = stored[tag]
+        return model, [str(read_key_part(part)) for part in key]
     return SCALAR_READERS[tag](stored[tag]) if tag in SCALAR_READERS else stored
 
 

@@ -106,6 +106,8 @@ class PushedJob:
 
     def why_not(self, where: Condition) -> str:
         """Explain why the job does not satisfy the condition, or return an empty string if it does."""
+        if (fixture := self.state.find_rollback_fixture()) is not None:
+            fixture.begin_savepoint()  # the condition may read one of the test's expired rows
         test_rows = [*(self.state.sessions.existing() or ()), *find_named_rows(where).values()]
         return self._call_isolated(lambda: self._evaluate(where, test_rows))
 

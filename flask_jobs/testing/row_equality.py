@@ -12,7 +12,6 @@ import inspect
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from itertools import pairwise
-from typing import Any
 
 import sqlalchemy as sa
 from sqlalchemy.orm import Mapper, Session
@@ -21,12 +20,8 @@ from sqlalchemy.orm.attributes import instance_state
 
 @contextmanager
 def comparing_by_key(session: Session, test_rows: Iterable[object]) -> Iterator[None]:
-    """Make the session's instances equal to others of the same row. Models with their own `__eq__` keep it."""
-    twins = {instance_state(row).key: row for row in test_rows}
-
-    def is_equal(row: object, other: object) -> Any:
-        key = instance_state(row).key
-        return True if key is not None and _is_row(other) and key == instance_state(other).key else NotImplemented
+    """Make the session's instances equal to others of the same row. Different rows compare as they otherwise do."""
+    twins = {_key_of(row): row for row in test_rows}
 
     def hash_like_twin(row: object) -> int:
         state = instance_state(row)
@@ -35,10 +30,9 @@ def comparing_by_key(session: Session, test_rows: Iterable[object]) -> Iterator[
     registries = {instance_state(row).mapper.registry for row in session}
     with ExitStack() as stack:
         for cls in [mapper.class_ for registry in registries for mapper in registry.mappers]:
-            if not any({"__eq__", "__hash__"} & vars(base).keys() for base in cls.__mro__[:-1]):
-                for name, method in ("__eq__", is_equal), ("__hash__", hash_like_twin):
-                    type.__setattr__(cls, name, method)  # the model's metaclass would reconfigure its mapper
-                    stack.callback(type.__delattr__, cls, name)
+            stack.enter_context(_replacing(cls, "__eq__", _wrap_equality(cls.__eq__)))
+            if inspect.getattr_static(cls, "__hash__") is object.__hash__:
+                stack.enter_context(_replacing(cls, "__hash__", hash_like_twin))
         yield
 
 
@@ -62,3 +56,31 @@ def seems_to_compare_identity(condition: Callable[..., object]) -> bool:
 
 def _is_row(value: object) -> bool:
     return isinstance(sa.inspect(type(value), raiseerr=False), Mapper)
+
+
+def _key_of(row: object) -> object:
+    """Return the identity key, also of an instance that only has its key set, or None."""
+    state = instance_state(row)
+    key = state.key or state.mapper.identity_key_from_instance(row)
+    return None if all(part is None for part in key[1]) else key
+
+
+def _wrap_equality(original: Callable[..., object]) -> Callable[..., object]:
+    def is_equal(row: object, other: object) -> object:
+        is_same_row = _is_row(other) and (key := _key_of(row)) is not None and key == _key_of(other)
+        return is_same_row or original(row, other)
+
+    return is_equal
+
+
+@contextmanager
+def _replacing(cls: type, name: str, method: object) -> Iterator[None]:
+    original = vars(cls).get(name)
+    type.__setattr__(cls, name, method)  # the model's metaclass would reconfigure its mapper
+    try:
+        yield
+    finally:
+        if original is None:
+            type.__delattr__(cls, name)
+        else:
+            type.__setattr__(cls, name, original)

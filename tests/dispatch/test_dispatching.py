@@ -26,6 +26,7 @@ from flask_jobs import (
     PushFailed,
     Status,
     StoreRefused,
+    UnreliableTestWarning,
     UnserializableJob,
     job_discarded,
     job_dispatched,
@@ -703,7 +704,7 @@ def test_only_sync_and_fake_dispatches_work_without_a_secret_key(open_shop: Open
         with pytest.raises(ConfigurationError, match=r"SECRET_KEY.*JOBS_SIGN = False"):
             shop.jobs.dispatch(Note("x"))
         shop.jobs.dispatch(Note("sync"), connection="sync")
-        with shop.jobs.fake() as queue:
+        with shop.jobs.fake() as queue, pytest.warns(UnreliableTestWarning, match="SECRET_KEY"):
             shop.jobs.dispatch(Note("x"))
 
     queue.assert_pushed(Note)

@@ -2,6 +2,7 @@
 
 import logging
 from contextlib import suppress
+from contextvars import Context
 
 import pytest
 import sqlalchemy as sa
@@ -39,8 +40,7 @@ def assign_and_dispatch(shop, **options):
 def post(shop, view, *, status=204):
     """Send a request in a new app context, run the stored jobs, and return the status code."""
     shop.app.add_url_rule("/", "send_card", lambda: (view(), ("", status))[1], methods=["POST"])
-    with shop.context():
-        response = shop.app.test_client().post("/")
+    response = Context().run(shop.app.test_client().post, "/")
     drain(shop.jobs)
     return response.status_code
 

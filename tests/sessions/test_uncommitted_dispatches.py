@@ -2,6 +2,7 @@
 
 import logging
 from contextlib import suppress
+from contextvars import Context
 
 import click
 import pytest
@@ -22,8 +23,7 @@ def request(shop, view, *, status=200):
     """Send a request in a new app context, run the stored jobs, and return the status code."""
     shop.app.testing = False
     shop.app.post("/")(lambda: (view(), ("", status))[1])
-    with shop.context():
-        response = shop.app.test_client().post("/")
+    response = Context().run(shop.app.test_client().post, "/")
     drain(shop.jobs)
     return response.status_code
 

@@ -121,7 +121,12 @@ def test_every_member_of_the_class_needs_an_active_fake_but_can_be_listed():
 @pytest.mark.parametrize("scope", [{"only": [Ship]}, {"connection": "sync"}])
 def test_a_negative_assertion_warns_about_a_job_that_is_not_faked(jobs, scope):
     with jobs.fake(**scope) as fake:
-        for check in (fake.assert_not_pushed, fake.has_pushed, lambda job: fake.assert_pushed_times(job, 0)):
+        for check in (
+            fake.assert_not_pushed,
+            fake.pushed,
+            fake.has_pushed,
+            lambda job: fake.assert_pushed_times(job, 0),
+        ):
             with pytest.warns(UnreliableTestWarning, match="does not record note") as caught:
                 check(Note)
 

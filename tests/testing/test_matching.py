@@ -73,7 +73,7 @@ def test_rows_match_by_key_in_any_state(shop, jobs, fake):
     shop.session.delete(deleted)
     shop.session.commit()
 
-    for order in (expired, detached, deleted, Order(id=1)):
+    for order in (expired, detached, deleted, Order(id=1), Order(id="1")):
         fake.assert_pushed_once(Ship(order))
     for row in (other, Draft(id=1), 1):
         fake.assert_not_pushed(Ship(row))
@@ -109,6 +109,8 @@ def test_a_chain_failure_names_the_argument(jobs, fake):
 
     with pytest.raises(AssertionError, match="times is 1, not 2"):
         fake.assert_chained([Note, Burst("b", times=2)])
+    with pytest.raises(AssertionError, match="later link"):
+        fake.assert_pushed(Burst)
 
 
 @pytest.mark.parametrize("is_detached", [False, True])
@@ -122,6 +124,33 @@ def test_a_condition_compares_rows_by_key(shop, jobs, fake, is_detached):
     fake.assert_pushed(Ship, lambda job: job.order in [other, order] and job.order in {other, order})
     fake.assert_pushed(Note, lambda job: job.word == {other, order})
     fake.assert_not_pushed(Ship, lambda job: job.order != order or job.order == other)
+
+
+def test_the_same_row_is_equal_whatever_its_model_compares(shop, jobs, fake, monkeypatch):
+    def has_same_state(order, other):
+        return order.state == other.state
+
+    monkeypatch.setattr(Order, "__eq__", has_same_state)
+    jobs.dispatch(Ship(shop.add_order("paid")))
+
+    fake.assert_pushed(Ship, lambda job: job.order == Order(id=1) and job.order == Order(state="paid"))
+    fake.assert_not_pushed(Ship, lambda job: job.order == Order(id=2))
+    assert Order.__eq__ is has_same_state
+
+
+def test_a_condition_can_read_expired_rows_under_a_rollback_fixture(shop, jobs, fake, monkeypatch):
+    def has_same_state(job):
+        shop.session.expire(job.order)
+        return job.order.state == order.state
+
+    with shop.engine.connect() as connection:
+        connection.begin_nested()
+        monkeypatch.setitem(shop.app.extensions["sqlalchemy"].engines, None, connection)
+        order = shop.add_order()
+        jobs.dispatch(Ship(order))
+
+        fake.assert_pushed(Ship, has_same_state)
+        shop.session.commit()
 
 
 def test_models_are_unchanged_after_a_condition_raises(shop, jobs, fake):

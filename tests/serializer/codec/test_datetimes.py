@@ -24,6 +24,7 @@ PLUS_TWO = dt.timezone(dt.timedelta(hours=2))
 
 def round_trip(value: object) -> Any:
     app, received = Flask(__name__), []
+    app.secret_key = "invented"
     jobs = Jobs(app)
     with app.app_context(), jobs.fake() as queue:
         jobs.dispatch(jobs.task("receive")(lambda value: received.append(value))(value))
@@ -76,6 +77,7 @@ with freeze_time("2031-05-06"):
     from flask_jobs import Jobs
 
     app = Flask("shop")
+    app.secret_key = "invented"
     jobs = Jobs(app)
     app.app_context().push()
     task = jobs.task("task")(lambda *values: None)
