@@ -20,7 +20,7 @@ from ..contenders import ROOT, SideError, reason
 from ..shop.deployment import open_databases
 from ..stores import STORES
 from .probe import COUNTED, PRODUCER, WARM_UP
-from .readings import Reading, Row
+from .readings import REQUESTS, Reading, Row
 
 T = TypeVar("T")
 
@@ -33,6 +33,7 @@ BACKLOG = WARM_UP + COUNTED + 100
 _WORKERS = {
     "bare": "benchmarks.shop.with_bare",
     "huey": "huey.bin.huey_consumer benchmarks.shop.with_huey.queue --quiet --no-periodic --scheduler-interval 60",
+    "dramatiq": "benchmarks.shop.with_dramatiq",
     "flask_jobs": "flask --app benchmarks.shop.with_flask_jobs jobs work",
 }
 _VALGRIND = "valgrind --tool=callgrind --instr-atstart=no --trace-children=yes --trace-syscalls=yes --vgdb=no"
@@ -46,7 +47,7 @@ def measure(row: Row, *, keep: Path | None, cancelled: threading.Event) -> Readi
         environment = {**settings, "PATH": os.environ["PATH"], "PYTHONHASHSEED": "0", "LANG": "C.UTF-8"}
         folder = Path(settings["BENCH_FOLDER"])
         _compile_marks(folder)
-        if row.name != "request":
+        if row.name not in REQUESTS:
             _fill_queue(row, environment)
         with _start(row, folder, environment) as process:
             return _Output(process, folder, cancelled).read(row, keep)
@@ -90,10 +91,10 @@ def _start(row: Row, folder: Path, environment: Mapping[str, str]) -> Iterator[s
     """Run the row's command under valgrind. Leaving the block kills it and its children."""
     valgrind = [*_VALGRIND.split(), f"--callgrind-out-file={folder}/profile.%p", f"--log-file={folder}/trace.%p"]
     library = row.contender
-    arguments = [PRODUCER, library.peer] if row.name == "request" else _WORKERS[library.peer].split()
+    arguments = [PRODUCER, library.peer] if row.name in REQUESTS else _WORKERS[library.peer].split()
     command = [*valgrind, library.python, "-m", "benchmarks.count.probe", *arguments]
     requests = folder / "requests"
-    requests.write_text(f"{WARM_UP + COUNTED} plain\n")  # workers ignore their input
+    requests.write_text(f"{WARM_UP + COUNTED} {REQUESTS.get(row.name)}\n")  # workers ignore their input
     with requests.open() as stdin, (folder / "log").open("w") as log:
         process = subprocess.Popen(
             command, env=environment, cwd=ROOT, stdin=stdin, stdout=log, stderr=log, start_new_session=True

@@ -5,19 +5,29 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from ..report import format_table
-from .readings import STORE_NAMES, Reading, Row
+from .readings import REQUESTS, STORE_NAMES, Reading, Row
 
 MAX_RISE = 0.01
 
 MAX_RATIO_TO_HUEY = {"default": 1.02, "prefetch_rows": 0.89}
-MAX_INSTRUCTIONS = {Row("Redis", "request"): 2_950_000, Row("PostgreSQL", "request"): 3_600_000}
+MAX_INSTRUCTIONS = {
+    Row("Redis", "request"): 2_950_000,
+    Row("PostgreSQL", "request"): 3_600_000,
+    Row("Redis", "lock"): 3_550_000,
+    Row("PostgreSQL", "lock"): 3_780_000,
+    Row("Redis", "limit"): 2_720_000,
+    Row("PostgreSQL", "limit"): 2_950_000,
+    Row("Redis", "all"): 3_900_000,
+    Row("PostgreSQL", "all"): 4_420_000,
+}
 
 _LINE = "{:<26}{:>14}{:>10}{:>14}{:>10}"
 HEADER = _LINE.format("per job or request", "instructions", "change", "round trips", "change")
 
 _METHOD = """\
 `make bench-count` runs the shop workload under valgrind, so these counts hardly depend on the machine's load. They
-include the supervisor's instructions but not the servers', and the round trips to all servers."""
+include the supervisor's instructions but not the servers', and the round trips to all servers. "All three" is
+a lock, a rate limit and `ThrottlesExceptions`."""
 
 
 def render_section(readings: Mapping[Row, Reading]) -> list[str]:
@@ -27,7 +37,7 @@ def render_section(readings: Mapping[Row, Reading]) -> list[str]:
         lines = [[store, "instructions", "round trips"]]
         for row, reading in readings.items():
             if row.store == store:
-                label = f"{'request' if row.name == 'request' else 'job'}: {row.contender.name}"
+                label = f"{'request' if row.name in REQUESTS else 'job'}: {row.contender.name}"
                 lines.append([label, f"{round(reading.instructions, -3):,}", f"{reading.round_trips:.1f}"])
         parts.append(format_table(lines))
     return parts

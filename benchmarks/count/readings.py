@@ -4,16 +4,32 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
 from ..contenders import OURS, Contender
-from ..shop.sections import BARE, DEFAULTS, HUEY, PREFETCHING
+from ..shop.sections import BARE, DEFAULTS, DRAMATIQ_LOCKED, HUEY, HUEY_LOCKED, LOCKED, POSTGRESQL, PREFETCHING
 
 STORE_NAMES = ("Redis", "PostgreSQL")
 
-CONTENDERS = {"no-queue": BARE, "huey": HUEY, "default": DEFAULTS, "prefetch_rows": PREFETCHING, "request": DEFAULTS}
-"""The library of each row. The row "request" measures a request that dispatches, and the others measure a job."""
+CONTENDERS = {
+    "no-queue": BARE,
+    "huey": HUEY,
+    "default": DEFAULTS,
+    "prefetch_rows": PREFETCHING,
+    "huey-lock": HUEY_LOCKED,
+    "dramatiq-lock": DRAMATIQ_LOCKED,
+    "lock": LOCKED,
+    "limit": replace(DEFAULTS, variant="rate limit"),
+    "huey-all": replace(HUEY, variant="lock and rate limit"),
+    "all": replace(DEFAULTS, variant="all three"),
+    "request": DEFAULTS,
+    "no-dispatch": replace(DEFAULTS, variant="no dispatch", stores=POSTGRESQL),
+}
+"""The library of each row."""
+
+REQUESTS = {"request": "plain", "no-dispatch": "none"}
+"""The rows that measure a request, each with what it dispatches. The others measure a job."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,7 +53,7 @@ class Row:
         return self.contender.library == OURS
 
 
-ROWS = [Row(store, name) for store in STORE_NAMES for name in CONTENDERS]
+ROWS = [Row(store, name) for store in STORE_NAMES for name in CONTENDERS if store in CONTENDERS[name].stores]
 
 
 @dataclass(frozen=True, slots=True)

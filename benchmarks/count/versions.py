@@ -30,7 +30,7 @@ def find_versions(rows: Sequence[Row]) -> dict[str, str]:
         **_find_server_versions(rows),
         **{library: importlib.metadata.version(library) for library in LIBRARIES},
     }
-    if any(row.contender == HUEY for row in rows):
+    if any(row.contender.library == HUEY.library for row in rows):
         versions |= _find_huey_versions()
     return versions
 

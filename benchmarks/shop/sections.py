@@ -31,6 +31,7 @@ DRAMATIQ, DRAMATIQ_8 = Contender("Dramatiq", REDIS), Contender("Dramatiq", REDIS
 PGQUEUER, PGQUEUER_8 = Contender("PgQueuer", POSTGRESQL), Contender("PgQueuer", POSTGRESQL, threads=8)
 CELERY, RQ = Contender("Celery", REDIS | RABBITMQ), Contender("RQ", REDIS)
 PROCRASTINATE = Contender("Procrastinate", POSTGRESQL)
+LOCKED, HUEY_LOCKED, DRAMATIQ_LOCKED = (replace(each, variant="lock") for each in (DEFAULTS, HUEY, DRAMATIQ))
 
 # Huey is the reference, so its turn is adjacent to both of ours.
 ONE_THREAD = (BARE, DEFAULTS, HUEY, PREFETCHING, DRAMATIQ, CELERY, RQ, PGQUEUER, PROCRASTINATE)
@@ -101,6 +102,10 @@ The app keeps SQLAlchemy's default connection pool.
 | Procrastinate | periodic retry of stalled jobs | in the transaction |
 | RQ | retries; forks for each job | after the commit |"""
 
+_LOCK = """\
+The shop workload with a lock for each order, without contention. flask_jobs takes the key from the row, so it reads the
+row again under the lock. The others lock an id and read the row once."""
+
 _LATENCY = """\
 The shop workload, with a proxy that adds 1 ms to each round trip to PostgreSQL and Redis, as if they were on another
 host. Round trips are those to the app's database, so on PostgreSQL they include the queue's own."""
@@ -152,6 +157,13 @@ than 15 s are not repeated."""
 SECTIONS = {
     "throughput": Section(
         "Shop workload", _THROUGHPUT, throughput.measure_locally, EVERYWHERE, [*ONE_THREAD, *EIGHT_THREADS]
+    ),
+    "lock": Section(
+        "A job with a lock",
+        _LOCK,
+        throughput.measure_locally,
+        SERVERS,
+        [DEFAULTS, LOCKED, HUEY, HUEY_LOCKED, DRAMATIQ_LOCKED],
     ),
     "latency": Section(
         "Network latency",

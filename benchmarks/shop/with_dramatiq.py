@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import threading
+
 import dramatiq
 
 from .app import QUEUE, STORE, URL, VARIANT, Order, app, commit, invoice_by_id, sleep, wait
@@ -16,6 +18,10 @@ else:
     from dramatiq.brokers.redis import RedisBroker
 
     dramatiq.set_broker(RedisBroker(url=URL))
+if VARIANT == "lock":
+    from dramatiq.rate_limits import ConcurrentRateLimiter, backends
+
+    locks = backends.RedisBackend(url=URL)
 if VARIANT == "async":
     dramatiq.get_broker().add_middleware(dramatiq.middleware.AsyncIO())
 
@@ -26,7 +32,13 @@ async def wait_async(number: int, seconds: float) -> None:
         await sleep(number, seconds)
 
 
-actor = dramatiq.actor(invoice_by_id, queue_name=QUEUE)
+def invoice_with_lock(order_id: int) -> None:
+    """The job under a lock for its order."""
+    with ConcurrentRateLimiter(locks, f"order:{order_id}").acquire():
+        invoice_by_id(order_id)
+
+
+actor = dramatiq.actor(invoice_with_lock if VARIANT == "lock" else invoice_by_id, queue_name=QUEUE)
 waiter = dramatiq.actor(wait_async if VARIANT == "async" else wait, queue_name=QUEUE)
 
 
@@ -43,3 +55,7 @@ BULK = {
     "invoice": lambda order_ids: [actor.send(order_id) for order_id in order_ids],
     "wait": lambda numbers: [waiter.send(number, WAIT_SECONDS) for number in numbers],
 }
+
+if __name__ == "__main__":  # a worker without a parent process, for counting instructions
+    dramatiq.Worker(dramatiq.get_broker(), worker_threads=1).start()
+    threading.Event().wait()

@@ -127,6 +127,9 @@ VARIANTS: dict[str, type[Invoice]] = {
     "unique": UniqueInvoice,
 }
 
+MIDDLEWARE_VARIANTS = {"lock": LockedInvoice, "rate limit": LimitedInvoice, "all three": GuardedInvoice}
+"""The job with which each of these contenders fills its queue."""
+
 
 def _dispatch_backlog(job: type[Export], amount: int) -> None:
     jobs.dispatch_many(job(number, seconds=JOB_SECONDS) for number in range(amount))
@@ -145,7 +148,7 @@ def _dispatch_invoices(order_ids: range) -> None:
     orders = db.session.scalars(
         db.select(Order).where(Order.id.between(order_ids[0], order_ids[-1])).order_by(Order.id)
     )
-    jobs.dispatch_many(map(Invoice, orders.all()))
+    jobs.dispatch_many(map(MIDDLEWARE_VARIANTS.get(VARIANT, Invoice), orders.all()))
 
 
 BULK: dict[str, Callable[[range], object]] = {

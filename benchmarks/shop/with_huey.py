@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import huey
 
-from .app import STORE, URL, Order, commit, invoice_by_id
+from .app import STORE, URL, VARIANT, Order, commit, invoice_by_id
 
 match STORE:
     case "Redis":
@@ -14,7 +14,22 @@ match STORE:
     case _:
         queue = huey.SqliteHuey("shop", filename=URL, fsync=True)
 
-task = queue.task(retries=3)(invoice_by_id)
+
+def invoice_with_lock(order_id: int) -> None:
+    """The job under a lock for its order."""
+    with queue.lock_task(f"order:{order_id}"):
+        invoice_by_id(order_id)
+
+
+def invoice_with_lock_and_limit(order_id: int) -> None:
+    """The closest equivalent of all three middleware. Huey has no circuit breaker."""
+    with wide:
+        invoice_with_lock(order_id)
+
+
+wide = queue.rate_limit("wide", 1_000_000, 60)
+bodies = {"lock": invoice_with_lock, "lock and rate limit": invoice_with_lock_and_limit}
+task = queue.task(retries=3)(bodies.get(VARIANT, invoice_by_id))
 
 
 def prepare() -> None:
