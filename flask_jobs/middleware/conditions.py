@@ -7,6 +7,7 @@ from typing import Any
 
 from ..control import DiscardJob, FailJob, Only, running
 from ..errors import InvalidArgument
+from .predicates import ErrorCondition, is_error_condition, is_true, matches_error
 
 Condition = bool | Callable[[Any], bool]
 
@@ -27,8 +28,8 @@ class Skip:
     def unless(cls, condition: Condition, reason: str = "") -> Skip:
         """Skip the job if the condition is false. It may be a value, or a function that takes the job."""
         if callable(condition):
-            return cls(lambda job: not condition(job), reason)
-        return cls(not condition, reason)
+            return cls(lambda job: not is_true(condition, job), reason)
+        return cls(not is_true(condition, None), reason)
 
     def handle(self, job: Any, call_next: Callable[[], None]) -> None:
         """Check the condition, and run the job or skip it."""
@@ -39,7 +40,7 @@ class Skip:
     def _applies_to(self, job: Any) -> bool:
         # Evaluate the condition first, because checking for a checkpoint takes a round trip.
         try:
-            is_met = self._condition(job) if callable(self._condition) else self._condition
+            is_met = is_true(self._condition, job)
         except Exception:  # the app's condition may read a row that a step has deleted
             if _has_checkpoint(surely=False):
                 return False
@@ -67,17 +68,16 @@ class FailOnException:
     Each argument is an exception class, or a predicate that takes the exception.
     """
 
-    def __init__(self, *errors: type[Exception] | Callable[[Exception], bool]) -> None:
-        if not errors or not all(callable(error) for error in errors):
+    def __init__(self, *errors: ErrorCondition) -> None:
+        if not errors or not is_error_condition(errors):
             raise InvalidArgument("FailOnException takes exception classes, or predicates that take an exception.")
-        self._classes = tuple(error for error in errors if isinstance(error, type))
-        self._predicates = [error for error in errors if not isinstance(error, type)]
+        self._errors = errors
 
     def handle(self, job: Any, call_next: Callable[[], None]) -> None:
         """Run the job, and fail it permanently if it raises a matching exception."""
         try:
             call_next()
         except Exception as error:
-            if isinstance(error, self._classes) or any(matches(error) for matches in self._predicates):
+            if matches_error(self._errors, error):
                 raise FailJob(error) from error
             raise

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import warnings
 from collections.abc import Callable
 from typing import Any, Self
 
@@ -13,8 +14,8 @@ from ..driver.validation import seconds as as_seconds
 from ..errors import InvalidArgument
 from ..job import Duration
 from .base import ReleasingMiddleware, key_text
+from .predicates import ErrorCondition, is_error_condition, matches_error
 
-When = Callable[[BaseException], bool]
 Report = Callable[[BaseException], object]
 
 
@@ -25,8 +26,9 @@ class ThrottlesExceptions(ReleasingMiddleware):
     released without running until that window ends, or for `retry_after` seconds each. A job that succeeds resets the
     count. Errors are re-raised, so the job's own backoff and `max_exceptions` still apply. Timeouts count as errors.
 
-    `when(error)` returns whether an error counts. `report(error)` is called with the error that opens the circuit. All
-    jobs with the same key share one count. The key defaults to the job's name.
+    `when` selects the errors that count: an exception class, a predicate, or a tuple of them. `report(error)` is called
+    with the error that opens the circuit. All jobs with the same key share one count. The key defaults to the job's
+    name.
     """
 
     def __init__(
@@ -36,7 +38,7 @@ class ThrottlesExceptions(ReleasingMiddleware):
         max_exceptions: int = 10,
         decay: Duration = 60,
         retry_after: Duration = 0,
-        when: When | None = None,
+        when: ErrorCondition | None = None,
         report: Report | None = None,
         drop: bool = False,
         spend_attempt: bool | None = None,
@@ -47,7 +49,7 @@ class ThrottlesExceptions(ReleasingMiddleware):
         self._key = None if key is None else key_text(key, what="ThrottlesExceptions")
         self._max_exceptions = count(max_exceptions, what="max_exceptions")
         self._decay = as_seconds(decay, what="decay")
-        self._when = when
+        self._when = _checked(when)
         self._report = report
         if self._max_exceptions == 0 or self._decay <= 0:
             raise InvalidArgument("ThrottlesExceptions needs max_exceptions of 1 or more, and a decay above 0 seconds.")
@@ -64,10 +66,10 @@ class ThrottlesExceptions(ReleasingMiddleware):
         changed._release_after = changed._release_after or None
         return changed
 
-    def when(self, condition: When) -> Self:
-        """Count only errors for which the condition returns true."""
+    def when(self, condition: ErrorCondition) -> Self:
+        """Count only errors that match an exception class, a predicate, or a tuple of them."""
         changed = copy.copy(self)
-        changed._when = condition
+        changed._when = _checked(condition)
         return changed
 
     def report(self, to: Report) -> Self:
@@ -97,8 +99,16 @@ class ThrottlesExceptions(ReleasingMiddleware):
             run.cleanups.append(lambda: backend.store.clear(key))
 
     def _count(self, backend: LockBackend, key: str, error: BaseException) -> None:
-        if self._when is not None and not self._when(error):
+        if self._when is not None and not matches_error(self._when, error):
             return
         tally = backend.store.tally(key, seconds=self._decay)
         if tally.count == self._max_exceptions and self._report is not None:
             self._report(error)
+
+
+def _checked(when: ErrorCondition | None) -> ErrorCondition | None:
+    if when is None or is_error_condition(when):
+        return when
+    message = "ThrottlesExceptions counts no error, because `when` is neither an exception class nor a predicate."
+    warnings.warn(message, RuntimeWarning, stacklevel=3)
+    return ()

@@ -1,0 +1,51 @@
+"""Evaluates the conditions that an app gives to middleware."""
+
+from __future__ import annotations
+
+import inspect
+import warnings
+from collections.abc import Callable, Iterable
+from types import UnionType
+from typing import Any
+
+ErrorCondition = type[BaseException] | UnionType | Callable[[Any], bool] | Iterable["ErrorCondition"]
+"""An exception class, a predicate that takes the exception, or several of them."""
+
+
+def matches_error(condition: ErrorCondition, error: BaseException) -> bool:
+    """Whether the error matches the condition, or any one of several."""
+    if isinstance(condition, type | UnionType):
+        return isinstance(error, condition)
+    if callable(condition):
+        return is_true(condition, error)
+    # Classes go first, because a predicate may not expect their errors.
+    return any(matches_error(each, error) for each in sorted(condition, key=lambda each: not isinstance(each, type)))
+
+
+def is_error_condition(value: object) -> bool:
+    """Whether `matches_error` accepts this value."""
+    if isinstance(value, list | tuple | set | frozenset):
+        return all(map(is_error_condition, value))
+    return callable(value) or isinstance(value, UnionType)
+
+
+def is_true(condition: object, argument: object) -> bool:
+    """Evaluate a value or a predicate, and warn if the result is of a kind that is always true."""
+    result = condition(argument) if callable(condition) else condition
+    if type(result) is not bool and (advice := _find_mistake(result)):
+        name = getattr(condition, "__qualname__", type(condition).__name__)
+        warnings.warn(f"The middleware condition {name} is always true. {advice}", RuntimeWarning, stacklevel=2)
+    return bool(result)
+
+
+def _find_mistake(result: object) -> str | None:
+    if inspect.iscoroutine(result):
+        result.close()
+        return "Middleware does not await conditions, so write it with def."
+    if inspect.isgenerator(result) or inspect.isasyncgen(result):
+        return "Its result is a generator. Pass that to any() or all()."
+    if inspect.isroutine(result):
+        return "Its result is a function. Call that function."
+    if isinstance(result, type) and issubclass(result, BaseException):
+        return "Its result is an exception class. Pass that class itself as the condition."
+    return None
