@@ -21,12 +21,16 @@ class Parameters:
         parameters = signature.parameters.values()
         self._signature = signature
         self._known = frozenset(signature.parameters)
+        is_simple = all(each.kind is each.POSITIONAL_OR_KEYWORD for each in parameters)
+        self._positional = tuple(signature.parameters) if is_simple else None
         self._required = frozenset(
             each.name for each in parameters if each.default is each.empty and each.kind not in VARIADIC
         )
 
     def bind(self, args: tuple[object, ...], kwargs: dict[str, object]) -> dict[str, object]:
         """Return the arguments of a call by name, in the order of the parameters, or raise `TypeError`."""
+        if not kwargs and self._positional is not None and len(self._required) <= len(args) <= len(self._positional):
+            return dict(zip(self._positional, args, strict=False))
         return self._signature.bind(*args, **kwargs).arguments
 
     def match(self, arguments: Mapping[str, object]) -> bool:

@@ -50,6 +50,7 @@ from ..registry.options import read_or_default, record_options
 from ..registry.registry import Registry
 from ..registry.schedules import Schedule
 from ..scheduling.scheduler import POLL_INTERVAL, ScheduleKeeper
+from ..serializer.codec import LoadRows
 from ..serializer.late_references import LateReferences
 from ..serializer.metadata import JobTick
 from ..serializer.row_labels import label_rows
@@ -252,8 +253,12 @@ class AppState:
         simulation: Simulation | None = None,
         *,
         decode: Callable[[Envelope], Job] | None = None,
+        reload_rows: Callable[[Envelope], None] | None = None,
     ) -> Executor:
-        """Create an executor. `test_store` returns a test's store for locks and limits. `decode` rebuilds a job."""
+        """Create an executor. `test_store` returns a test's store for locks and limits.
+
+        `decode` rebuilds a job, and `reload_rows` reads its rows again.
+        """
         tracing = self._find_tracing()
         loader = JobLoader(
             decode=decode or (lambda envelope: self.serializer.decode(envelope, restores=True)),
@@ -276,7 +281,7 @@ class AppState:
                 test_store=test_store,
             ),
             find_batch=partial(self.find_batch, connection),
-            reload_rows=self._reload_rows,
+            reload_rows=reload_rows or self.reload_rows,
             track_writes=lambda: start_tracking(self.sessions),
             record_options=self.records.options_for,
             new_checkpoints=partial(CheckpointsWithWaits, self.records, connection, simulation),
@@ -286,10 +291,11 @@ class AppState:
         )
         return Executor(loader=loader, scope=scope, app=app, events=self.events(connection))
 
-    def _reload_rows(self, envelope: Envelope) -> None:
+    def reload_rows(self, envelope: Envelope, reload: LoadRows | None = None) -> None:
+        """Reload the job's rows, and expire the session's other instances. `reload` replaces the default loader."""
         self.sessions.end_snapshot()
         self.sessions.expire_rows()
-        self.serializer.reload(envelope)
+        self.serializer.reload(envelope, reload)
 
     def _remember_removal(self, connection: str, job: StoredJob | FailedJob, reason: str) -> None:
         endings.remember_removal(self.records, self.connections.driver(connection, job.envelope.id), job, reason)

@@ -123,6 +123,21 @@ class Store(ABC):
     def release(self, key: str, holder: Holder) -> bool:
         """Release only this holder's slot, and return whether it had one."""
 
+    def acquire_pair(self, holders: Mapping[str, Holder], *, seconds: float) -> Sequence[Held | Taken]:
+        """Like `acquire` for two exclusive locks of one reservation, in order, stopping at one that is taken.
+
+        This only saves round trips. A store may return fewer results, and leave the remaining keys to `acquire`.
+        """
+        return ()
+
+    def release_pair(self, holders: Mapping[str, Holder]) -> None:
+        """Like `release` for two locks."""
+        first, second = holders.items()
+        try:
+            self.release(*second)
+        finally:
+            self.release(*first)
+
     def hand_over(self, key: str, holder: Holder, to: Holder, *, seconds: float) -> bool:
         """Pass the holder's slot to `to` without freeing it, and return whether `to` now has a slot.
 

@@ -12,8 +12,9 @@ from __future__ import annotations
 
 from functools import partial
 
+from .._internal.redaction import redact
 from ..control import LockBackend, PauseKind, Run
-from ..driver import Inspectable
+from ..driver import Inspectable, history
 from ..driver.envelope import WaitingLine
 from ..driver.locks import Held, Holder, Taken
 from ..driver.stored import State
@@ -22,91 +23,159 @@ from .lock_holders import find_kept_holder, holders_by_key, is_mirror, is_semaph
 KEPT_SECONDS = 600.0
 """How long a job that has yielded keeps its lock. This leaves time for the workers to restart during a deploy."""
 
+_LOST = (
+    "It did not keep its lock while it was paused, so another job may have run between its steps. A "
+    "yield keeps a lock for up to {minutes:g} minutes. To exclude other jobs until this one ends, use partition_key."
+)
+_FREED = (
+    "It frees its lock while it waits, with its work half done. To exclude other jobs until this one "
+    "ends, use partition_key or unique. If they may run meanwhile, add .free_during_waits() to the lock."
+)
+
 
 class AttemptLock:
-    """One attempt's use of a lock.
+    """One attempt's use of a lock. After `acquire`, run the job in a `with` block on this object.
 
-    `holders` has all keys of the lock, and `acquired` those that this object holds. `was_kept` means that it has taken
-    a key back after a yield. `holder_line` is set if the lock is kept by another job, which waits in that line.
+    The keys are released by the attempt's cleanups, not by the block, so that the job's transaction has ended first.
+
+    `holders` has all keys of the lock, and `taken_key` is the one that has blocked the job. `holder_line` is set if the
+    lock is kept by another job, which waits in that line.
     """
 
-    def __init__(self, run: Run, backend: LockBackend, key: str, *, limit: int, seconds: float) -> None:
+    def __init__(
+        self,
+        run: Run,
+        backend: LockBackend,
+        key: str,
+        *,
+        limit: int,
+        expire_after: float | None,
+        is_free_during_waits: bool,
+    ) -> None:
         reservation = run.reservation
-        self._run = run
-        self._store = backend.store
-        self._shares_connection = backend.shares_connection
+        self.run = run
+        self.store = backend.store
+        self.shares_connection = backend.shares_connection
         self._key = key
         self._limit = limit
-        self._seconds = seconds
+        self._seconds = backend.lock_seconds if expire_after is None else expire_after
+        self._is_free_during_waits = is_free_during_waits
         self._job_id = reservation.envelope.id
         holder = Holder(self._job_id, reservation.receipt, reservation if backend.shares_connection else None)
         self.holders = holders_by_key(key, holder, limit)
-        self.acquired: dict[str, Holder] = {}
-        self.was_kept = False
+        self._acquired: dict[str, Holder] = {}
+        self._was_kept = False
         self.holder_line: WaitingLine | None = None
+        self.taken_key: str | None = None
 
-    def acquire(self) -> tuple[str, Taken] | None:
-        """Acquire the keys until the attempt ends. Return the key that blocks the job, if any."""
+    def acquire(self) -> Taken | None:
+        """Acquire the keys until the attempt ends. Return what blocks the job, if anything."""
+        taken = self._acquire_keys()
+        if (self._acquired or taken) and not self._was_kept and self._should_have_kept():
+            self.run.warn("lock-lost", _LOST.format(minutes=KEPT_SECONDS / 60))
+        return taken
+
+    def __enter__(self) -> None:
+        if self._acquired and not self.shares_connection:  # otherwise the lock lasts as long as the job's lease
+            what = f"The lock {redact(self._key)!r} of job {self._job_id}"
+            self.run.cleanups.append(self.run.services.keep_extending(what, self._extend, seconds=self._seconds))
+
+    def __exit__(self, *_: object) -> None:
+        if self.run.pause is PauseKind.WAIT and self._limit == 1 and not self._is_free_during_waits:
+            self.run.warn("lock-freed", _FREED)
+
+    def _should_have_kept(self) -> bool:
+        """Whether the lock is exclusive and the job resumes after a yield."""
+        run = self.run
+        entries = run.reservation.history
+        if self._limit > 1 or not entries:
+            return False
+        if history.has_paused(entries):
+            return run.has_yielded()
+        # A full history no longer tells a yield from a wait, so leave out the jobs for which a wait is harmless.
+        if len(entries) < history.ENTRIES or self._is_free_during_waits or run.has_only():
+            return False
+        return run.has_checkpoint(surely=True) and run.has_yielded()
+
+    def _acquire_keys(self) -> Taken | None:
+        known = self._acquire_pair()
         for key, holder in self.holders.items():
-            if (self._store, key) in self._run.held_locks:  # by an outer middleware with the same key
+            if (self.store, key) in self.run.held_locks:  # by an outer middleware with the same key
                 continue
-            result = self._acquire_key(key)
+            result = known.get(key) or self._acquire_key(key)
             if isinstance(result, Taken):
                 result = self._acquire_if_kept(key, result)
             if not isinstance(result, Taken):
-                self.acquired[key] = holder
-                self._run.held_locks.append((self._store, key))
+                self._acquired[key] = holder
+                self.run.held_locks.append((self.store, key))
             elif not (is_mirror(holder.id) and is_semaphore(result.holder)):  # a semaphore is a separate lock
-                return key, result
+                self.taken_key = key
+                return result
         return None
 
-    def extend(self) -> bool:
+    def _extend(self) -> bool:
         """Extend the acquired keys. Return False if one was lost."""
-        return all(self._store.extend(key, holder, seconds=self._seconds) for key, holder in self.acquired.items())
+        return all(self.store.extend(key, holder, seconds=self._seconds) for key, holder in self._acquired.items())
+
+    def _acquire_pair(self) -> dict[str, Held | Taken]:
+        """Try a key and its mirror in one round trip. Return the results of the keys that the store has tried."""
+        if len(self.holders) != 2 or any((self.store, key) in self.run.held_locks for key in self.holders):
+            return {}
+        results = dict(zip(self.holders, self.store.acquire_pair(self.holders, seconds=self._seconds), strict=False))
+        held = [key for key, result in results.items() if isinstance(result, Held)]
+        if held:
+            self.run.cleanups.append(self._end_pair if len(held) == 2 else partial(self._keep_or_release, held[0]))
+        return results
+
+    def _end_pair(self) -> None:
+        if self._seconds_to_keep(None) > 0:  # these cleanups run next
+            self.run.cleanups += [partial(self._keep_or_release, key) for key in self.holders]
+        else:
+            self.store.release_pair(self.holders)
 
     def _acquire_key(self, key: str) -> Held | Taken:
-        result = self._store.acquire(key, self.holders[key], places=self._limit, seconds=self._seconds)
+        result = self.store.acquire(key, self.holders[key], places=self._limit, seconds=self._seconds)
         if not isinstance(result, Taken):
-            self._run.cleanups.append(partial(self._keep_or_release, key))
+            self.run.cleanups.append(partial(self._keep_or_release, key))
         return result
 
     def _acquire_if_kept(self, key: str, taken: Taken) -> Held | Taken:
         """Acquire a key that is kept by this job, or by a job that has ended."""
-        kept = find_kept_holder(key, taken, shares_connection=self._shares_connection)
+        kept = find_kept_holder(key, taken, shares_connection=self.shares_connection)
         if kept is None:
             return taken
         if kept.job_id == self._job_id:
             return self._take_back(key, kept, taken.until)
-        if not self._shares_connection or not isinstance(self._run.driver, Inspectable):
+        if not self.shares_connection or not isinstance(self.run.driver, Inspectable):
             return taken
-        if (job := self._run.driver.find_in_store(kept.job_id)) is None:
-            self._store.release(key, kept)
+        if (job := self.run.driver.find_in_store(kept.job_id)) is None:
+            self.store.release(key, kept)
             return self._acquire_key(key)
         self.holder_line = job.envelope.line if job.state is State.WAITING else None
         return taken
 
     def _take_back(self, key: str, kept: Holder, until: float) -> Held | Taken:
         # Registered first, so that the job keeps the key if the store's reply is lost.
-        self._run.cleanups.append(partial(self._keep_or_release, key, until))
-        if not self._store.hand_over(key, kept, self.holders[key], seconds=self._seconds):
-            self._run.cleanups.pop()
+        self.run.cleanups.append(partial(self._keep_or_release, key, until))
+        if not self.store.hand_over(key, kept, self.holders[key], seconds=self._seconds):
+            self.run.cleanups.pop()
             return self._acquire_key(key)
-        self.was_kept = True
+        self._was_kept = True
         return Held()
 
     def _keep_or_release(self, key: str, kept_until: float | None = None) -> None:
         if self._limit == 1 and (seconds := self._seconds_to_keep(kept_until)) > 0:
-            job = kept_holder(self._job_id, shares_connection=self._shares_connection)
+            job = kept_holder(self._job_id, shares_connection=self.shares_connection)
             kept = holders_by_key(self._key, job, 1)[key]
-            self._run.undo.append(partial(self._store.release, key, kept))  # the job may yet be stopped or failed
-            if self._store.hand_over(key, self.holders[key], kept, seconds=seconds):
+            self.run.undo.append(partial(self.store.release, key, kept))  # the job may yet be stopped or failed
+            if self.store.hand_over(key, self.holders[key], kept, seconds=seconds):
                 return
-        self._store.release(key, self.holders[key])
+        self.store.release(key, self.holders[key])
 
     def _seconds_to_keep(self, kept_until: float | None) -> float:
-        if self._run.pause is PauseKind.YIELD:
+        if self.run.pause is PauseKind.YIELD:
             return KEPT_SECONDS
-        if kept_until is None or self._run.has_started:
+        if kept_until is None or self.run.has_started:
             return 0.0
         # The job has not resumed after all. Its deadline stands, or two jobs could keep each other's locks forever.
-        return min(KEPT_SECONDS, kept_until - self._run.store_time())
+        return min(KEPT_SECONDS, kept_until - self.run.store_time())

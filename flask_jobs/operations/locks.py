@@ -16,7 +16,8 @@ from ..driver.stored import StoredJob, StoredLine
 from ..errors import CapabilityMissing
 from ..job import Job
 from ..middleware.lock_holders import is_mirror, mirror_id
-from ..middleware.locks import NEXT, ConcurrencyLimit
+from ..middleware.lock_lines import NEXT
+from ..middleware.locks import ConcurrencyLimit
 from ..middleware.rate_limited import RateLimited
 from .notes.audit_log import Action, record_action
 from .rate_limits import LimiterBacklog, group_by_limiter

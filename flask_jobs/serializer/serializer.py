@@ -178,13 +178,14 @@ class Serializer:
             self._check_lists(error, envelope, payload)
             raise
 
-    def reload(self, envelope: Envelope) -> None:
+    def reload(self, envelope: Envelope, reload: LoadRows | None = None) -> None:
         """Reload the rows of a decoded job. Like `decode`, raises `ModelNotFound` for a deleted row."""
         if '"$model"' not in envelope.body:
             return
         payload = self.read_payload(envelope)
         try:
-            self.references.reload(set(references_in(payload["fields"])))
+            if references := set(references_in(payload["fields"])):
+                (reload or self.references.reload)(references)
         except ModelNotFound as error:
             _apply_delete_when_missing(error, self._registry.job_class(payload["job"]), payload)
             self._check_lists(error, envelope, payload)

@@ -141,7 +141,7 @@ def has_session_listeners(session: Session) -> bool:
     is_new = "dispatch" not in vars(session)  # so it has only the listeners of its class, which are quick to list
     try:
         dispatch: Any = session.dispatch
-        if not is_new:
+        if not is_new and any(map(attrgetter("listeners"), attrgetter(*dispatch._event_names)(dispatch))):
             return any(has_listeners(session, event) for event in dispatch._event_names)
         return _includes_app_listener(chain(*map(attrgetter("parent_listeners"), dispatch._empty_listeners.values())))
     except (AttributeError, TypeError):  # a release of SQLAlchemy that keeps its listeners elsewhere

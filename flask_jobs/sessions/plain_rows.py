@@ -6,17 +6,18 @@ the model, the session or the engine is anything but standard, it reads nothing,
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Sequence, Set
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any
 
 import sqlalchemy as sa
 from sqlalchemy import exc
-from sqlalchemy.orm import ColumnProperty, Mapper, RelationshipProperty, Session, SynonymProperty
+from sqlalchemy.orm import ColumnProperty, InstanceState, Mapper, RelationshipProperty, Session, SynonymProperty
 from sqlalchemy.orm.attributes import instance_state
 
 from . import internals
+from .loaded_rows import mark_loaded
 from .own_reads import AUTOCOMMIT, has_autocommitted
 from .session_events import watch_engine
 
@@ -48,6 +49,40 @@ def read_plain_rows(session: Session, mapper: Mapper[Any], keys: Sequence[object
 
     The mapper must have just been configured, because a model that was imported late may add a backref.
     """
+    rows: dict[object, object] = {}
+    for key, values in _read_values(session, mapper, keys).items():
+        rows[key] = mapper.class_manager.new_instance()
+        state = instance_state(rows[key])
+        state.dict.update(values)
+        state.key = mapper.identity_key_from_primary_key((key,))
+    return rows
+
+
+def reread_plain_rows(session: Session, states: Set[InstanceState[Any]]) -> bool:
+    """Replace the values of these instances with the stored ones. If that needs the session, return False.
+
+    The session must hold only these instances, and nothing may have happened to them since they were read.
+    """
+    mappers = {state.mapper for state in states}
+    if len(mappers) != 1 or session.in_transaction() or set(session.identity_map.all_states()) != states:
+        return False
+    (mapper,) = mappers
+    related = mapper.relationships.keys()
+    if any(each.modified or each.expired_attributes or not each.dict.keys().isdisjoint(related) for each in states):
+        return False
+    if any(internals.has_listeners(mapper.class_manager, event) for event in ("expire", "refresh")):
+        return False
+    by_key = {state.identity[0]: state for state in states if state.identity}
+    found = _read_values(session, mapper, list(by_key))
+    if found.keys() != by_key.keys():  # the session's query reports a deleted row
+        return False
+    for key, state in by_key.items():
+        state.dict.update(found[key])
+    mark_loaded(session, states)
+    return True
+
+
+def _read_values(session: Session, mapper: Mapper[Any], keys: Sequence[object]) -> dict[object, dict[str, object]]:
     queries = _build_queries(mapper, mapper.attrs)
     if queries is None or internals.listeners_of(mapper.class_manager, "load") or not _is_standard(session):
         return {}
@@ -55,14 +90,11 @@ def read_plain_rows(session: Session, mapper: Mapper[Any], keys: Sequence[object
     if not isinstance(engine, sa.Engine) or internals.has_connection_listeners(engine):
         return {}
     watch_engine(engine)  # no session may have used it yet
-    rows: dict[object, object] = {}
+    rows: dict[object, dict[str, object]] = {}
     for columns in _read(engine, queries, keys):
         values = dict(zip(queries.names, columns, strict=True))
-        key, row = values[queries.key_name], mapper.class_manager.new_instance()
-        state = instance_state(row)
-        state.dict.update(values)
-        state.key = mapper.identity_key_from_primary_key((key,))
-        rows.setdefault(key, row)  # if a view repeats a key, the session also takes the first row
+        # If a view repeats a key, the session also takes the first row.
+        rows.setdefault(values[queries.key_name], values)
     return rows
 
 

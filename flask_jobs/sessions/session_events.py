@@ -34,6 +34,8 @@ _WATCHED = "_flask_jobs_watched"
 
 _BEGINS = "_flask_jobs_begins"
 
+_HAS_DELETED = "flask_jobs.has_deleted"
+
 _installing = threading.Lock()
 
 _extensions: list[weakref.ref[Any]] = []
@@ -74,6 +76,9 @@ def watch_engine(engine: sa.Engine) -> None:
             event.listen(engine, name, on_execute)
         if engine.dialect.name == "postgresql":
             event.listen(engine, "do_execute", execute_own_read)
+        # Only SQLite reuses ids, and this listener runs for every inserted row.
+        if engine.dialect.name == "sqlite" and not event.contains(Session, "pending_to_persistent", _on_new_row):
+            event.listen(Session, "pending_to_persistent", _on_new_row, raw=True)
         event.listen(engine, "handle_error", on_error, insert=True)
         setattr(engine.dialect, _WATCHED, True)
 
@@ -125,7 +130,7 @@ def begin_before_savepoint(engine: object) -> None:
     Python's sqlite3 delays BEGIN until the first write. A savepoint created before then acts as the outermost
     transaction, so releasing it would commit.
     """
-    if not isinstance(engine, sa.Engine):
+    if not isinstance(engine, sa.Engine) or engine.dialect.name != "sqlite":
         return
     with _installing:
         # Avoid `event.contains`: SQLAlchemy keys listeners by the engine's memory address, which may have been reused.
@@ -143,7 +148,6 @@ def _listen_to_sessions() -> None:
         event.listen(Session, "after_transaction_create", _on_transaction_create)
         event.listen(Session, "after_begin", _on_connection_begin)
         event.listen(Session, "before_flush", _before_flush)
-        event.listen(Session, "pending_to_persistent", _on_new_row, raw=True)
         event.listen(Session, "persistent_to_deleted", _on_deleted_row, raw=True)
         event.listen(Session, "before_commit", _before_commit)
         # Run before other listeners: the transaction has ended even if one of them raises.
@@ -237,6 +241,14 @@ def _on_new_row(session: Session, row: InstanceState[object]) -> None:
 def _on_deleted_row(session: Session, row: InstanceState[object]) -> None:
     if (queue := _queue_in_transaction(session)) is not None:
         queue.state.record_deletion(row.key)
+        if _HAS_DELETED not in session.info:
+            session.info[_HAS_DELETED] = True
+            event.listen(session, "pending_to_persistent", _on_row_after_deletion, raw=True)
+
+
+def _on_row_after_deletion(session: Session, row: InstanceState[object]) -> None:
+    if (queue := _queue_in_transaction(session)) is not None:
+        queue.state.forget_deletion(row.key)
 
 
 def _before_commit(session: Session) -> None:

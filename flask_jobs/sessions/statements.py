@@ -100,8 +100,6 @@ _INSERTED_TABLE = re.compile(
     re.IGNORECASE | re.DOTALL,
 )
 
-_RETURNING = re.compile("RETURNING", re.IGNORECASE)
-
 _SEVERAL_ROWS = re.compile(r"\)\s*,\s*\(|\bSELECT\b", re.IGNORECASE)
 
 _MYSQL_DDL = frozenset({"CREATE", "ALTER", "DROP", "RENAME", "TRUNCATE", "ANALYZE", "OPTIMIZE"})
@@ -220,7 +218,7 @@ def _describe_write(statement: str) -> str:
 
 def _reports_row_count(statement: str) -> bool:
     """Whether a row count of 0 proves that nothing changed. With RETURNING, SQLite only sets the count later."""
-    return first_word(statement) in ("INSERT", "UPDATE", "DELETE") and _RETURNING.search(statement) is None
+    return first_word(statement) in ("INSERT", "UPDATE", "DELETE") and "RETURNING" not in statement.upper()
 
 
 def is_bulk(statement: str, context: ExecutionContext) -> bool:

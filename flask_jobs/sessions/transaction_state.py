@@ -231,10 +231,13 @@ class TransactionState:
         """Record that the row with this identity key was deleted."""
         self.frames[-1].deleted_rows.add(key)
 
-    def record_new_row(self, row: InstanceState[object]) -> None:
-        """Record a row that a flush has inserted. It may have the key of a deleted row."""
+    def forget_deletion(self, key: object) -> None:
+        """Record that a flush has inserted a row with this key, which may be that of a deleted row."""
         for frame in self.frames:
-            frame.deleted_rows.discard(row.key)
+            frame.deleted_rows.discard(key)
+
+    def record_new_row(self, row: InstanceState[object]) -> None:
+        """Record a row that a flush has inserted."""
         if self.inserted_rows is not None:
             self.inserted_rows.record_flushed(row)
 

@@ -103,7 +103,7 @@ def create_threads(
         from .row_loader import RowLoader
 
         rows = RowLoader(bound.state)
-        executor = bound.state.new_executor(bound.name, decode=rows.decode)
+        executor = bound.state.new_executor(bound.name, decode=rows.decode, reload_rows=rows.reload)
         if fetcher is not None and settings.prefetch_rows:
             fetcher.on_popped = rows.expect
             stack.enter_context(rows.writes.listening())

@@ -31,9 +31,11 @@ from ..job import Job
 from ..registry.options import record_options
 from ..serializer.codec import InvalidValue, Reference
 from ..serializer.decoding import references_in
+from ..serializer.key_query import VALUES
 from ..serializer.references import ModelReferences
 from ..serializer.serializer import Payload
 from ..sessions.internals import attach, can_attach, has_listeners
+from ..sessions.plain_rows import reread_plain_rows
 from ..sessions.row_refresh import refresh_after_locks
 from ..sessions.session_events import track_idle
 from ..sessions.statements import effect_of, text_of
@@ -46,6 +48,9 @@ MAX_AGE = 0.04
 
 # Keys in a connection's `info`: what it has written since its checkout, and whether a flush is updating rows.
 _WRITTEN, _IS_UPDATING = "flask_jobs.written", "flask_jobs.is_updating"
+
+# The key in `Session.info` of the job's rows, if they were read outside the session.
+_ATTACHED = "flask_jobs.attached_rows"
 
 # Stands in for the primary key if a write may have changed any row.
 _ANY_ROW = None
@@ -101,6 +106,12 @@ class RowLoader:
         if job is None or job.envelope is not envelope:
             return self._state.serializer.decode(envelope, self._load_alone, restores=True)
         return self._state.serializer.decode(envelope, partial(self._load, job), restores=True, payload=job.payload)
+
+    def reload(self, envelope: Envelope) -> None:
+        """Read the job's rows again, for example because it has just taken a lock."""
+        session = self._state.sessions.existing()
+        if session is None or not reread_plain_rows(session, session.info.get(_ATTACHED, frozenset())):
+            self._state.reload_rows(envelope, self._references.reload)
 
     def _read_shareable(self, envelope: Envelope) -> tuple[Payload, set[Reference]] | None:
         """Return the job's payload and references, or None if it must load its rows itself."""
@@ -207,6 +218,8 @@ def _attach_directly(rows: Rows, session: Session) -> Rows:
     refresh_after_locks(session, states)
     track_idle(session)
     attach(session, states)
+    if len(states) <= VALUES:
+        session.info[_ATTACHED] = states
     return rows
 
 

@@ -145,7 +145,7 @@ def test_deleting_the_row_of_a_job_warns(site, cart, caplog, order, how):
     assert caplog.text.count("its own transaction deleted") == 1
 
 
-@pytest.mark.parametrize("how", ["savepoint", "cancelled", "another row"])
+@pytest.mark.parametrize("how", ["savepoint", "cancelled", "another row", "inserted again"])
 def test_a_harmless_deletion_does_not_warn(site, cart, caplog, how):
     item, other = cart.items
     job = site.jobs.dispatch(site.look([item]), after_commit=True)
@@ -156,6 +156,8 @@ def test_a_harmless_deletion_does_not_warn(site, cart, caplog, how):
         site.session.flush()
         if how == "savepoint":
             savepoint.rollback()
+    if how == "inserted again":
+        site.session.add(type(item)(id=item.id))
     site.session.commit()
 
     assert "its own transaction deleted" not in caplog.text

@@ -5323,7 +5323,7 @@ ON CONFLICT (key) DO UPDATE
 SET amount = excluded.amount
 WHERE false;
 
--- book: charges all quotas if they have room and no later turn is booked.
+-- book: admits a job in its turn, or if all quotas have room and no turn is booked.
 -- [PostgresqlStore._charge]
 --   :quotas   JSON: key, amount, slice length and span of each quota, ordered by key
 --   :owner    id of the job that has booked
@@ -5332,10 +5332,10 @@ WITH checked AS MATERIALIZED (
     SELECT q.*, n.number,
         (l.amount, l.frontier, l.last, l.until) <> (q.amount, n.number, n.number,
         (n.number + q.span) * q.length) AS is_new, l.last <= n.number
-        AND coalesce(s.taken, 0) < q.amount
-        AND n.number * q.length <= extract(epoch FROM statement_timestamp())::float8
+        AND coalesce(s.taken, 0) < q.amount AS has_room,
+            n.number * q.length <= extract(epoch FROM statement_timestamp())::float8
         AND extract(epoch FROM statement_timestamp())::float8 + date_part('epoch',
-            clock_timestamp() - statement_timestamp()) < (n.number + 1) * q.length AS has_room
+            clock_timestamp() - statement_timestamp()) < (n.number + 1) * q.length AS is_current
     FROM json_to_recordset(:quotas::json) AS q(key text, amount int, length float8, span int)
     CROSS JOIN LATERAL (
         SELECT floor(extract(epoch FROM statement_timestamp())::float8 / q.length)::bigint
@@ -5354,15 +5354,27 @@ WITH checked AS MATERIALIZED (
             AND number > n.number - q.span
             AND number <= n.number
     ) AS s(taken)
+), booked AS MATERIALIZED (
+    SELECT key, number
+    FROM flask_jobs_bookings
+    WHERE owner = :owner::text
+        AND name = :limiter::text
+), redeemed AS (
+    DELETE FROM flask_jobs_bookings
+    WHERE owner = :owner::text
+        AND name = :limiter::text
+        AND (SELECT count(*) FROM booked) = (SELECT count(*) FROM checked)
+        AND NOT EXISTS (
+            SELECT FROM checked
+            WHERE NOT is_current
+                OR (key, number) NOT IN (SELECT * FROM booked)
+        )
+    RETURNING key, number
 ), granted AS MATERIALIZED (
     SELECT *
     FROM checked
-    WHERE NOT EXISTS (SELECT FROM checked WHERE NOT has_room)
-        AND NOT EXISTS (
-            SELECT FROM flask_jobs_bookings
-            WHERE owner = :owner::text
-                AND name = :limiter::text
-        )
+    WHERE NOT EXISTS (SELECT FROM checked WHERE NOT (has_room AND is_current))
+        AND NOT EXISTS (SELECT FROM booked)
 ), moved AS (
     INSERT INTO flask_jobs_limits (key, amount, frontier, last, until)
     SELECT key, amount, number, number, (number + span) * length
@@ -5393,7 +5405,13 @@ WITH checked AS MATERIALIZED (
 )
 SELECT g.key, g.number, u.*
 FROM set_config('synchronous_commit', 'off', true) AS u
-LEFT JOIN granted g ON true;
+LEFT JOIN (
+    SELECT key, number
+    FROM granted
+    UNION ALL
+    SELECT *
+    FROM redeemed
+) AS g ON true;
 
 -- acquire: takes the lowest place that has no row.
 -- [PostgresqlStore._take_unused]
@@ -5419,6 +5437,67 @@ WHERE c.place < :places::int
 ORDER BY c.place
 LIMIT 1
 ON CONFLICT (key, place) DO NOTHING
+RETURNING set_config('synchronous_commit', 'off', true);
+
+-- acquire_pair: takes both keys if they have no row, or reports a running holder.
+-- [PostgresqlStore._take_pair]
+--   :lock_key       key of the lock
+--   :lock_holder    id of the holder
+--   :lock_job       id of the holder's job
+--   :lock_seq       number of the holder's reserved row, or NULL
+--   :lock_token     token of the pop that reserved the holder's job, or NULL
+--   :seconds        seconds from now
+--   :second_key     key of the second lock
+--   :second_holder  id of the second lock's holder
+WITH first AS (
+    INSERT INTO flask_jobs_locks (key, place, holder, job_id, seq, token, until)
+    VALUES (:lock_key::text, 0, :lock_holder::text, :lock_job::text, :lock_seq::bigint, :lock_token::text,
+        extract(epoch FROM statement_timestamp())::float8 + :seconds::float8)
+    ON CONFLICT (key, place) DO NOTHING
+    RETURNING *, set_config('synchronous_commit', 'off', true)
+), second AS (
+    INSERT INTO flask_jobs_locks (key, place, holder, job_id, seq, token, until)
+    SELECT :second_key::text, 0, :second_holder::text, job_id, seq, token, until
+    FROM first
+    ON CONFLICT (key, place) DO NOTHING
+    RETURNING place
+)
+SELECT l.job_id, j.at, l.holder
+FROM flask_jobs_locks l
+CROSS JOIN LATERAL (
+    SELECT token, state, at
+    FROM flask_jobs
+    WHERE seq = l.seq
+    OFFSET 0
+) AS j
+WHERE l.key = :lock_key::text
+    AND l.place = 0
+    AND l.holder <> :lock_holder::text
+    AND j.token = l.token
+    AND j.state = 2
+    AND j.at > extract(epoch FROM statement_timestamp())::float8
+    AND NOT EXISTS (SELECT FROM first)
+UNION ALL
+SELECT NULL, NULL, NULL
+FROM first
+UNION ALL
+SELECT NULL, NULL, NULL
+FROM second;
+
+-- release_pair: gives up both keys.
+-- [PostgresqlStore._release_pair]
+--   :second_key     key of the second lock
+--   :second_holder  id of the second lock's holder
+--   :lock_key       key of the lock
+--   :lock_holder    id of the holder
+WITH second AS (
+    DELETE FROM flask_jobs_locks
+    WHERE key = :second_key::text
+        AND holder = :second_holder::text
+)
+DELETE FROM flask_jobs_locks
+WHERE key = :lock_key::text
+    AND holder = :lock_holder::text
 RETURNING set_config('synchronous_commit', 'off', true);
 
 -- acquire: locks the places of a key.

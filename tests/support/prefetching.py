@@ -21,7 +21,7 @@ class PrefetchingWorker:
         self._state, self._connection = state, state.config.default
         self._driver = state.connections.driver(self._connection)
         self.loader = RowLoader(state)
-        self._executor = state.new_executor(self._connection, decode=self.loader.decode)
+        self._executor = state.new_executor(self._connection, decode=self.loader.decode, reload_rows=self.loader.reload)
         self._reserved = []
 
     def fetch(self, limit=50):

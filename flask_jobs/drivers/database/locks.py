@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from itertools import count
 from typing import Any
 
@@ -25,7 +25,7 @@ _OF_KEY = locks.c.key == _KEY
 _ROW = (_OF_KEY, locks.c.place == _PLACE)
 
 # The number of acquisitions between sweeps of abandoned slots, and the maximum slots deleted per sweep.
-_SWEEP_THRESHOLD, _SWEEP_LIMIT = 50, 100
+_SWEEP_THRESHOLD, _SWEEP_LIMIT = 50, 200
 
 # Maximum attempts when other processes keep taking the free slot first.
 _MAX_ATTEMPTS = 100
@@ -61,18 +61,37 @@ class Locks(InspectableStore):
 
     def acquire(self, key: str, holder: Holder, *, places: int = 1, seconds: float) -> Held | Taken:
         """Acquire one of the lock's slots. If all are taken, return the holder whose slot expires first."""
+        return self._acquire(self._begin_acquiring(key, holder, places, seconds))
+
+    def _begin_acquiring(self, key: str, holder: Holder, places: int, seconds: float) -> dict[str, object]:
+        """Sweep if that is due, and return the parameters for the slot."""
         if next(self._acquisitions) % _SWEEP_THRESHOLD == 0:
             self._sweep_locks()
         row = {"lock_key": stored_key(key), "places": places}
-        return self._acquire({**row, **self._holder_parameters(holder, length(seconds, what="seconds"))})
+        return {**row, **self._holder_parameters(holder, length(seconds, what="seconds"))}
+
+    def acquire_pair(self, holders: Mapping[str, Holder], *, seconds: float) -> Sequence[Held | Taken]:
+        """Acquire both locks in one transaction."""
+        return self._acquire_each([self._begin_acquiring(key, holder, 1, seconds) for key, holder in holders.items()])
+
+    def _acquire(self, row: Mapping[str, object]) -> Held | Taken:
+        return self._acquire_each([row])[0]
 
     @retry_on_conflict
-    def _acquire(self, row: Mapping[str, object]) -> Held | Taken:
+    def _acquire_each(self, rows: Sequence[Mapping[str, object]]) -> list[Held | Taken]:
+        results: list[Held | Taken] = []
         with self._database.writing(durable=False) as transaction:
-            for _ in range(_MAX_ATTEMPTS):
-                result = self._try_acquire(transaction, row)
-                if result is not None:
-                    return result
+            for row in rows:
+                results.append(self._acquire_within(transaction, row))
+                if isinstance(results[-1], Taken):
+                    break
+        return results
+
+    def _acquire_within(self, transaction: OwnTransaction, row: Mapping[str, object]) -> Held | Taken:
+        for _ in range(_MAX_ATTEMPTS):
+            result = self._try_acquire(transaction, row)
+            if result is not None:
+                return result
         raise StoreRefused(
             f"The lock {row['lock_key']!r} was not acquired, because other processes took every free slot first. "
             "Nothing was written."
@@ -105,6 +124,13 @@ class Locks(InspectableStore):
     def release(self, key: str, holder: Holder) -> bool:
         """Release the holder's slot, leaving the lock's other slots untouched."""
         return self._release_slot(stored_key(key), holder.id)
+
+    @retry_on_conflict
+    def release_pair(self, holders: Mapping[str, Holder]) -> None:
+        """Release both locks in one transaction."""
+        with self._database.writing(durable=False) as transaction:
+            for key, holder in holders.items():
+                transaction.run(self._release, {"lock_key": stored_key(key), "lock_holder": holder.id})
 
     def free(self, hold: Hold) -> bool:
         """Release a slot on behalf of its holder. Return False if the slot is no longer held."""

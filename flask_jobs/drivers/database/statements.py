@@ -188,7 +188,7 @@ class AppTransaction(ExitStack):
         return self.connection.exec_driver_sql(adapted.text, adapted.bind(parameters, self._now))
 
     def _prepare(self, statement: Statement) -> Statement:
-        if not self._has_settings and _SEARCH.search(statement.text):
+        if not self._has_settings and _find_lookup(statement.text):
             self.enter_context(self._dialect.overriding_settings(self.connection))
             self._has_settings = True
         return _adapt(statement.text, statement.names, self.schema, by_position=self._by_position)
@@ -197,7 +197,7 @@ class AppTransaction(ExitStack):
 # Matches the job table names, but not the channel 'flask_jobs' or longer names that contain a table name.
 _TABLE = re.compile(rf"(?<![\w.'])({'|'.join(sorted(metadata.tables, key=len, reverse=True))})(?![\w'])")
 
-_SEARCH = re.compile(r"(?:FROM|JOIN|UPDATE) flask_jobs")
+_find_lookup = lru_cache(maxsize=64)(re.compile(r"(?:FROM|JOIN|UPDATE) flask_jobs").search)
 
 
 @lru_cache(maxsize=64)

@@ -26,9 +26,23 @@ class RedisStore(locks.InspectableStore):
 
     def acquire(self, key: str, holder: locks.Holder, *, places: int = 1, seconds: float) -> locks.Held | locks.Taken:
         """Acquire one of the lock's slots. If all are taken, return the holder whose slot expires first."""
-        limits: list[Argument] = [places, repr(length(seconds, what="seconds"))]
-        reply = self._scripts.run("acquire", stored_key(key), *_holder_arguments(holder), *limits)
-        return locks.Taken(decoded(reply[0]), float(reply[1]), decoded(reply[2])) if reply else locks.Held()
+        return self._acquire({key: holder}, places, seconds)[0]
+
+    def acquire_pair(self, holders: Mapping[str, locks.Holder], *, seconds: float) -> list[locks.Held | locks.Taken]:
+        """Acquire both locks in one script."""
+        return self._acquire(holders, 1, seconds)
+
+    def release_pair(self, holders: Mapping[str, locks.Holder]) -> None:
+        """Release both locks in one script."""
+        self._scripts.run("release", *[part for key, each in holders.items() for part in (stored_key(key), each.id)])
+
+    def _acquire(
+        self, holders: Mapping[str, locks.Holder], places: int, seconds: float
+    ) -> list[locks.Held | locks.Taken]:
+        slots = [part for key, holder in holders.items() for part in (stored_key(key), *_holder_arguments(holder))]
+        acquired, *taken = self._scripts.run("acquire", places, repr(length(seconds, what="seconds")), *slots)
+        held: list[locks.Held | locks.Taken] = [locks.Held()] * acquired
+        return [*held, locks.Taken(decoded(taken[0]), float(taken[1]), decoded(taken[2]))] if taken else held
 
     def extend(self, key: str, holder: locks.Holder, *, seconds: float) -> bool:
         """Extend the holder's slot to `seconds` from now. Returns false if the holder has lost it."""

@@ -6,6 +6,7 @@ import inspect
 import os
 import re
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Any, Protocol
 from urllib.parse import parse_qsl, unquote, urlencode, urlsplit
 
@@ -42,11 +43,26 @@ class Topology(Protocol):
         """Close idle connections, and busy ones too if `in_use` is true. Caller-owned connections are left open."""
 
 
+class _Packer:
+    """Encodes a command in C. redis-py first inspects each argument in Python, which takes half of a call's time."""
+
+    def __init__(self) -> None:
+        from hiredis import pack_command
+
+        self._pack = pack_command
+
+    def pack(self, name: str, *arguments: Any) -> list[bytes]:
+        return [self._pack((*name.split(), *arguments))]
+
+
 class QuickPool(redis.ConnectionPool):
     """A pool that reuses its most recent connection without redis-py's checks, which take as long as a command."""
 
     def __init__(self, **options: Any) -> None:
         self._idle: list[Any] = []
+        if options.keys().isdisjoint(("encoding", "encoding_errors")):
+            with suppress(ImportError):  # hiredis is optional
+                options["command_packer"] = _Packer()
         super().__init__(**options)
 
     def get_connection(self, *arguments: Any, **options: Any) -> Any:

@@ -12,7 +12,20 @@ from ...errors import InvalidArgument
 from ...worker import stopping
 from .arranging import each_kind, existing, skip_unless
 from .limits import CountContract, LimitContract, book_turn
-from .support import OWNER, Advance, Contract, StoreFixtures, book, holder, in_parallel, pop, pop_one, push, settle
+from .support import (
+    OWNER,
+    Advance,
+    Contract,
+    StoreFixtures,
+    acquire_both,
+    book,
+    holder,
+    in_parallel,
+    pop,
+    pop_one,
+    push,
+    settle,
+)
 
 
 def _skip_without_hand_over(store: Store) -> None:
@@ -43,6 +56,42 @@ class LockContract(StoreFixtures):
         if not taken.holder:
             pytest.skip("The store does not report holders.")
         assert taken.holder == first.id
+
+    @pytest.mark.parametrize("taken", ["a", "b"])
+    def test_a_pair_is_acquired_in_order_up_to_a_lock_that_is_taken(
+        self, store: Store, other: Store, taken: str
+    ) -> None:
+        rival, pair = holder(), {"a": holder(), "b": holder()}
+        other.acquire(taken, rival, seconds=self.hold)
+
+        results = acquire_both(store, pair, seconds=self.hold)
+
+        assert [type(result) for result in results] == ([Taken] if taken == "a" else [Held, Taken])
+        assert other.acquire("b", rival, seconds=self.hold) == Held()
+        store.release_pair(pair)
+        assert other.acquire("a", rival, seconds=self.hold) == Held()
+        assert other.release("b", rival)
+
+    def test_a_pair_excludes_single_locks_and_its_calls_can_be_repeated(self, store: Store, other: Store) -> None:
+        pair = {"a": holder(), "b": holder()}
+
+        for _ in range(2):
+            assert acquire_both(store, pair, seconds=self.hold) == [Held(), Held()]
+        assert all(isinstance(other.acquire(key, holder(), seconds=self.hold), Taken) for key in pair)
+        for _ in range(2):
+            store.release_pair(pair)
+        assert all(other.acquire(key, holder(), seconds=self.hold) == Held() for key in pair)
+
+    def test_an_expired_pair_is_taken_over(self, store: Store, other: Store, advance: Advance) -> None:
+        acquire_both(store, {"a": holder(), "b": holder()}, seconds=self.hold)
+        advance(self.hold + 0.01)
+
+        assert acquire_both(other, {"a": holder(), "b": holder()}, seconds=self.hold) == [Held(), Held()]
+
+    def test_one_of_several_concurrent_callers_gets_a_pair(self, store: Store, other: Store) -> None:
+        results = in_parallel(store, other, lambda one: acquire_both(one, {"a": holder(), "b": holder()}, seconds=600))
+
+        assert [result for result in results if Held() in result] == [[Held(), Held()]]
 
     def test_the_holder_can_acquire_its_lock_again(self, store: Store, other: Store) -> None:
         first = holder()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import ClassVar, TypeVar
 
@@ -15,7 +15,7 @@ from ..._internal import ids
 from ...driver import Driver, operator_capabilities
 from ...driver import envelope as values
 from ...driver.envelope import NOW, Envelope, ErrorRecord, Popped, Reservation, Room, Settlement, Ties, When
-from ...driver.locks import Granted, Holder, Store, Turn
+from ...driver.locks import Granted, Held, Holder, Store, Taken, Turn
 from ...driver.pushes import Push
 from ...driver.rate_limits import Quota
 
@@ -238,3 +238,12 @@ def in_parallel(store: Store, other: Store, call: Callable[[Store], T]) -> Seque
     stores = [store, other] * (THREADS // 2)
     with ThreadPoolExecutor(THREADS) as pool:
         return list(pool.map(call, stores))
+
+
+def acquire_both(store: Store, pair: Mapping[str, Holder], *, seconds: float) -> list[Held | Taken]:
+    """Call `acquire_pair`, and then `acquire` for the keys that the store has left to it."""
+    results = list(store.acquire_pair(pair, seconds=seconds))
+    for key in list(pair)[len(results) :]:
+        if all(result == Held() for result in results):
+            results.append(store.acquire(key, pair[key], seconds=seconds))
+    return results

@@ -1,11 +1,14 @@
--- Releases a holder's lock slot.
+-- Releases lock slots.
 --
--- Arguments: key, holder id.
--- Returns 1 if the holder had a slot, else 0.
+-- Arguments: for each slot: key, holder id.
+-- Returns how many of the holders had a slot.
 -- uses: common locks
-local key, holder = next_arguments(2)
-local gone = call('HDEL', key_prefix .. 'lock:' .. key, holder)
-if call('EXISTS', key_prefix .. 'lock:' .. key) == 0 then
-  call('ZREM', LOCKS, key)
+local gone = 0
+while position < #ARGV do
+  local key, holder = next_arguments(2)
+  gone = gone + call('HDEL', key_prefix .. 'lock:' .. key, holder)
+  if call('EXISTS', key_prefix .. 'lock:' .. key) == 0 then
+    call('ZREM', LOCKS, key)
+  end
 end
 return gone

@@ -1,11 +1,16 @@
 """The connection is cut at each message in turn, before or after the server executes it. A retry succeeds."""
 
+from functools import partial
+from itertools import product
+
 import pytest
 
 from flask_jobs._internal.ids import new_id
 from flask_jobs.driver.envelope import Ack, After, Counters, Entry, ErrorRecord, Event, Fail, Release, Room
+from flask_jobs.driver.locks import Held
 from flask_jobs.driver.stored import Sizes
 from flask_jobs.errors import ConnectionLost, Stored
+from flask_jobs.testing.contract.support import acquire_both, holder
 from tests.support.faults.support import job
 from tests.support.proxy import proxy_to
 
@@ -143,4 +148,20 @@ def test_an_interrupted_retry_neither_loses_nor_duplicates_the_job(proxied, driv
         proxy.heal()
         assert (driver.size("default"), driver.count_failed()) == (Sizes(ready=1), 0)
         driver.clear("default")
+    assert proxy.cuts_made > 0
+
+
+def test_interrupted_calls_for_a_pair_of_locks_can_be_repeated(proxied, driver, proxy):
+    for message, executed in product(MESSAGES, (False, True)):
+        pair = {"a": holder(), "b": holder()}
+
+        cut(proxy, message, executed)
+        results, _ = with_retries(partial(acquire_both, proxied.store, pair, seconds=600))
+        proxy.heal()
+        held = [hold.key for hold in driver.store.holds()]
+        cut(proxy, message, executed)
+        with_retries(partial(proxied.store.release_pair, pair))
+        proxy.heal()
+
+        assert (results, held, driver.store.holds()) == ([Held(), Held()], ["a", "b"], [])
     assert proxy.cuts_made > 0

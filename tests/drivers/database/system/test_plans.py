@@ -12,6 +12,7 @@ import sqlalchemy as sa
 
 from flask_jobs._internal.ids import new_id
 from flask_jobs.driver.envelope import Ack, After, Room
+from flask_jobs.driver.locks import Holder
 from flask_jobs.driver.stored import State
 from flask_jobs.drivers.database import DatabaseDriver
 from flask_jobs.drivers.database.schema import jobs
@@ -97,6 +98,18 @@ def run_workload(driver):
     run_workflows(driver)
 
 
+def run_locks(driver):
+    """Acquire and release a pair of locks for a running job, which blocks another."""
+    driver.push([job()])
+    (running,) = driver.pop(["default"], new_id(), Room()).reservations
+    pair = dict.fromkeys("ab", Holder(running.envelope.id, running.receipt, running))
+    driver.store.acquire_pair(pair, seconds=60)
+    (taken,) = driver.store.acquire_pair(dict.fromkeys("ab", Holder(new_id(), "receipt")), seconds=60)
+    assert taken.job_id == running.envelope.id
+    driver.store.release_pair(pair)
+    driver.settle([Ack(running)])
+
+
 def run_workflows(driver):
     """Run unique jobs (including duplicates), a chain whose second link fails, and a batch to completion."""
     unique, duplicate, bounded = keyed(), keyed(), keyed("invoice:8", seconds=0.0)
@@ -148,6 +161,7 @@ def test_no_worker_or_producer_statement_scans_or_sorts_a_table(server, filled):
     driver = DatabaseDriver(engine, retry_after=60.0)
 
     run_workload(driver)
+    run_locks(driver)
     found = plans(server, engine, statements)
     driver.close()
     engine.dispose()

@@ -65,6 +65,27 @@ def test_acquiring_and_releasing_a_free_lock_take_one_round_trip_each(recorded, 
     assert round_trips(sent, hold) == 2
 
 
+def test_a_pair_of_locks_takes_as_many_round_trips_as_one(recorded, sent):
+    def hold():
+        pair = {"a": holder(), "b": holder()}
+        assert recorded.store.acquire_pair(pair, seconds=600) == [Held(), Held()]
+        recorded.store.release_pair(pair)
+
+    assert round_trips(sent, hold) == 2
+
+
+def test_a_job_takes_its_booked_turn_in_one_round_trip(engine, recorded, sent):
+    quotas = [Quota("emails", 1, LONG_TIME)]
+    for owner in ("first", "second"):
+        recorded.store.book(quotas, owner=owner, name="mail")
+    with engine.connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
+        connection.exec_driver_sql("UPDATE flask_jobs_bookings SET number = number - 1")  # its turn has come
+    sent.clear()
+
+    assert isinstance(recorded.store.book(quotas, owner="second", name="mail"), Granted)
+    assert (len(sent), recorded.store.turns()) == (1, [])
+
+
 def test_new_and_existing_rate_limits_are_consumed_in_one_round_trip(recorded, sent):
     def start():
         assert isinstance(book(recorded.store, Quota("all", 9, LONG_TIME, 11), Quota(new_id(), 1, LONG_TIME)), Granted)

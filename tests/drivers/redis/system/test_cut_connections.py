@@ -1,5 +1,7 @@
 """The connection is cut at every command: no job is lost or duplicated, and nothing is applied twice."""
 
+from functools import partial
+
 import pytest
 
 from flask_jobs._internal.ids import new_id
@@ -7,7 +9,17 @@ from flask_jobs.driver.envelope import Ack, After
 from flask_jobs.driver.pushes import Push
 from flask_jobs.driver.stored import Sizes
 from flask_jobs.errors import ConnectionLost, Stored
-from flask_jobs.testing.contract.support import envelope, fail, id_list, pop, pop_one, push, release, room_for
+from flask_jobs.testing.contract.support import (
+    envelope,
+    fail,
+    holder,
+    id_list,
+    pop,
+    pop_one,
+    push,
+    release,
+    room_for,
+)
 from tests.support.proxy import proxy_to
 
 
@@ -209,3 +221,16 @@ def test_an_interrupted_wait_raises_and_the_next_wait_works(driver, proxied, pro
     proxied.wait(["default"], timeout=60.0, stopping=lambda: False)
 
     assert pop_one(proxied)
+
+
+@both_cuts
+def test_interrupted_calls_for_a_pair_of_locks_can_be_repeated(driver, proxied, proxy, cut):
+    pair = {"a": holder(), "b": holder()}
+    for call, held in (partial(proxied.store.acquire_pair, seconds=600), ["a", "b"]), (proxied.store.release_pair, []):
+        getattr(proxy, cut)(0)
+
+        with pytest.raises(ConnectionLost):
+            call(pair)
+        call(pair)
+
+        assert [hold.key for hold in driver.store.holds()] == held

@@ -9,9 +9,10 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping, Sequence
 
-from .....driver.locks import Granted, Held, Place, Taken, Turn
+from .....driver.locks import Granted, Held, Holder, Place, Taken, Turn, stored_key
 from .....driver.rate_limits import Quota
 from ...base import DatabaseBase
+from ...schema import RESERVED
 from ...store import DatabaseStore
 from ..errors import retry_on_conflict
 from .dialect import text_statement
@@ -33,6 +34,33 @@ _RELEASE = """
 DELETE FROM flask_jobs_locks WHERE key = %(lock_key)s::text AND holder = %(lock_holder)s::text
 RETURNING set_config('synchronous_commit', 'off', true)"""
 
+# Inserts the second key only after the first. If a running job holds the first key, reports it and writes nothing.
+_TAKE_PAIR = f"""
+WITH first AS (
+    INSERT INTO flask_jobs_locks (key, place, holder, job_id, seq, token, until)
+    VALUES (%(lock_key)s::text, 0, %(lock_holder)s::text, %(lock_job)s::text, %(lock_seq)s::bigint,
+        %(lock_token)s::text, {{now}} + %(seconds)s::float8)
+    ON CONFLICT (key, place) DO NOTHING
+    RETURNING *, set_config('synchronous_commit', 'off', true)
+),
+second AS (
+    INSERT INTO flask_jobs_locks (key, place, holder, job_id, seq, token, until)
+    SELECT %(second_key)s::text, 0, %(second_holder)s::text, job_id, seq, token, until FROM first
+    ON CONFLICT (key, place) DO NOTHING
+    RETURNING place
+)
+SELECT l.job_id, j.at, l.holder FROM flask_jobs_locks l
+CROSS JOIN LATERAL (SELECT token, state, at FROM flask_jobs WHERE seq = l.seq OFFSET 0) AS j
+WHERE l.key = %(lock_key)s::text AND l.place = 0 AND l.holder <> %(lock_holder)s::text
+    AND j.token = l.token AND j.state = {RESERVED} AND j.at > {{now}} AND NOT EXISTS (SELECT FROM first)
+UNION ALL SELECT NULL, NULL, NULL FROM first
+UNION ALL SELECT NULL, NULL, NULL FROM second"""
+
+_RELEASE_PAIR = """
+WITH second AS (DELETE FROM flask_jobs_locks WHERE key = %(second_key)s::text AND holder = %(second_holder)s::text)
+DELETE FROM flask_jobs_locks WHERE key = %(lock_key)s::text AND holder = %(lock_holder)s::text
+RETURNING set_config('synchronous_commit', 'off', true)"""
+
 # `WHERE false` locks an existing row without writing a new version of it.
 _LOCK_LIMITS = """
 INSERT INTO flask_jobs_limits (key, amount, frontier, last, until)
@@ -41,15 +69,17 @@ ON CONFLICT (key) DO UPDATE SET amount = excluded.amount WHERE false"""
 
 # A separate statement, so that it sees what was committed during the wait for the locks. It charges all quotas or none.
 # If no turn is reserved after the current slice, only the window that ends with that slice can be full. `{now}`
-# predates the wait, so the slice must not have ended meanwhile.
+# predates the wait, so the slice must not have ended meanwhile. A job whose reserved turn has come was charged
+# when it reserved it, so only its booking is deleted.
 _CHARGE = """
 WITH checked AS MATERIALIZED (
     SELECT q.*, n.number,
         (l.amount, l.frontier, l.last, l.until) <> (q.amount, n.number, n.number, (n.number + q.span) * q.length)
             AS is_new,
-        l.last <= n.number AND coalesce(s.taken, 0) < q.amount AND n.number * q.length <= {now}
+        l.last <= n.number AND coalesce(s.taken, 0) < q.amount AS has_room,
+        n.number * q.length <= {now}
             AND {now} + date_part('epoch', clock_timestamp() - statement_timestamp()) < (n.number + 1) * q.length
-            AS has_room
+            AS is_current
     FROM json_to_recordset(%(quotas)s::json) AS q(key text, amount int, length float8, span int)
     CROSS JOIN LATERAL (SELECT floor({now} / q.length)::bigint OFFSET 0) AS n(number)
     CROSS JOIN LATERAL (SELECT amount, frontier, last, until FROM flask_jobs_limits WHERE key = q.key OFFSET 0) AS l
@@ -58,9 +88,18 @@ WITH checked AS MATERIALIZED (
         WHERE key = q.key AND number > n.number - q.span AND number <= n.number
     ) AS s(taken)
 ),
+booked AS MATERIALIZED (
+    SELECT key, number FROM flask_jobs_bookings WHERE owner = %(owner)s::text AND name = %(limiter)s::text
+),
+redeemed AS (
+    DELETE FROM flask_jobs_bookings WHERE owner = %(owner)s::text AND name = %(limiter)s::text
+        AND (SELECT count(*) FROM booked) = (SELECT count(*) FROM checked)
+        AND NOT EXISTS (SELECT FROM checked WHERE NOT is_current OR (key, number) NOT IN (SELECT * FROM booked))
+    RETURNING key, number
+),
 granted AS MATERIALIZED (
-    SELECT * FROM checked WHERE NOT EXISTS (SELECT FROM checked WHERE NOT has_room)
-        AND NOT EXISTS (SELECT FROM flask_jobs_bookings WHERE owner = %(owner)s::text AND name = %(limiter)s::text)
+    SELECT * FROM checked WHERE NOT EXISTS (SELECT FROM checked WHERE NOT (has_room AND is_current))
+        AND NOT EXISTS (SELECT FROM booked)
 ),
 moved AS (
     INSERT INTO flask_jobs_limits (key, amount, frontier, last, until)
@@ -80,21 +119,41 @@ charged AS (
     INSERT INTO flask_jobs_slices AS s (key, number, taken) SELECT key, number, 1 FROM granted
     ON CONFLICT (key, number) DO UPDATE SET taken = s.taken + 1
 )
-SELECT g.key, g.number, u.* FROM set_config('synchronous_commit', 'off', true) AS u LEFT JOIN granted g ON true"""
+SELECT g.key, g.number, u.* FROM set_config('synchronous_commit', 'off', true) AS u
+LEFT JOIN (SELECT key, number FROM granted UNION ALL SELECT * FROM redeemed) AS g ON true"""
 
 
 class PostgresqlStore(DatabaseStore):
     """Acquires an unused slot, or releases a slot, in a single statement.
 
-    Admits a job in one round trip if all quotas have capacity and no job has reserved a later start time.
+    Admits a job in one round trip if its turn has come, or if all quotas have capacity and no turn is reserved.
     """
 
     def __init__(self, database: DatabaseBase) -> None:
         super().__init__(database)
         self._take_unused = text_statement(_TAKE_UNUSED, local_clock=database.compile.local_clock)
         self._release = text_statement(_RELEASE, local_clock=database.compile.local_clock)
+        self._take_pair = text_statement(_TAKE_PAIR, local_clock=database.compile.local_clock)
+        self._release_pair = text_statement(_RELEASE_PAIR, local_clock=database.compile.local_clock)
         self._lock_limits = text_statement(_LOCK_LIMITS, local_clock=database.compile.local_clock)
         self._charge = text_statement(_CHARGE, local_clock=database.compile.local_clock)
+
+    @retry_on_conflict
+    def acquire_pair(self, holders: Mapping[str, Holder], *, seconds: float) -> list[Held | Taken]:
+        """Acquire the keys that have no row, in one statement."""
+        (key, holder), (second_key, second) = holders.items()
+        row = self._begin_acquiring(key, holder, 1, seconds)
+        row |= {"second_key": stored_key(second_key), "second_holder": second.id}
+        found = self._database.run_autocommit(self._take_pair, row, durable=True).rows
+        return [Held() if each[0] is None else Taken(*each) for each in found]
+
+    @retry_on_conflict
+    def release_pair(self, holders: Mapping[str, Holder]) -> None:
+        """Release both locks in one statement."""
+        (key, holder), (second_key, second) = holders.items()
+        row = {"lock_key": stored_key(key), "lock_holder": holder.id}
+        row |= {"second_key": stored_key(second_key), "second_holder": second.id}
+        self._database.run_autocommit(self._release_pair, row, durable=True)
 
     def _acquire(self, row: Mapping[str, object]) -> Held | Taken:
         return Held() if self._insert(row) else super()._acquire(row)
@@ -120,4 +179,6 @@ class PostgresqlStore(DatabaseStore):
         params = {"quotas": json.dumps(rows), "owner": owner, "limiter": name}
         found = self._database.run_autocommit(self._charge, params, durable=True, before=[self._lock_limits]).rows
         numbers = {key: number for key, number, _ in found if key is not None}
-        return Granted(tuple([Place(quota, numbers[quota.key]) for quota in quotas])) if numbers else None
+        if not numbers or len(numbers) < len(quotas):
+            return None
+        return Granted(tuple([Place(quota, numbers[quota.key]) for quota in quotas]))
