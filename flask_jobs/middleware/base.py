@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import copy
+import warnings
+from types import FunctionType, MethodType
 from typing import NoReturn, Self
 
 from ..control import DiscardJob, ReleaseJob, current_job
@@ -74,6 +76,13 @@ def _store_name(store: str | None) -> str | None:
 
 def key_text(value: object, *, what: str) -> str:
     """Convert a string, number or UUID key to text. Raises `InvalidArgument` if the text is empty."""
+    if isinstance(value, FunctionType | MethodType):
+        warnings.warn(
+            f"{what} does not call a function that is given as its key, so jobs may not share that key. Pass a value, "
+            "as in middleware=lambda order: [WithoutOverlapping(order.id)].",
+            RuntimeWarning,
+            stacklevel=3,
+        )
     text = stable_text(value, what=what)
     if not text:
         raise InvalidArgument(f"{what} needs a non-empty key.")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import sys
 import warnings
 from collections.abc import Callable, Iterable
 from types import UnionType
@@ -34,6 +35,8 @@ def is_true(condition: object, argument: object) -> bool:
     result = condition(argument) if callable(condition) else condition
     if type(result) is not bool and (advice := _find_mistake(result)):
         name = getattr(condition, "__qualname__", type(condition).__name__)
+        if (code := getattr(condition, "__code__", None)) is not None:
+            name += f" ({code.co_filename}, line {code.co_firstlineno})"
         warnings.warn(f"The middleware condition {name} is always true. {advice}", RuntimeWarning, stacklevel=2)
     return bool(result)
 
@@ -48,4 +51,15 @@ def _find_mistake(result: object) -> str | None:
         return "Its result is a function. Call that function."
     if isinstance(result, type) and issubclass(result, BaseException):
         return "Its result is an exception class. Pass that class itself as the condition."
+    if _is_unevaluated_query(result):
+        return "Its result is a query or a model's column. Fetch a value, as with first(), or use the row's attribute."
     return None
+
+
+def _is_unevaluated_query(result: object) -> bool:
+    if "sqlalchemy.orm" not in sys.modules:  # an app without models never imports it
+        return False
+    from sqlalchemy import Result, ScalarResult
+    from sqlalchemy.orm import Query, QueryableAttribute
+
+    return isinstance(result, Query | QueryableAttribute | Result | ScalarResult)

@@ -2,7 +2,8 @@
 
 import pytest
 
-from flask_jobs import FailOnException, Skip, ThrottlesExceptions
+from flask_jobs import FailOnException, Skip, ThrottlesExceptions, WithoutOverlapping
+from tests.support.apps import Order
 
 CONDITIONS = [
     ConnectionError,
@@ -38,8 +39,9 @@ def test_only_matching_errors_open_the_circuit_or_fail_the_job(jobs, error, matc
         assert (len(opened), result.delay is None) == (2 * matches, matches), condition
 
 
-def test_a_condition_that_is_true_by_accident_warns(jobs):
+def test_a_condition_that_is_true_by_accident_warns(shop, jobs):
     mistakes = [never, lambda each: never(each), lambda _: KeyError, lambda _: "".isdigit, lambda _: (x for x in ())]
+    mistakes += [lambda _: shop.session.query(Order), lambda _: Order.state]
     kinds = [Skip.when, Skip.unless, FailOnException, ThrottlesExceptions().when]
     for number, middleware in enumerate(kind(mistake) for kind in kinds for mistake in mistakes):
         with pytest.warns(RuntimeWarning, match="is always true"):
@@ -49,3 +51,9 @@ def test_a_condition_that_is_true_by_accident_warns(jobs):
 def test_a_breaker_warns_about_a_value_that_is_no_condition():
     with pytest.warns(RuntimeWarning, match="counts no error"):
         ThrottlesExceptions(when="ConnectionError")
+
+
+@pytest.mark.parametrize("middleware", [WithoutOverlapping, ThrottlesExceptions])
+def test_a_function_as_a_key_warns(middleware):
+    with pytest.warns(RuntimeWarning, match="does not call a function"):
+        middleware(lambda job: job.order.id)

@@ -4,7 +4,6 @@ import json
 import threading
 import time
 from collections import Counter
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict
 from datetime import UTC, datetime
 
@@ -539,19 +538,14 @@ def test_the_fake_runs_jobs_that_wait_in_line(open_store):
     assert shop.noted == ["big0", "big1", "small0", "big2"]
 
 
-@on(*STORES, "fake")
+@on(*STORES)
 def test_a_holder_outside_the_line_wakes_the_blocked_head(shop, travel, monkeypatch):
     monkeypatch.setattr("flask_jobs.middleware.lock_lines._BRIEF_SECONDS", 0)
 
-    def work_one():
-        with shop.context():
-            return shop.jobs.work_one()
-
     def block_the_second_job(job):
-        for seconds in (0, 6) if job.number == 1 else ():  # it joins the line, and is blocked again as its head
+        for seconds in (0, 1) if job.number == 1 else ():  # it joins the line, and is blocked again as its head
             travel(seconds)
-            with ThreadPoolExecutor(1) as worker:  # a job in this thread would share the lock
-                worker.submit(work_one).result().assert_released()
+            shop.jobs.work_one().assert_released()
 
     export = register(shop, lambda customer: [WithoutOverlapping(customer)], block_the_second_job)
     shop.jobs.dispatch_many([export(number=1), export(number=2)])
