@@ -273,7 +273,8 @@ def _is_enum(column_type: TypeEngine[Any]) -> bool:
 
 def _expire_unchanged(session: Session, rows: Iterable[Any]) -> None:
     for row in rows:
-        if unchanged := sa.inspect(row, raiseerr=True).unmodified:
+        state = instance_state(row)
+        if state.dict.keys() & (unchanged := state.unmodified):  # otherwise they have just been expired
             session.expire(row, unchanged)
 
 
