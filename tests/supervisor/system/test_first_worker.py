@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import gc
 import json
 import os
 import signal
 import sqlite3
+import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import closing
@@ -110,7 +110,8 @@ def report(app, **_):
 
     assert worker.wait() == 0, worker.log
     assert shop.noted("loads") == [worker.pid]
-    assert shop.noted("state") == [["north", 19, True, threshold or gc.get_threshold()[0]]]
+    default = int(subprocess.check_output([sys.executable, "-c", "import gc; print(gc.get_threshold()[0])"]))
+    assert shop.noted("state") == [["north", 19, True, threshold or default]]
     assert shop.noted("looks")[0]["pid"] in {json.loads(line)["pid"] for line in worker.output.splitlines()}
 
 
