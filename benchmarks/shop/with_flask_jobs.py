@@ -118,17 +118,17 @@ wait = jobs.task("wait")(sleep if VARIANT == "async" else perform)
 jobs.init_app(app)
 logging.getLogger("flask_jobs").setLevel(logging.WARNING)
 
+DEFAULT_JOB = {"lock": LockedInvoice, "rate limit": LimitedInvoice, "all three": GuardedInvoice}.get(VARIANT, Invoice)
+"""The job of this contender, unless a request asks for another."""
+
 VARIANTS: dict[str, type[Invoice]] = {
-    "plain": Invoice,
+    "plain": DEFAULT_JOB,
     "limit": LimitedInvoice,
     "lock": LockedInvoice,
     "all": GuardedInvoice,
     "partition": PartitionedInvoice,
     "unique": UniqueInvoice,
 }
-
-MIDDLEWARE_VARIANTS = {"lock": LockedInvoice, "rate limit": LimitedInvoice, "all three": GuardedInvoice}
-"""The job with which each of these contenders fills its queue."""
 
 
 def _dispatch_backlog(job: type[Export], amount: int) -> None:
@@ -148,7 +148,7 @@ def _dispatch_invoices(order_ids: range) -> None:
     orders = db.session.scalars(
         db.select(Order).where(Order.id.between(order_ids[0], order_ids[-1])).order_by(Order.id)
     )
-    jobs.dispatch_many(map(MIDDLEWARE_VARIANTS.get(VARIANT, Invoice), orders.all()))
+    jobs.dispatch_many(map(DEFAULT_JOB, orders.all()))
 
 
 BULK: dict[str, Callable[[range], object]] = {
