@@ -5,7 +5,17 @@ from typing import Any
 
 import pytest
 
-from flask_jobs import Batch, BatchNotFound, InvalidArgument, Job, Status, StoreRefused, batch_cancelled, current_job
+from flask_jobs import (
+    Batch,
+    BatchNotFound,
+    InvalidArgument,
+    Job,
+    Status,
+    StoreRefused,
+    UnreliableTestWarning,
+    batch_cancelled,
+    current_job,
+)
 from flask_jobs._internal.ids import new_id
 from tests.support.apps import Draft, Order, Tidy, note
 
@@ -268,6 +278,9 @@ def test_adding_to_or_cancelling_a_batch_fails_fast_if_the_caller_holds_the_sqli
     start = time.monotonic()
     if queued.kind == "sqlite":
         with pytest.raises(StoreRefused, match="commit"):
+            call(batch)
+    elif queued.kind == "fake":
+        with pytest.warns(UnreliableTestWarning, match="StoreRefused"):
             call(batch)
     else:
         call(batch)
