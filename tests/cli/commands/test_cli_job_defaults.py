@@ -99,6 +99,7 @@ def test_sync_applies_the_connections_timeout(open_site: OpenSite) -> None:
         ({"rest": {"queue": "*", "tries": 1}, "texts": {"queue": ["sms"]}}, [7, None]),
     ],
 )
+@pytest.mark.filterwarnings("ignore:No pool serves")  # some rows test a queue without a pool
 def test_the_fake_applies_the_pool_that_owns_the_queue(open_site: OpenSite, pools: object, delays: list[Any]) -> None:
     site = open_site({"max_attempts": 2, "backoff": 7}, pools)
 
