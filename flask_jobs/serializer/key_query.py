@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -21,12 +22,19 @@ from ..sessions.own_reads import AUTOCOMMIT
 from ..sessions.snapshot_isolation import without_snapshot_isolation
 from .codec import Reference
 
+logger = logging.getLogger(__name__)
+
 VALUES = 500
 """The maximum number of key values in one query. Every database accepts this many."""
 
 PrimaryKey = tuple[Any, ...]
 
 _KEY = "flask_jobs_key"
+
+_KEY_OF_SUBCLASS = (
+    "A job's row of %r counts as deleted, but a row of the subclass %s has the same key. If the job was queued before "
+    "that subclass got its own name, dispatch it again."
+)
 
 _SNAPSHOT_LEVELS = ("REPEATABLE READ", "SERIALIZABLE")
 
@@ -98,13 +106,16 @@ class KeyQuery:
 
     def _pick_from_union(self, model: Model, rows: Sequence[Any]) -> Sequence[Any]:
         """Leave out the rows of subclasses that have a name of their own. The other keys must be unambiguous."""
-        rows = [row for row in rows if self.registry.model_of(row) == self.registry.model_of(model.cls)]
-        if len({instance_state(row).identity for row in rows}) < len(rows):
+        own = [row for row in rows if self.registry.model_of(row) == self.registry.model_of(model.cls)]
+        keys = {instance_state(row).identity for row in own}
+        if len(keys) < len(own):
             raise UnrebuildableJob(
                 f"A stored reference to {model.name!r} matches rows in several tables. Give each concrete subclass "
                 "its own name with @jobs.model(...), and dispatch the job again."
             )
-        return rows
+        for cls in {type(row) for row in rows if instance_state(row).identity not in keys}:
+            logger.warning(_KEY_OF_SUBCLASS, model.name, cls.__name__)
+        return own
 
 
 def mapper_of(model: Model) -> Mapper[Any]:

@@ -96,6 +96,18 @@ def test_a_union_keeps_the_plain_name_and_refuses_an_ambiguous_key(site):
     assert site.seen == [(archived, 1)]
 
 
+def test_a_job_that_was_queued_before_its_subclass_had_a_name_is_reported(site, caplog):
+    live = define("Live", ConcreteBase, site.db.Model, concrete=True, polymorphic_identity="live")
+    archived = define("Archived", live, concrete=True, polymorphic_identity="archived")
+    site.jobs.model("document")(live)
+    site.dispatch(*site.save(archived(id=1)))
+    site.jobs.model("archived")(archived)
+
+    site.jobs.work_one()
+
+    assert "a row of the subclass Archived has the same key" in caplog.text
+
+
 @pytest.mark.parametrize("kind", ["single", "joined", "joined with leftover"])
 def test_a_row_that_changed_its_subclass_is_loaded(site, kind):
     columns = {"id": sa.Column(sa.Integer, primary_key=True), "kind": sa.Column(sa.String(9))}
