@@ -6,7 +6,7 @@ import math
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext
 from datetime import datetime, timedelta
-from functools import partial, wraps
+from functools import wraps
 from typing import Any, ClassVar, Concatenate, ParamSpec, Protocol, TypeVar, cast
 
 from flask import current_app, has_app_context
@@ -14,7 +14,6 @@ from flask import current_app, has_app_context
 from .._internal.app_warnings import warn_test
 from ..app_state import EXTENSION, AppState
 from ..app_state.shared_context import watch_requests
-from ..config import ConnectionSettings
 from ..dispatch.pusher import PendingPush, leading_pushes
 from ..driver.envelope import instant
 from ..driver.pushes import BatchPush, ChainPush, Push
@@ -23,9 +22,7 @@ from ..driver.validation import queue_name, when
 from ..driver.validation import seconds as as_seconds
 from ..drivers.fake import FakeDriver, Recorded, Recording
 from ..errors import ConfigurationError
-from ..job import Job
 from ..registry.options import read_or_default
-from ..scheduling.scheduler import KIND, ScheduleKeeper, report_tick
 from ..sessions.transactions import queued_for
 from .draining import Drain
 from .matching import ExpectedJob, JobKind, JobPattern, match_any
@@ -45,6 +42,7 @@ from .pushed import (
 )
 from .row_equality import seems_to_compare_identity
 from .run import Result
+from .scheduler import FakeScheduler
 from .scope import FakeScope
 
 __tracebackhide__ = True  # make pytest show the failing line of the test instead of this module
@@ -353,17 +351,10 @@ class FakeQueue:
         `to` is a number of seconds or a timedelta from now, or an aware datetime. Every tick fires, up to the last 100
         per schedule. Moving backwards fires nothing.
         """
-        target, now = when(to, what="to"), self._recording.now()
-        replacement = self._replacement
-        with nullcontext() if replacement is None else self._state.connections.diverted(replacement):
-            # Fire once before moving the clock, so that the schedules start from the current time.
-            _fire(self._schedule_keepers())
-            self._recording.seconds_ahead += instant(target, now) - now
-            if instant(target, now) < now:
-                for driver in self._drivers.values():
-                    driver.delete_notes(KIND, list(self._state.registry.schedules.by_name))
-            _fire(self._schedule_keepers())
-            self._dispatch_rows(int(now), int(self._recording.now()))
+        now = self._recording.now()
+        seconds = instant(when(to, what="to"), now) - now
+        with nullcontext() if self._replacement is None else self._state.connections.diverted(self._replacement):
+            FakeScheduler(self._state, self._recording, self._replacement).travel(seconds)
 
     @_hybrid
     def reset(self) -> None:
@@ -375,32 +366,6 @@ class FakeQueue:
     @property
     def _drivers(self) -> Mapping[str, FakeDriver]:
         return self._recording.drivers
-
-    def _schedule_keepers(self) -> Iterator[ScheduleKeeper]:
-        """Yield a `ScheduleKeeper` for each connection whose scheduled jobs this fake records."""
-        state = self._state
-        for settings in state.config.connections.values():
-            driver = self._drivers.get(settings.name) if self._replacement is None else self._recording.driver(settings)
-            schedules = [
-                each
-                for each in state.schedules(settings.name)
-                if each.rows is None and self._replaces(settings, each.kind)
-            ]
-            if driver is not None and schedules:
-                report = partial(report_tick, state.events(settings.name))
-                yield state.schedule_keeper(settings.name, driver, schedules, report=report, missed="all", read_every=0)
-
-    def _dispatch_rows(self, since: int, until: int) -> None:
-        """Dispatch the jobs of the schedules with `for_each`, without the jobs that would look for their rows."""
-        for name, settings in self._state.config.connections.items():
-            is_fake = self._replacement is not None or name in self._drivers
-            for schedule in self._state.schedules(name) if is_fake and since < until else ():
-                if schedule.rows is not None and self._replaces(settings, schedule.job_class):
-                    with self._state.isolated_context():
-                        schedule.rows.dispatch_between(since, until)
-
-    def _replaces(self, settings: ConnectionSettings, kind: type[Job]) -> bool:
-        return self._replacement is None or self._replacement.covers(settings, [kind])
 
     def _recorded(self, entries: Iterable[Recorded]) -> list[PushedJob]:
         return [self._push(entry.package, entry) for entry in entries if isinstance(entry.package, Push)]
@@ -450,7 +415,9 @@ class FakeQueue:
         if self._find(pattern.cls):
             return True
         settings = self._state.connections.settings(read_or_default(pattern.cls, "connection"))
-        return settings.name in self._drivers if self._replacement is None else self._replaces(settings, pattern.cls)
+        if self._replacement is None:
+            return settings.name in self._drivers
+        return self._replacement.covers(settings, [pattern.cls])
 
     def _fail(
         self,
@@ -481,12 +448,6 @@ class FakeQueue:
     def _waiting(self) -> str:
         ids = {job.envelope.id for driver in self._drivers.values() for q in driver.queues() for job in driver.jobs(q)}
         return pushed_text([push for push in self.pushed() if push.id in ids])
-
-
-def _fire(keepers: Iterable[ScheduleKeeper]) -> None:
-    for keeper in keepers:
-        while not keeper.fire():  # retry, because dropping a job changes the schedule's state
-            pass
 
 
 def queue_of(state: AppState, connection: str | None) -> FakeQueue:
