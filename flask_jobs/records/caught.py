@@ -10,14 +10,13 @@ import sys
 from collections import Counter, deque
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from functools import cached_property, partial
-from typing import Any, NamedTuple
+from functools import cached_property
+from typing import NamedTuple
 
 from ..control import FailJob, ReleaseJob
 from ..errors import ConnectionLost
 from ..serializer.codec import JSON
 from ..serializer.records import MAX_CHECKPOINTS, size_of
-from .repeated_calls import CallSnapshot
 from .replay import quote
 from .service import AppRecords
 from .stored_errors import OnMissing, encode_error, rebuild_error
@@ -70,24 +69,12 @@ class CaughtErrors:
         self._failure: _Failure | None = None
         # The stored error that was raised last, or the error whose handler contains the latest step.
         self._in_flight: BaseException | None = None
-        # The steps that this attempt has retried after a sleep, each with its call while that can replace the next.
-        self._retries: dict[str, CallSnapshot | None] = {}
-        # The steps whose errors a completed sleep has followed.
-        self._backed_off: set[str] = set()
-        # Those of them that this attempt has run for a new call, rather than as the retry that a sleep has earned.
-        self._own_tries: set[str] = set()
         self._changes: dict[str, Sequence[JSON]] = {}
 
     @property
     def stored(self) -> Mapping[str, Sequence[JSON]]:
         """The errors that the record should have. None stands for an error that cannot be stored."""
         return {**self._record.claimed.errors, **self._changes}
-
-    @property
-    def is_in_own_loop(self) -> bool:
-        """Whether the steps that have just raised were the job's own tries after a sleep, and one has really run."""
-        failed = set(self.failed_in_a_row)
-        return failed <= self._backed_off and not failed.isdisjoint(self._own_tries)
 
     def has_failed_before(self, name: str) -> bool:
         """Whether the current call of this step raised in an earlier attempt."""
@@ -101,23 +88,9 @@ class CaughtErrors:
         """Count the calls that have repeated the last error of a step that the job had given up."""
         return self._failed_calls[name] - len(self._errors_of(name))
 
-    def begin_retry(self, name: str, call: partial[Any] | None) -> bool:
-        """Begin the retry that a sleep has earned. Return False unless this is the call that preceded the sleep."""
-        if name in self._retries or self._failed_calls[name] != len(self._errors_of(name)) - 1:
-            return False
-        self._retries[name] = None if call is None else CallSnapshot(call)
-        return True
-
-    def take_error_of_retry(self, name: str, call: partial[Any] | None) -> BaseException | None:
-        """Return the error of a retry that has just made this very call, so that a loop calls once per sleep."""
-        if (retry := self._retries.get(name)) is None:
-            return None
-        self._retries[name] = None
-        error = next((each.error for each in reversed(self._recent) if each.name == name), None)
-        if error is None or call is None or not retry.matches(call):
-            return None
-        self._add(name, error)
-        return error
+    def find_latest(self, name: str) -> BaseException | None:
+        """Return the step's latest caught error, unless it has been dropped."""
+        return next((each.error for each in reversed(self._recent) if each.name == name), None)
 
     def restore(self, name: str, on_missing: OnMissing) -> BaseException | None:
         """Return the error that the current call must raise again, or None if that error was not stored."""
@@ -137,17 +110,6 @@ class CaughtErrors:
         """Record that the step's errors are useless, so that it runs again instead."""
         self._changes[name] = [None] * len(self._errors_of(name))
 
-    def on_step(self, name: str) -> None:
-        """Record that the step is about to run."""
-        if name in self._backed_off and not self.has_failed_before(name):
-            self._own_tries.add(name)
-        for retry in filter(None, self._retries.values()):
-            retry.on_step()
-
-    def on_back_off(self, steps: Sequence[str]) -> None:
-        """Record that the job has passed a sleep that followed the errors of these steps."""
-        self._backed_off.update(steps)
-
     def on_success(self, name: str) -> None:
         """Record that the current call of the step has returned."""
         if self.has_failed_before(name):
@@ -156,14 +118,12 @@ class CaughtErrors:
     def on_failure(self, name: str, error: BaseException) -> None:
         """Record that the step has raised."""
         self._failure = _Failure(name, error)
-        for retry in filter(None, self._retries.values()):
-            retry.on_failure()
 
     def move_on(self) -> None:
         """Record that the job has reached another step, wait or cursor, so it has caught the latest error."""
         failure, self._failure = self._failure, None
         if failure is not None:
-            self._add(failure.name, failure.error)
+            self.add(failure.name, failure.error)
         self._in_flight = sys.exception()
 
     def on_pass(self) -> None:
@@ -173,7 +133,6 @@ class CaughtErrors:
     def on_other_work(self) -> None:
         """Record that a step has returned, a loop begins, or the job has committed or dispatched outside a step."""
         self._settled.update(self._failed_calls)
-        self._retries = dict.fromkeys(self._retries)  # it may have removed the cause of their errors
 
     def on_job_error(self, error: BaseException, *, has_resumed: bool, is_first_try: bool) -> None:
         """Forget the errors of the steps that the next attempt must run again, now that the job has raised."""
@@ -208,7 +167,8 @@ class CaughtErrors:
             with suppress(AttributeError):  # the error may be a frozen dataclass
                 error.add_note(_NOT_RETRIED.format(steps=", ".join(map(quote, kept[:_MAX_NAMED]))))
 
-    def _add(self, name: str, error: BaseException) -> None:
+    def add(self, name: str, error: BaseException) -> None:
+        """Record that the job has caught this error of the step's current call."""
         errors, index = list(self._errors_of(name)), self._failed_calls[name]
         errors[index : index + 1] = [None if None in errors else self._encode(error)]
         self._changes[name] = errors

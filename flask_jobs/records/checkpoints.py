@@ -32,6 +32,7 @@ from . import rules, step_values
 from .atomic import guard_commits
 from .caught import CaughtErrors
 from .claim import roll_back
+from .implied_retry import ImpliedRetry
 from .replay import Replay, Simulation, quote
 from .service import AppRecords
 from .writer import RecordWriter
@@ -60,6 +61,7 @@ class Checkpoints:
         self._simulation = simulation or Simulation()
         self._replay = Replay(self._record, run, self._simulation)
         self._caught = CaughtErrors(records, self._record)
+        self._implied_retry = ImpliedRetry(self._record, run=run, replay=self._replay, caught=self._caught)
         self._run = run
         assert run.writes is not None
         self._writes = run.writes
@@ -249,7 +251,7 @@ class Checkpoints:
         self._caught.move_on()
         if self._open_step is None:
             if self._writes.has_effects:
-                self._caught.on_other_work()
+                self._note_other_work()
             self._note_effects()
             self._writes.reset()
         self._restore_settings()
@@ -372,6 +374,10 @@ class Checkpoints:
         """Remember what the job has committed or dispatched outside a checkpoint."""
         self._has_committed |= self._writes.has_committed
         self._replay.has_effects |= self._writes.has_effects
+
+    def _note_other_work(self) -> None:
+        self._caught.on_other_work()
+        self._implied_retry.on_other_work()
 
     def _roll_back_sessions(self) -> None:
         self._note_effects()

@@ -2,23 +2,18 @@
 
 from __future__ import annotations
 
-import logging
 from dataclasses import replace
 from functools import partial
 from typing import Any, NamedTuple, NoReturn
 
-from .._internal import log
 from ..control import DiscardJob, FailJob, ReleaseJob, running
 from ..errors import StoreRefused
-from ..events import log_fields
 from ..execution.outcome import Raised
 from ..serializer.records import RecordData
 from ..sessions import transactions
 from ..sessions.write_tracker import is_operational_error
 from .checkpoints import Checkpoints
 from .replay import quote
-
-logger = logging.getLogger(__name__)
 
 # A loop with a time limit can make any number of extra tries, but it takes about as long as it did before.
 _MAX_EXTRA_TRIES, _MAX_EXTRA_SECONDS = 100, 30.0
@@ -36,11 +31,6 @@ _MORE_TRIES = (
 _ENDLESS_TRIES = (
     "The job keeps trying the step {step}, which cannot succeed, because an earlier attempt gave it up and went on to "
     "{work}. Limit the number of tries, or use `flask jobs retry --from-start` to repeat all of the job's steps."
-)
-
-_REUSED_ERROR = (
-    "Job %s (%s): The failed retry of the step %s counts as its next try, because the two calls look identical. If "
-    "something differs between tries, such as a token in a file, pass it to the step as an argument."
 )
 
 _FEWER_TRIES = (
@@ -155,20 +145,13 @@ class CheckpointsWithErrors(Checkpoints):
         """Return the error that this call raises without running, or None."""
         if not self._caught.has_failed_before(name):
             if not self._had_given_up(name):
-                return self._reuse_error_of_retry(name, call)
+                return self._implied_retry.reuse_error(name, call)
             self.warn("more-tries", _MORE_TRIES.format(step=quote(name)))
             self._reject_endless_tries(name)
-        elif self._replay.is_due_for_retry(name) and self._caught.begin_retry(name, call):
+        elif self._implied_retry.begin(name, call):
             return None
         if (error := self._caught.restore(name, partial(self._restart_for_attribute, name))) is None:
             self._warn_of_rerun(name, "that cannot be restored, such as one whose class is local or was renamed")
-        return error
-
-    def _reuse_error_of_retry(self, name: str, call: partial[Any] | None) -> BaseException | None:
-        if (error := self._caught.take_error_of_retry(name, call)) is not None:
-            reservation = self._run.reservation
-            names = reservation.envelope.id, self._name, quote(name)
-            log.write(logger, logging.INFO, _REUSED_ERROR, *names, fields=log_fields(reservation))
         return error
 
     def _restart_for_attribute(self, name: str, attribute: str) -> NoReturn:

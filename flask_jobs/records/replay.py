@@ -78,11 +78,6 @@ class Replay:
         """Whether the wait's deadline had passed when this attempt began."""
         return wait.deadline - self._run.started_at <= CLOCK_MARGIN + self._run.max_clock_lag
 
-    def is_due_for_retry(self, step: str) -> bool:
-        """Whether the job has slept since this step raised, has done nothing else, and does not retry it itself."""
-        sleep = self._unreached_sleep()
-        return sleep is not None and step in sleep.retries and not sleep.is_in_loop and self.has_elapsed(sleep)
-
     def visit(self, name: str) -> None:
         """Record that the job has reached a step, wait or cursor."""
         if name == self.unreached:
@@ -107,7 +102,7 @@ class Replay:
 
     def open_cursor(self) -> None:
         """End the dry run of a sleep. A loop may resume after its sleep, and would then work on its next page."""
-        if self._unreached_sleep() is not None:
+        if self.find_unreached_sleep() is not None:
             self.end_dry_run()
 
     def begin_work(self, action: str, *, is_retry: bool = False) -> None:
@@ -116,7 +111,9 @@ class Replay:
         if self.unreached is None or is_retry:
             self.end_dry_run()
         elif (
-            (sleep := self._unreached_sleep()) is not None and sleep.retries and self.visited.isdisjoint(sleep.retries)
+            (sleep := self.find_unreached_sleep()) is not None
+            and sleep.retries
+            and self.visited.isdisjoint(sleep.retries)
         ):
             self._report_departure(action)  # the job should have come back to the step that it has to retry
         elif self._may_bypass() and not self._simulation.is_dry_run:
@@ -157,13 +154,14 @@ class Replay:
         if self._simulation.is_dry_run:
             self._end_simulation(None)
 
-    def _unreached_sleep(self) -> StoredWait | None:
+    def find_unreached_sleep(self) -> StoredWait | None:
+        """Return the resume point if it is a `wait` or `sleep` that the job has not come back to."""
         wait = None if self.unreached is None else self._record.claimed.waits.get(self.unreached)
         return wait if wait is not None and wait.kind in (WaitKind.SLEEP, None) else None
 
     def _may_bypass(self) -> bool:
         """Whether the resume point is a sleep that is over, and therefore complete even if it is not reached."""
-        sleep = self._unreached_sleep()
+        sleep = self.find_unreached_sleep()
         return sleep is not None and (self._simulation.is_dry_run or self.has_elapsed(sleep))
 
     def _find_skipped_step(self) -> str | None:

@@ -53,8 +53,6 @@ class _Loop:
 class CheckpointsWithSteps(CheckpointsWithErrors):
     """Adds `step` and `cursor` to the checkpoints of an attempt."""
 
-    # The step or wait that returned last, unless a cursor has moved since.
-    _last_passed: str | None = None
     # The step that began last, and the checksum of its rows.
     _latest_step: str | None = None
     _rows_of_step: int | None = None
@@ -97,7 +95,7 @@ class CheckpointsWithSteps(CheckpointsWithErrors):
         self._declare(name)
         self._replay.open_cursor()
         self._earlier_step = None
-        self._caught.on_other_work()
+        self._note_other_work()
         what = f"the cursor {name!r}"
         source = tuple(map(type, start)) if isinstance(start, tuple) else type(start)
         initial = self._encode(start, source, what)
@@ -193,7 +191,7 @@ class CheckpointsWithSteps(CheckpointsWithErrors):
 
     def _replay_step(self, name: str, call: partial[Any]) -> object:
         self._steps_reached += 1
-        self._caught.on_other_work()
+        self._note_other_work()
         stored = self._data.step_rows.get(name)
         if stored is not None and step_values.digest_rows(call) not in (stored, None):
             self.warn(
@@ -218,12 +216,13 @@ class CheckpointsWithSteps(CheckpointsWithErrors):
     @contextmanager
     def _inside_step(self, name: str) -> Iterator[None]:
         self._open_step = name
-        self._caught.on_step(name)
+        self._implied_retry.on_step(name)
         try:
             with self._rolling_back():
                 yield
         except BaseException as error:
             self._caught.on_failure(name, error)
+            self._implied_retry.on_failure()
             self._used_names.discard(name)  # the job may try it again
             raise
         finally:
@@ -262,12 +261,12 @@ class CheckpointsWithSteps(CheckpointsWithErrors):
         self._checkpoint(name, data)
         self._pass(name)
         if not is_wait:
-            self._caught.on_other_work()
+            self._note_other_work()
         if was_deferred:  # only the commit has decided whether the job is stored or a duplicate
             self._commit(replace(self._data, steps={**self._data.steps, name: self._encode(value, function, what)}))
 
     def _pass(self, name: str | None) -> None:
-        self._last_passed = name
+        self._implied_retry.on_pass(name)
         self._caught.on_pass()
 
 

@@ -53,24 +53,17 @@ class CheckpointsWithWaits(CheckpointsWithSteps):
     # Whether the attempt has reached a `wait_until` since it opened a cursor, and whether it moved a cursor without.
     _has_reached_check = False
     _waits_after_pages = False
-    # The name that the job gave its latest sleep, and how many times in a row it has used that name.
-    _latest_sleep = "", 0
 
     def sleep(self, name: str, duration: object) -> object:
         """Return once the sleep is over, and yield until then. Does not pause with the `sync` driver."""
         self._reject_unawaited()
-        name = self._number_repeated_sleep(name)
         self._caught.move_on()
-        if self._is_another_back_off(name):
-            self._replay.visited.add(name)
-        failed_steps = self._caught.failed_in_a_row
-        with self._inside_sleep():
+        with self._implied_retry.sleeping(name) as name, self._inside_sleep():
             if not self._has_completed(name):
                 wait = self._begin_wait(name, WaitKind.SLEEP, duration)
                 if not self._record.acquire().driver.runs_inline:
                     self._yield_until(name, wait, every=None)
                 self._complete_wait(name, None, None)
-        self._caught.on_back_off(failed_steps)
         # A needless `await` would otherwise fail only when the job wakes, which may be days later.
         return _Awaitable(_do_nothing, self._reject_unawaited)
 
@@ -119,18 +112,6 @@ class CheckpointsWithWaits(CheckpointsWithSteps):
             return self._declare_check(f"{name} (check)")
         return name
 
-    def _number_repeated_sleep(self, name: str) -> str:
-        """Give each turn of a back-off loop a sleep of its own. Such a loop completes nothing between its sleeps."""
-        previous, count = self._latest_sleep
-        is_repeated = name == previous and self._last_passed == _numbered(name, count)
-        self._latest_sleep = name, (count + 1 if is_repeated else 1)
-        return _numbered(*self._latest_sleep)
-
-    def _is_another_back_off(self, name: str) -> bool:
-        """Whether this name belongs to a back-off whose steps have succeeded, and now follows another step's error."""
-        stored = self._data.waits.get(name) if self._caught.failed_in_a_row and isinstance(name, str) else None
-        return stored is not None and bool(stored.retries) and self._data.steps.keys() >= set(stored.retries)
-
     @contextmanager
     def _inside_sleep(self) -> Iterator[None]:
         self._is_in_sleep = True
@@ -157,8 +138,7 @@ class CheckpointsWithWaits(CheckpointsWithSteps):
         if name in self._record.claimed.cursors and not self._simulation.is_dry_run:
             self._reject_bypassed_gate()
         self._waits_after_pages |= not self._has_reached_check
-        # A back-off belongs to its page, so the next page may use its name again.
-        waits = {key: wait for key, wait in data.waits.items() if not (wait.retries and self._replay.has_elapsed(wait))}
+        waits = self._implied_retry.drop_elapsed(data.waits)
         return super()._move_cursor(name, _with_waits(data, waits))
 
     def _reject_bypassed_gate(self) -> None:
@@ -188,7 +168,8 @@ class CheckpointsWithWaits(CheckpointsWithSteps):
             self._replay.note_latest_work(name)
         if self._simulation.is_dry_run:
             self._replay.judge(f"wait for {quote(name)}")
-        stored, now = None if self._is_another_back_off(name) else self._data.waits.get(name), self._run.store_time()
+        stored = None if self._implied_retry.is_another_back_off(name) else self._data.waits.get(name)
+        now = self._run.store_time()
         if stored is not None and _has_changed_kind(stored, kind):
             stored = self._new_wait(kind, length, start=stored.start)
         if stored is not None and kind is WaitKind.SLEEP:
@@ -203,15 +184,11 @@ class CheckpointsWithWaits(CheckpointsWithSteps):
             deadline = self._find_deadline(length, start, what="duration" if kind is WaitKind.SLEEP else "timeout")
         except InvalidArgument as error:
             self._record.fail(error)
-        retries = self._steps_to_retry() if kind is WaitKind.SLEEP else []
-        # A failed commit keeps its retry, because this may be the loop's last sleep before a fallback.
-        is_in_loop = self._caught.is_in_own_loop and self._failed_commit is None
-        return StoredWait(start, deadline, kind=kind, retries=retries, is_in_loop=is_in_loop)
-
-    def _steps_to_retry(self) -> list[str]:
-        """Return the steps that a new sleep backs off from. A deploy may have put it above their completed fallback."""
-        failed = set(self._caught.failed_in_a_row)
-        return [] if all(map(self._had_given_up, failed)) else sorted(failed)
+        return self._implied_retry.add_to(
+            StoredWait(start, deadline, kind=kind, retries=[]),
+            had_given_up=self._had_given_up,
+            has_failed_commit=self._failed_commit is not None,
+        )
 
     def _find_deadline(self, length: object, now: float, *, what: str) -> float:
         """Return the end of a wait on the store's clock. A negative `length` has passed."""
@@ -231,10 +208,7 @@ class CheckpointsWithWaits(CheckpointsWithSteps):
         """Store the wait and end the attempt. Returns only if the deadline has passed."""
         is_stored = self._data.waits.get(name) == wait
         left = wait.deadline - self._run.store_time()
-        if is_stored and wait.retries:  # it must end in the attempt that has retried its steps
-            is_over = self._replay.has_elapsed(wait)
-        else:
-            is_over = left <= (CLOCK_MARGIN if is_stored else 0)
+        is_over = self._implied_retry.is_over(wait, by_default=left <= CLOCK_MARGIN) if is_stored else left <= 0
         if is_over:
             time.sleep(max(0.0, left))
             return
@@ -295,10 +269,6 @@ class CheckpointsWithWaits(CheckpointsWithSteps):
 def _has_changed_kind(stored: StoredWait, kind: WaitKind) -> bool:
     """Whether a deploy has swapped `sleep` and `wait_until`. The duration of one is no timeout for the other."""
     return stored.kind is not None and (stored.kind == WaitKind.SLEEP) != (kind is WaitKind.SLEEP)
-
-
-def _numbered(name: str, count: int) -> str:
-    return name if count == 1 else f"{name} #{count}"
 
 
 def _with_waits(data: RecordData, waits: Mapping[str, StoredWait]) -> RecordData:

@@ -16,6 +16,7 @@ import pytest
 
 from flask_jobs import CheckpointError
 from flask_jobs.records.caught import CaughtErrors
+from flask_jobs.records.implied_retry import ImpliedRetry
 from flask_jobs.records.replay import Replay
 from flask_jobs.records.writer import RecordWriter
 from tests.habits.application import Setup, open_application
@@ -105,7 +106,7 @@ def test_effects_do_not_depend_on_how_often_a_job_is_woken(request, find_app, ca
     ("owner", "method", "value"),
     [
         pytest.param(CaughtErrors, "has_failed_before", False, id="forgets_errors"),
-        pytest.param(Replay, "is_due_for_retry", False, id="never_retries"),
+        pytest.param(ImpliedRetry, "begin", False, id="never_retries"),
         pytest.param(Replay, "has_elapsed", True, id="retries_early"),
         pytest.param(RecordWriter, "warn", None, id="never_warns"),
     ],

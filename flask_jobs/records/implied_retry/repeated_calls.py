@@ -14,7 +14,7 @@ from typing import Any
 
 from flask import current_app, g
 
-from .step_values import bound_values
+from ..step_values import bound_values
 
 # Deep enough for a header of a client's HTTP session, which a lambda reaches through another function.
 _MAX_DEPTH = 8
