@@ -122,6 +122,7 @@ class Steps(Protocol):
     def step(self, name: str, function: object, *, args: tuple[Any, ...], kwargs: dict[str, Any]) -> object: ...
     def cursor(self, name: str, start: T) -> Cursor[T]: ...
     def sleep(self, name: str, duration: object) -> Any: ...
+    def wait(self, name: str, duration: object) -> Any: ...
     def wait_until(self, name: str, check: object, *, timeout: object, every: object) -> object: ...
     def read_meta(self) -> Mapping[str, Any]: ...
     def update_meta(self, meta: object) -> None: ...
@@ -327,11 +328,15 @@ class JobContext:
         """Return the named cursor, positioned where an earlier attempt last committed it, or at `start`."""
         return self.run.open_checkpoints().cursor(name, start)
 
-    def sleep(self, name: str, duration: Duration | dt.datetime) -> None:
+    def wait(self, name: str, duration: Duration | dt.datetime) -> None:
         """Pause the job for this long, or until an aware datetime, without holding a worker or using an attempt.
 
         The job yields, and `handle()` later runs again from the beginning. The time is fixed by the first call.
         """
+        return self.run.open_checkpoints().wait(name, duration)  # type: ignore[no-any-return]  # `await` is harmless
+
+    def sleep(self, name: str, duration: Duration | dt.datetime) -> None:
+        """Pause as `wait` does, and then retry the steps that raised just before, with a warning. Prefer `wait`."""
         return self.run.open_checkpoints().sleep(name, duration)  # type: ignore[no-any-return]  # `await` is harmless
 
     @overload

@@ -1,4 +1,4 @@
-"""Tells waiting jobs from delayed ones. Stores keep a job in `sleep` or `wait_until` as delayed, without an index."""
+"""Tells waiting jobs from delayed ones. Stores keep a job in `wait` or `wait_until` as delayed, without an index."""
 
 from __future__ import annotations
 

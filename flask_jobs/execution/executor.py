@@ -128,7 +128,9 @@ class Executor:
             # Check the record first, because a finished job may have deleted its rows or used its last attempt. A job
             # that has paused needs its record even if it returns before any step.
             has_paused = reservation.history and run.skip_rules.has_paused()
-            has_record = has_paused or self._app.record_options(reservation.envelope)
+            has_record: object = has_paused or self._app.record_options(reservation.envelope)
+            if not has_record and reservation.history:  # it may return before its first step, which needs a warning
+                has_record = run.skip_rules.is_retry_with_checkpoint()
             if has_record and (outcome := run.open_checkpoints().start()):
                 run.end(outcome)
                 return getattr(outcome, "error", None)

@@ -43,7 +43,7 @@ from . import policy
 from .coroutines import await_result, close_coroutine
 from .outcome import Done, Interrupted, Outcome, Raised, Released, Skipped, TimedOut, Unretryable
 from .runtime import AttemptRecord, WorkerRuntime
-from .skipping import Resumer, SkipRules, missing_row_reason
+from .skipping import Resumer, SkipRules, missing_row_reason, name_deleted_rows
 
 if TYPE_CHECKING:
     from ..dispatch.results import Batch
@@ -417,10 +417,7 @@ class JobRun:
             names, fields = (reservation.envelope.id, reservation.envelope.name), log_fields(reservation)
             log.write(logger, logging.WARNING, "Job %s (%s) returned, but %s", *names, loss, fields=fields)
         if isinstance(outcome, Raised) and writes.deleted_rows:
-            outcome.error.add_note(
-                f"The job resumed without its deleted rows ({', '.join(map(str, writes.deleted_rows))}), of which only "
-                "the keys are available. Return other columns from a step before the rows are deleted."
-            )
+            name_deleted_rows(outcome.error, writes.deleted_rows)
         try:
             has_failed = not isinstance(outcome, Done | Skipped | Released)
             writes.end_transactions(has_failed=has_failed, is_released=isinstance(outcome, Released))

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import logging
-from typing import Protocol
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any, Protocol
 
 from .._internal import log
 from .._internal.redaction import redact
@@ -55,6 +57,12 @@ class SkipRules:
         entries = self._reservation.history
         return history.has_paused(entries) or (len(entries) >= history.ENTRIES and self.has_checkpoint(surely=True))
 
+    def is_retry_with_checkpoint(self) -> bool:
+        """Whether the job has run before, and is known to have passed a checkpoint."""
+        with suppress(JobInterrupted):  # most retries have no record, and must not depend on reading one
+            return not self._is_new() and self.has_checkpoint(surely=True)
+        return False
+
     def find_skip_error(self, middleware: str) -> CheckpointError | None:
         """Return the error to fail the job with if middleware skipped it after a checkpoint, otherwise None."""
         if not self.has_checkpoint():
@@ -99,3 +107,21 @@ def missing_row_reason(error: ModelNotFound) -> str:
         )
         log.write(logger, logging.WARNING, message, error.envelope.id, error.envelope.name)
     return f"a referenced row no longer exists: {redact(str(error))}"
+
+
+def name_deleted_rows(error: BaseException, placeholders: Mapping[Any, object]) -> None:
+    """Explain the error of a job that has resumed with these placeholders, by reference, for its deleted rows."""
+    from sqlalchemy.orm.exc import DetachedInstanceError  # an app without models never imports SQLAlchemy
+
+    for reference, row in placeholders.items():
+        # SQLAlchemy identifies the instance only by its address, and blames the session.
+        if isinstance(error, DetachedInstanceError) and f" at {id(row):#x}>" in str(error):
+            message = (
+                f"{reference} was deleted before the job resumed, so only its key is available. Check in a step that "
+                "the row still exists, or return the columns that you need from an earlier step."
+            )
+            error.args, error.code = (message,), ""
+    error.add_note(
+        f"The job resumed without its deleted rows ({', '.join(map(str, placeholders))}), of which only the keys are "
+        "available. Return other columns from a step before the rows are deleted."
+    )

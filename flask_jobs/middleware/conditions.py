@@ -13,7 +13,7 @@ Condition = bool | Callable[[Any], bool]
 
 
 class Skip:
-    """Skips a job when a condition is true, unless the job has passed a checkpoint other than a sleep."""
+    """Skips a job when a condition is true, unless the job has passed a checkpoint other than a `wait`."""
 
     def __init__(self, condition: Condition, reason: str = "") -> None:
         self._condition = condition

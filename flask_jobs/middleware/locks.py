@@ -87,7 +87,7 @@ class ConcurrencyLimit(ReleasingMiddleware):
         return changed
 
     def free_during_waits(self) -> Self:
-        """Confirm that other jobs may take the lock while this job sleeps or waits, so that it logs no warning."""
+        """Confirm that other jobs may take the lock while this job waits, so that it logs no warning."""
         changed = copy.copy(self)
         changed._is_free_during_waits = True
         return changed

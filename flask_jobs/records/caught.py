@@ -19,7 +19,8 @@ from ..serializer.codec import JSON
 from ..serializer.records import MAX_CHECKPOINTS, size_of
 from .replay import quote
 from .service import AppRecords
-from .stored_errors import OnMissing, encode_error, rebuild_error
+from .stored_errors import encode_error, rebuild_error
+from .stored_responses import OnMissing
 from .writer import RecordWriter
 
 # How many errors a job can be handling at once. An error keeps its frames alive, so older ones are dropped.
@@ -38,7 +39,7 @@ _RETRIED_AFTER_FALLBACK = (
 
 _RETRIED_AFTER_HANDLING = (
     "It did other work while handling the error of the step {step}, and then raised, so a retry runs that step again. "
-    "If that work undoes something, such as a refund, end the job by returning instead."
+    "If that work undoes something, such as a refund, end the job with return or current_job.fail() instead."
 )
 
 
@@ -54,11 +55,13 @@ class CaughtErrors:
 
     - `failed_in_a_row`: the steps that have just raised.
     - `missed_successes`: the completed steps that have so far only raised their stored errors.
+    - `has_overflowed`: the record had no room for an error, so its step would run again at every wake.
     """
 
     def __init__(self, records: AppRecords, record: RecordWriter) -> None:
         self.failed_in_a_row: list[str] = []
         self.missed_successes: set[str] = set()
+        self.has_overflowed = False
         self._records = records
         self._record = record
         self._failed_calls: Counter[str] = Counter()
@@ -159,7 +162,7 @@ class CaughtErrors:
             retried = set(self._failed_calls)
         retried -= self._record.data.steps.keys()
         self._changes |= {name: [] for name in retried}
-        for name in sorted(retried & self._settled):
+        for name in () if isinstance(error, FailJob) else sorted(retried & self._settled):
             message = _RETRIED_AFTER_HANDLING if name in self._steps_behind(error) else _RETRIED_AFTER_FALLBACK
             self._record.warn("fallback", message.format(step=quote(name)))
 
@@ -200,6 +203,7 @@ class CaughtErrors:
     def _encode(self, error: BaseException) -> JSON:
         encoded = encode_error(self._records, error)
         self._room -= size_of(encoded)
+        self.has_overflowed |= self._room < 0
         return encoded if self._room >= 0 else None
 
     def _errors_of(self, name: str) -> Sequence[JSON]:

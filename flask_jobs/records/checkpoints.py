@@ -33,6 +33,7 @@ from .atomic import guard_commits
 from .caught import CaughtErrors
 from .claim import roll_back
 from .implied_retry import ImpliedRetry
+from .names import Names
 from .replay import Replay, Simulation, quote
 from .service import AppRecords
 from .writer import RecordWriter
@@ -69,6 +70,7 @@ class Checkpoints:
         self._options = self._record.options
         self._atomic_session: Session | None = None
         self._used_names: set[str] = set()
+        self._names = Names(self._used_names)
         self._open_step: str | None = None
         self._unawaited: dict[str, list[object]] = {}
         self._is_in_body = True
@@ -238,7 +240,11 @@ class Checkpoints:
         if not isinstance(name, str) or not name:
             self._reject("The name of a step or cursor must be a non-empty string.")
         if name in self._used_names:
-            self._reject(f"The name {quote(name)} was used twice in one attempt. Give each step and cursor its own.")
+            self._reject(
+                f"The name {quote(name)} was used twice in one attempt. Only wait() and identical calls may repeat a "
+                "name, and only until a cursor moves. A new object, such as a client, makes a call different. Put the "
+                "item's key, a counter or the cursor's value in the name."
+            )
         if session is not None:
             transactions.roll_back_if_aborted(session)
         self._reject_if(rules.find_uncommitted_work(session, name) or rules.find_open_stream(session, name))
@@ -267,7 +273,7 @@ class Checkpoints:
         if size_of([data.steps, data.cursors]) > MAX_CHECKPOINTS:
             self._reject(
                 f"With {quote(name)}, the job's steps and cursors exceed {MAX_CHECKPOINTS // 1024} KiB. Keep names "
-                "short, return keys instead of data, and use a cursor for loops."
+                "short, return keys instead of data, and use a cursor for loops. To poll, use wait_until()."
             )
         if name == self._simulation.crash_at:
             self._simulate_crash(name)

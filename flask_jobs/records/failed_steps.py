@@ -33,6 +33,11 @@ _ENDLESS_TRIES = (
     "{work}. Limit the number of tries, or use `flask jobs retry --from-start` to repeat all of the job's steps."
 )
 
+_RETRIED_BY_SLEEP = (
+    "It called current_job.sleep() after an error of the step {step}, so that step runs again. Use current_job.wait(), "
+    "which only waits. To keep the retry, call the step again after the wait, in a loop."
+)
+
 _FEWER_TRIES = (
     "It went on before the try in which its step {step} had succeeded, as when a retry loop is shortened. It restarts, "
     "and an earlier try will return the stored value. Check what it has done outside a step meanwhile."
@@ -149,6 +154,7 @@ class CheckpointsWithErrors(Checkpoints):
             self.warn("more-tries", _MORE_TRIES.format(step=quote(name)))
             self._reject_endless_tries(name)
         elif self._implied_retry.begin(name, call):
+            self.warn("sleep", _RETRIED_BY_SLEEP.format(step=quote(name)))
             return None
         if (error := self._caught.restore(name, partial(self._restart_for_attribute, name))) is None:
             self._warn_of_rerun(name, "that cannot be restored, such as one whose class is local or was renamed")

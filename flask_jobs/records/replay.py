@@ -3,6 +3,9 @@
 The record names the *resume point*: the wait, step or cursor at which the job paused. A worker can only warn if the job
 does not come back to it, because a mistaken guard, a correct one and a deploy all leave the same trace. In a test,
 nothing changes between a pause and its replay, so there the same breach fails the test.
+
+These checks are frozen. What a job means cannot be inferred from what it does, so do not add inference for a new case:
+state the rule in the manual, and warn only where the breach is certain.
 """
 
 from __future__ import annotations
@@ -97,7 +100,7 @@ class Replay:
 
     def resume_sleep(self, name: str, sleep: StoredWait) -> None:
         """Record that the job is back at a stored sleep. An earlier attempt may have done new work above it."""
-        if name != self._record.claimed.resume_point and not sleep.retries:
+        if name != self._record.claimed.resume_point and not sleep.failed_steps:
             self._record.warn("path", f"It did other work before it came back to its wait {quote(name)}. {SAME_PATH}")
 
     def open_cursor(self) -> None:
@@ -108,14 +111,11 @@ class Replay:
     def begin_work(self, action: str, *, is_retry: bool = False) -> None:
         """Record that the job is about to run a step or move a cursor, as `action` says."""
         self.has_worked = True
+        sleep = self.find_unreached_sleep()
         if self.unreached is None or is_retry:
             self.end_dry_run()
-        elif (
-            (sleep := self.find_unreached_sleep()) is not None
-            and sleep.retries
-            and self.visited.isdisjoint(sleep.retries)
-        ):
-            self._report_departure(action)  # the job should have come back to the step that it has to retry
+        elif sleep is not None and sleep.failed_steps and self.visited.isdisjoint(sleep.failed_steps):
+            self._report_departure(action)  # the job should have come back to the step that had failed
         elif self._may_bypass() and not self._simulation.is_dry_run:
             self._early_work = action  # a breach only if the sleep is still to come
         else:
@@ -129,7 +129,7 @@ class Replay:
         has_abandoned_work = claimed.only is None and (self._simulation.is_dry_run or not has_retraced)
         if self.unreached is not None and (skipped or is_stuck or has_abandoned_work or not self._may_bypass()):
             self._report_departure(action)
-        elif skipped and claimed.waits and not self._simulation.is_dry_run:
+        elif skipped and not self._simulation.is_dry_run:
             self._record.warn("path", f"It resumed and skipped its completed step {quote(skipped)}. {SAME_PATH}")
         self.end_dry_run()
 
@@ -169,9 +169,11 @@ class Replay:
         names = list(data.steps)
         if not self.visited.isdisjoint(data.cursors):  # a loop resumes after the steps of its earlier pages
             names = [] if data.paged_steps is None else names[data.paged_steps :]
-        # A polling loop that has ended bypasses all its sleeps, which are numbered.
-        polls = {name.partition(" #")[0] for name in [*names, *data.waits] if name.endswith(" #2")}
-        return next((name for name in names if name not in self.visited and name.partition(" #")[0] not in polls), None)
+        # A polling loop that has ended bypasses all its waits, which are numbered.
+        polls = {name.partition(" #")[0] for name in [*data.sleeps, *data.waits] if name.endswith(" #2")}
+        # A step that succeeds in the job's next attempt bypasses the waits that followed its errors.
+        passed = self.visited.union(name for name in data.sleeps if data.steps.get(name))
+        return next((name for name in names if name not in passed and name.partition(" #")[0] not in polls), None)
 
     def _report_departure(self, action: str) -> None:
         point = self.unreached

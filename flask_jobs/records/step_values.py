@@ -20,7 +20,7 @@ from ..serializer.codec import JSON
 from ..serializer.records import MAX_CHECKPOINTS, RecordData, size_of
 
 # A step's arguments may be of any size, and may contain themselves.
-_MAX_PARTS = 10_000
+MAX_PARTS = 10_000
 
 _SCALARS = frozenset({str, bytes, int, float, bool, type(None)})
 
@@ -54,7 +54,7 @@ def digest_rows(call: partial[Any]) -> int | None:
     if "sqlalchemy.orm" not in sys.modules:
         return None
     candidates = [*_parts_of([call.args, call.keywords]), *bound_values(call.func)]
-    keys = {key for key in map(_key_of_row, candidates) if key is not None}
+    keys = {key for key in map(key_of_row, candidates) if key is not None}
     return zlib.crc32(ascii(sorted(keys)).encode()) if keys else None
 
 
@@ -69,21 +69,24 @@ def bound_values(function: object) -> Iterator[Any]:
                 yield cell.cell_contents
 
 
-def _key_of_row(value: object) -> str | None:
+def key_of_row(value: object) -> str | None:
+    """Return the primary key as text, or None unless this is a saved row."""
+    if not is_row(value):
+        return None
     from sqlalchemy.orm.attributes import instance_state  # an app without models never imports SQLAlchemy
 
-    if not _is_row(value) or (identity := instance_state(value).identity) is None:
-        return None
-    return " ".join(map(str, identity))
+    identity = instance_state(value).identity
+    return None if identity is None else " ".join(map(str, identity))
 
 
-def _is_row(value: object) -> bool:
+def is_row(value: object) -> bool:
+    """Whether the value is an instance of a model."""
     return hasattr(type(value), "__mapper__")
 
 
 def _parts_of(value: object) -> Iterator[object]:
     """Yield the objects in a value at any depth. Types are tested directly, so that no proxy is evaluated."""
-    pending, room = deque([value]), _MAX_PARTS
+    pending, room = deque([value]), MAX_PARTS
     while pending:
         part: Any = pending.popleft()
         cls = type(part)
@@ -95,8 +98,8 @@ def _parts_of(value: object) -> Iterator[object]:
         elif issubclass(cls, list | tuple | set | frozenset):
             members = part
         elif issubclass(cls, Job) or hasattr(cls, "model_fields"):  # a job, or a Pydantic model
-            members = () if _is_row(part) else getattr(part, "__dict__", {}).values()
-        elif dataclasses.is_dataclass(cls) and not _is_row(part):
+            members = () if is_row(part) else getattr(part, "__dict__", {}).values()
+        elif dataclasses.is_dataclass(cls) and not is_row(part):
             members = [getattr(part, field.name, None) for field in dataclasses.fields(cls)]
         else:
             continue

@@ -79,6 +79,7 @@ class CheckpointsWithSteps(CheckpointsWithErrors):
         may_be_async = inspect.iscoroutinefunction(inspect.unwrap(call.func))
         if not may_be_async:
             self._reject_unawaited()
+        name = self._names.number(name, call)
         if self._has_completed(name, call):
             value = self._replay_step(name, call)
             return _ready(value) if may_be_async and name not in self._data.blocking else value
@@ -141,6 +142,8 @@ class CheckpointsWithSteps(CheckpointsWithErrors):
         if self._earlier_step is not None:
             self.warn("page", _EARLIER_PAGE.format(step=quote(self._earlier_step), cursor=quote(name)))
         self._pass(None)
+        self._names.end_page()
+        self._caught.has_overflowed = False  # a resumed job does not replay this page
         return replace(data, paged_steps=len(data.steps))
 
     def _expect_await(self, name: str, step: Coroutine[Any, Any, Any], *inner: object) -> Coroutine[Any, Any, Any]:
@@ -149,6 +152,7 @@ class CheckpointsWithSteps(CheckpointsWithErrors):
 
     async def _async_step(self, name: str, call: partial[Any]) -> Any:
         self._unawaited.pop(name, None)
+        name = self._names.number(name, call)
         if self._has_completed(name, call):
             return self._replay_step(name, call)
         self._begin_step(name, call)

@@ -1,8 +1,8 @@
 """Converts the error of a step to JSON and back, without pickle, an import or the app's constructor.
 
 A stored error is ``[module, class, message, parts]``. Its parts are its attributes, and each is one of
-``["value", encoded]``, ``["error", stored]``, ``["tuple", parts]``, ``["list", parts]`` and None, for what cannot be
-stored.
+``["value", encoded]``, ``["error", stored]``, ``["tuple", parts]``, ``["list", parts]``, a response (see
+`stored_responses`) and None, for what cannot be stored.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ from ..errors import UnserializableJob
 from ..serializer.codec import JSON
 from ..serializer.records import size_of
 from .service import AppRecords
+from .stored_responses import RESPONSE, OnMissing, StoredResponse, encode_response
 
 _MAX_PART = 2_048
 
 # How many levels of errors within errors are stored.
 _MAX_DEPTH = 2
 
-OnMissing = Callable[[str], NoReturn]
 _Lookup = Callable[[object, str], object]
 
 
@@ -50,7 +50,7 @@ def _encode_part(records: AppRecords, value: object, depth: int) -> JSON:
     with suppress(UnserializableJob):
         if size_of(encoded := records.values.encode(value, object, "an error")) <= _MAX_PART:
             return ["value", encoded]
-    return None
+    return encode_response(value)
 
 
 def _has_errors(value: object) -> bool:
@@ -93,6 +93,8 @@ def _rebuild(records: AppRecords, stored: JSON, on_missing: OnMissing) -> Except
 
 
 def _decode_part(records: AppRecords, part: JSON, on_missing: OnMissing) -> Any:
+    if part[0] == RESPONSE:
+        return StoredResponse(part, on_missing)
     kind, content = part
     if kind == "error":
         return _rebuild(records, content, on_missing)

@@ -6,10 +6,11 @@ import datetime as dt
 import inspect
 import sys
 import time
-from collections.abc import Awaitable, Callable, Generator, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext
 from dataclasses import replace
 from functools import partial
+from itertools import count
 from typing import Any
 
 from ..clock import utc_text
@@ -18,8 +19,9 @@ from ..driver import history, validation
 from ..driver.envelope import instant
 from ..errors import InvalidArgument
 from ..execution.outcome import Yielded
-from ..serializer.records import NO_DEADLINE, WAIT_PREFIX, RecordData, StoredWait, WaitKind
+from ..serializer.records import MAX_CHECKPOINTS, NO_DEADLINE, WAIT_PREFIX, RecordData, StoredWait, WaitKind
 from ..sessions import transactions
+from .names import numbered
 from .replay import CLOCK_MARGIN, SAME_PATH, quote
 from .steps import CheckpointsWithSteps
 
@@ -48,24 +50,32 @@ class _Awaitable:
 
 
 class CheckpointsWithWaits(CheckpointsWithSteps):
-    """Adds `sleep` and `wait_until` to the checkpoints of an attempt."""
+    """Adds `wait`, `sleep` and `wait_until` to the checkpoints of an attempt."""
 
     # Whether the attempt has reached a `wait_until` since it opened a cursor, and whether it moved a cursor without.
     _has_reached_check = False
     _waits_after_pages = False
 
-    def sleep(self, name: str, duration: object) -> object:
-        """Return once the sleep is over, and yield until then. Does not pause with the `sync` driver."""
+    def wait(self, name: str, duration: object) -> object:
+        """Return once the time is over, and yield until then. Does not pause with the `sync` driver."""
         self._reject_unawaited()
         self._caught.move_on()
-        with self._implied_retry.sleeping(name) as name, self._inside_sleep():
-            if not self._has_completed(name):
-                wait = self._begin_wait(name, WaitKind.SLEEP, duration)
-                if not self._record.acquire().driver.runs_inline:
-                    self._yield_until(name, wait, every=None)
-                self._complete_wait(name, None, None)
-        # A needless `await` would otherwise fail only when the job wakes, which may be days later.
-        return _Awaitable(_do_nothing, self._reject_unawaited)
+        if self._caught.has_overflowed:
+            self._reject(
+                f"The errors that the job has caught exceed {MAX_CHECKPOINTS // 1024} KiB, so their steps would run "
+                "again after this wait. Limit the tries, or catch the error inside the step and return a value."
+            )
+        key, failed = self._names.number(name, None), self._caught.failed_in_a_row
+        if failed and isinstance(name, str):
+            return self._pause(self._number_back_off(name, failed), duration, follows=failed[-1])
+        return self._pause(key, duration)
+
+    def sleep(self, name: str, duration: object) -> object:
+        """Pause as `wait` does, and let the woken job retry the steps that have just raised."""
+        self._reject_unawaited()
+        self._caught.move_on()
+        with self._implied_retry.sleeping(name) as key:
+            return self._pause(key, duration)
 
     def wait_until(self, name: str, check: object, *, timeout: object, every: object) -> Any:
         """Return the wait's stored value, or call `check`. Yields if its value is falsy and there is time left."""
@@ -86,7 +96,7 @@ class CheckpointsWithWaits(CheckpointsWithSteps):
 
         async def await_check() -> object:
             self._unawaited.pop(name, None)
-            if (key := self._declare_check(name)) in self._data.steps:
+            if (key := self._declare_check(self._names.number(name, call))) in self._data.steps:
                 return self._decode(self._data.steps[key], call.func, f"the wait {name!r}")
             with self._inside_check(key, timeout) as wait:
                 return conclude(key, wait, await call())
@@ -95,7 +105,7 @@ class CheckpointsWithWaits(CheckpointsWithSteps):
             pending = self._expect_await(name, await_check())
             return _Awaitable(lambda: pending, self._reject_unawaited)
         self._reject_unawaited()
-        if (key := self._declare_check(name)) in self._data.steps:
+        if (key := self._declare_check(self._names.number(name, call))) in self._data.steps:
             return self._decode(self._data.steps[key], call.func, f"the wait {name!r}")
         with self._inside_check(key, timeout) as wait:
             return conclude(key, wait, call())
@@ -104,6 +114,32 @@ class CheckpointsWithWaits(CheckpointsWithSteps):
         """Return the cursor at its stored position, or at `start`."""
         self._has_reached_check = self._waits_after_pages = False
         return super().cursor(name, start)
+
+    def _pause(self, name: str, duration: object, *, follows: str | None = None) -> object:
+        with self._inside_sleep():
+            if not self._has_completed(name):
+                wait = self._begin_wait(name, WaitKind.SLEEP, duration, follows=follows)
+                if not self._record.acquire().driver.runs_inline:
+                    self._yield_until(name, wait, every=None)
+                self._complete_wait(name, None, follows)
+        # A needless `await` would otherwise fail only when the job wakes, which may be days later.
+        return _Awaitable(_do_nothing, self._reject_unawaited)
+
+    def _number_back_off(self, name: str, failed: list[str]) -> str:
+        """Return the stored name of a wait that follows the errors of these steps.
+
+        A resumed loop does not replay its earlier pages, so their back-offs are recognized by their steps.
+        """
+        data = self._data
+        owners: dict[str, Sequence[object]] = {key: wait.failed_steps for key, wait in data.waits.items()}
+        owners |= {key: [data.steps[key]] for key in data.sleeps if data.steps.get(key)}
+
+        def is_free(key: str) -> bool:
+            if key in self._used_names or key in failed:
+                return False
+            return not owners.get(key) or any(step in failed for step in owners[key])
+
+        return next(filter(is_free, (numbered(name, number) for number in count(1))))
 
     def _declare_check(self, name: str) -> str:
         """Return the name under which a check is stored. One that has replaced a completed sleep is a new wait."""
@@ -161,7 +197,7 @@ class CheckpointsWithWaits(CheckpointsWithSteps):
             self._record.fail(error)
         return seconds or self._record.fail(InvalidArgument("every must be more than 0 seconds."))
 
-    def _begin_wait(self, name: str, kind: WaitKind, length: object) -> StoredWait:
+    def _begin_wait(self, name: str, kind: WaitKind, length: object, *, follows: str | None = None) -> StoredWait:
         """Return the stored wait, or a new one. A check that timed out while the job bypassed it starts afresh."""
         self._restart_if_success_was_missed()
         if kind is not WaitKind.SLEEP:
@@ -171,21 +207,21 @@ class CheckpointsWithWaits(CheckpointsWithSteps):
         stored = None if self._implied_retry.is_another_back_off(name) else self._data.waits.get(name)
         now = self._run.store_time()
         if stored is not None and _has_changed_kind(stored, kind):
-            stored = self._new_wait(kind, length, start=stored.start)
+            stored = self._new_wait(kind, length, start=stored.start, follows=follows)
         if stored is not None and kind is WaitKind.SLEEP:
             self._replay.resume_sleep(name, stored)
         self._yield_if_due(name)
         if stored is not None and (kind is WaitKind.SLEEP or name == self._data.pending_wait or stored.deadline > now):
             return stored
-        return self._new_wait(kind, length, start=now)
+        return self._new_wait(kind, length, start=now, follows=follows)
 
-    def _new_wait(self, kind: WaitKind, length: object, *, start: float) -> StoredWait:
+    def _new_wait(self, kind: WaitKind, length: object, *, start: float, follows: str | None) -> StoredWait:
         try:
             deadline = self._find_deadline(length, start, what="duration" if kind is WaitKind.SLEEP else "timeout")
         except InvalidArgument as error:
             self._record.fail(error)
         return self._implied_retry.add_to(
-            StoredWait(start, deadline, kind=kind, retries=[]),
+            StoredWait(start, deadline, kind=kind, retries=[], follows=follows),
             had_given_up=self._had_given_up,
             has_failed_commit=self._failed_commit is not None,
         )
@@ -213,8 +249,8 @@ class CheckpointsWithWaits(CheckpointsWithSteps):
             time.sleep(max(0.0, left))
             return
         pause = self._store_wait(name, wait, Only.SLEPT if every is None else Only.WAITED)
-        # The replay of a back-off would repeat the call that has just been refused.
-        self.can_dry_run = not is_stored and (every is not None or sys.exception() is None)
+        # A replay would repeat a call that has just been refused, unless the wait follows its stored error.
+        self.can_dry_run = not is_stored and (every is not None or wait.follows is not None or sys.exception() is None)
         now = self._run.store_time()
         delay = max(0.0, wait.deadline - now)
         if every is not None:
@@ -267,7 +303,7 @@ class CheckpointsWithWaits(CheckpointsWithSteps):
 
 
 def _has_changed_kind(stored: StoredWait, kind: WaitKind) -> bool:
-    """Whether a deploy has swapped `sleep` and `wait_until`. The duration of one is no timeout for the other."""
+    """Whether a deploy has swapped `wait` and `wait_until`. The duration of one is no timeout for the other."""
     return stored.kind is not None and (stored.kind == WaitKind.SLEEP) != (kind is WaitKind.SLEEP)
 
 

@@ -53,6 +53,7 @@ class StoredWait(NamedTuple):
     - `kind`: a `WaitKind`, or None if version 0.3.0 began the wait.
     - `retries`: the steps that raised just before this sleep, and that run again when it is over.
     - `is_in_loop`: the job has itself tried those steps again after an earlier sleep, so this one leaves that to it.
+    - `follows`: the step that raised just before a `wait`, which is stored as a sleep without `retries`.
     """
 
     start: float
@@ -63,6 +64,12 @@ class StoredWait(NamedTuple):
     kind: str | None = None
     retries: Sequence[str] = ()
     is_in_loop: bool = False
+    follows: str | None = None
+
+    @property
+    def failed_steps(self) -> Sequence[str]:
+        """The steps that this wait backs off from, whether or not it retries them."""
+        return [self.follows] if self.follows else self.retries
 
     @property
     def has_deadline(self) -> bool:
@@ -91,7 +98,7 @@ class RecordData:
     - `latest_work`: the step, check or cursor that a job with such errors has last worked on.
     - `paged_steps`: how many steps had completed when a cursor last moved.
     - `step_rows`: a checksum of the rows that each step was called with.
-    - `sleeps`: the `steps` that were sleeps. Their value is None, like that of a `wait_until` that timed out.
+    - `sleeps`: the `steps` that were sleeps. Their value is None, or the step that raised just before a `wait`.
     - `batch_ids`: the job ids and callback ids of the batches in stored values, by batch.
     - `warnings`: the warnings about this job, by kind.
     """

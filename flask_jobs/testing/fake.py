@@ -323,7 +323,7 @@ class FakeQueue:
 
         The test's clock decides which jobs are due. With `travel`, the fake's own clock jumps to the next due time when
         no job is due. To catch jobs that are released endlessly, the test fails if jobs are still due after `limit`
-        attempts. Attempts that end in `sleep` or `wait_until` do not count, unless `travel` would never end.
+        attempts. Attempts that end in `wait` or `wait_until` do not count, unless `travel` would never end.
 
         With `resume`, a job that begins a wait is replayed once, without running a step or check. The test fails if it
         takes another path, or repeats a commit or dispatch.

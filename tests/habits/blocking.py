@@ -97,6 +97,11 @@ class MemoryShop(Shop):
     def items(self):
         return list(self._items)
 
+    def until_accepted(self, call):
+        while True:
+            with suppress(Refused):
+                return call()
+
     def add_item(self, key):
         self._items.append(SimpleNamespace(id=key, is_packed=False))
 
@@ -124,30 +129,20 @@ def list_effects(calls, rows, mails):
 
 
 class BlockingJob:
-    """Stands in for `current_job`. `wakes` has the hours at which the job begins or a wait ends.
-
-    Two replay rules differ from blocking on purpose. A blocking run cannot go back to a step, so the step's name says
-    what follows its error: the job's next attempt ("uncaught"), or a sleep that earns a retry ("back off"). Retry
-    loops that call the step again after every sleep need no such name.
-    """
+    """Stands in for `current_job`. `wakes` has the hours at which the job begins or a wait ends."""
 
     def __init__(self, shop):
         self.wakes = {0}
         self._shop = shop
-        self._retried = set()
-        self._has_slept = False
 
     def step(self, name, function, *args, **kwargs):
-        call = partial(self._call, partial(function, *args, **kwargs))
-        while name.startswith("uncaught"):
-            with suppress(Refused):
-                return call()
-        return self._back_off(name, call) if name.startswith("back off") else call()
+        self._shop.commit()
+        value = self._try(partial(function, *args, **kwargs))
+        self._shop.commit()
+        return value
 
-    def sleep(self, name, duration):
-        if not self._has_slept:
-            self.wait_until(name, lambda: False, timeout=duration)
-        self._has_slept = False
+    def wait(self, name, duration):
+        self.wait_until(name, lambda: False, timeout=duration)
 
     def wait_until(self, name, check, *, timeout):
         shop = self._shop
@@ -174,31 +169,12 @@ class BlockingJob:
     def delete(self):
         raise Deleted
 
-    def _call(self, function):
-        self._shop.commit()
-        value = self._try(function)
-        self._shop.commit()
-        return value
-
     def _try(self, function):
         try:
             return function()
         except Refused:
             self._shop.roll_back()
             self.wakes.add(self._shop.hour)  # an error also ends a wait
-            raise
-
-    def _back_off(self, name, call):
-        """Take the sleep that follows an error here, and retry. The retry replaces a loop's next call."""
-        if name not in self._retried:
-            with suppress(Refused):
-                return call()
-        self.sleep(name, BACK_OFF)
-        self._retried.add(name)
-        try:
-            return call()
-        except Refused:
-            self._has_slept = True
             raise
 
 

@@ -21,7 +21,7 @@ CHOICES = {
 }
 
 WAITS = {
-    "sleep": 'job.sleep(f"sleep @", HOURS)',
+    "sleep": 'job.wait(f"sleep @", HOURS)',
     "wait": 'job.wait_until(f"wait @", lambda: CONDITION, timeout=HOURS)',
 }
 
@@ -53,9 +53,9 @@ SIMPLE = {
     """,
     "back_off": """
         try:
-            job.step(f"back off @", shop.call, f"call @", REFUSALS)
+            job.step(f"call @", shop.call, f"call @", REFUSALS)
         except ERROR:
-            job.sleep(f"pause @", BACK_OFF)
+            job.wait(f"pause @", BACK_OFF)
             job.step(f"give up @", shop.write, f"give up @")
     """,
     "back_off_loop": """
@@ -64,15 +64,15 @@ SIMPLE = {
                 job.step(f"call @", shop.call, f"call @", REFUSALS)
                 break
             except ERROR:
-                job.sleep(f"pause @", HOURS)
+                job.wait(f"pause @", HOURS)
     """,
     "bounded_back_off_loop": """
         for turn$ in range(2):
             try:
-                job.step(f"back off @", shop.call, f"call @", REFUSALS)
+                job.step(f"call @", shop.call, f"call @", REFUSALS)
                 break
             except ERROR:
-                job.sleep(f"pause @ {turn$}", BACK_OFF)
+                job.wait(f"pause @ {turn$}", BACK_OFF)
         else:
             job.step(f"give up @", shop.write, f"give up @")
     """,
@@ -85,7 +85,7 @@ SIMPLE = {
                     job.step(f"fallback @", shop.call, f"fallback @", REFUSALS)
                 break
             except ERROR:
-                job.sleep(f"pause @", HOURS)
+                job.wait(f"pause @", HOURS)
     """,
     "retry_loop_with_step": """
         for turn$ in range(3):
@@ -94,7 +94,7 @@ SIMPLE = {
                 break
             except Refused as error$:
                 job.step(f"remind @ {turn$}", shop.mail, f"remind @: {error$.number}")
-                job.sleep(f"pause @ {turn$}", HOURS)
+                job.wait(f"pause @ {turn$}", HOURS)
     """,
     "counted_back_off_loop": """
         for turn$ in range(3):
@@ -103,7 +103,7 @@ SIMPLE = {
                 break
             except ERROR:
                 if turn$ < 2:
-                    job.sleep(f"pause @ {turn$}", hours(turn$ + 1))
+                    job.wait(f"pause @ {turn$}", hours(turn$ + 1))
         else:
             job.step(f"give up @", shop.write, f"give up @")
     """,
@@ -127,7 +127,7 @@ SIMPLE = {
             try:
                 job.step(f"page @ {cursor$.value}", shop.call, f"page @ {cursor$.value}", REFUSALS)
             except ERROR:
-                job.sleep(f"pause @ {cursor$.value}", HOURS)
+                job.wait(f"pause @ {cursor$.value}", HOURS)
                 continue
             cursor$.commit(cursor$.value + 1)
     """,
@@ -140,11 +140,49 @@ SIMPLE = {
                 shop.write(f"skipped @ {page$}")
             cursor$.commit(page$ + 1)
     """,
+    "ignored_error": """
+        try:
+            job.step(f"call @", shop.call, f"call @", REFUSALS)
+        except ERROR:
+            pass
+    """,
+    "numbered_tries": """
+        for turn$ in range(3):
+            try:
+                job.step(f"call @ {turn$}", shop.call, f"call @", REFUSALS)
+                break
+            except ERROR:
+                job.wait(f"pause @", HOURS)
+        job.step(f"turns @", shop.write, f"turns @: {turn$}")
+    """,
+    "monitor_with_constant_names": """
+        for turn$ in range(3):
+            try:
+                job.step(f"constant ping @", shop.call, f"ping @", REFUSALS)
+            except ERROR:
+                if turn$:
+                    job.step(f"constant alert @", shop.mail, f"alert @")
+            job.wait(f"constant pause @", HOURS)
+    """,
+    "reminders_with_constant_names": """
+        for turn$ in range(3):
+            if job.wait_until(f"constant wait @", lambda: CONDITION, timeout=HOURS):
+                break
+            job.step(f"constant mail @", shop.mail, f"mail @")
+    """,
+    "shared_back_off": """
+        while True:
+            try:
+                job.step(f"call @", shop.call, f"call @", REFUSALS)
+                break
+            except ERROR:
+                job.wait("constant back-off", HOURS)
+    """,
     "polling_loop": """
         for turn$ in range(3):
             if job.step(f"poll @ {turn$}", lambda: CONDITION):
                 break
-            job.sleep(f"pause @ {turn$}", HOURS)
+            job.wait(f"pause @ {turn$}", HOURS)
     """,
 }
 
@@ -202,7 +240,7 @@ NESTING = {
 }
 
 # Inside a `try`, the error would be caught.
-OUTERMOST = {"uncaught_error": 'job.step(f"uncaught @", shop.call, f"call @", REFUSALS)'}
+OUTERMOST = {"uncaught_error": 'shop.until_accepted(lambda: job.step(f"call @", shop.call, f"call @", REFUSALS))'}
 
 # These may break a replay rule, depending on what changes while the job waits.
 HAZARDS = {
@@ -224,9 +262,9 @@ HAZARDS = {
     """,
     "conditional_sleep": """
         if not CONDITION:
-            job.sleep("conditional", HOURS)
+            job.wait("conditional", HOURS)
     """,
-    "changing_name": 'job.sleep(f"sleep for {len(shop.items())} items", HOURS)',
+    "changing_name": 'job.wait(f"sleep for {len(shop.items())} items", HOURS)',
     "commit_outside_step": """
         shop.write("outside")
         shop.commit()
@@ -234,7 +272,7 @@ HAZARDS = {
     "dispatch_outside_step": 'shop.mail("outside")',
     "commit_in_finally": """
         try:
-            job.sleep("inside", HOURS)
+            job.wait("inside", HOURS)
         finally:
             shop.write("finally")
             shop.commit()
@@ -242,7 +280,7 @@ HAZARDS = {
     "shrinking_query": """
         for number, item in enumerate([item for item in shop.items() if not item.is_packed]):
             job.step(f"pack {number}", shop.pack, item)
-            job.sleep(f"packed {number}", HOURS)
+            job.wait(f"packed {number}", HOURS)
     """,
     "growing_query": """
         for item in shop.items():
@@ -253,13 +291,6 @@ HAZARDS = {
         for item in [item for item in shop.items() if item.id > cursor.value]:
             shop.pack(item)
             cursor.commit(item.id)
-    """,
-    "sleep_after_page": """
-        cursor = job.cursor("throttled", start=0)
-        for page in range(cursor.value, 2):
-            shop.write(f"throttled {page}")
-            cursor.commit(page + 1)
-            job.sleep(f"throttle {page}", HOURS)
     """,
     "guard_before_wait": """
         if CONDITION:
@@ -272,7 +303,7 @@ HAZARDS = {
     """,
     "deploy_adds_sleep": """
         if shop.is_deployed:
-            job.sleep("added", HOURS)
+            job.wait("added", HOURS)
     """,
     "deploy_removes_wait": """
         if not shop.is_deployed:

@@ -10,14 +10,12 @@ from contextlib import ExitStack, nullcontext
 from dataclasses import replace
 from difflib import unified_diff
 from functools import cache
-from types import SimpleNamespace
 
 import pytest
 
 from flask_jobs import CheckpointError
 from flask_jobs.records.caught import CaughtErrors
-from flask_jobs.records.implied_retry import ImpliedRetry
-from flask_jobs.records.replay import Replay
+from flask_jobs.records.names import Names
 from flask_jobs.records.writer import RecordWriter
 from tests.habits.application import Setup, open_application
 from tests.habits.blocking import run_blocking
@@ -32,9 +30,6 @@ SLOW_SEEDS = {
     "mariadb": range(550, 600),
     "redis": range(600, 650),
 }
-
-# Programs that differ without a warning. Changing a table of patterns gives every seed another program.
-KNOWN_FAULTS = dict.fromkeys(range(33, 650, 48), "a yield at cursor.commit() skips the sleep that follows it")
 
 
 def list_cases():
@@ -94,9 +89,7 @@ def check(app, program, caplog):
 
 
 @pytest.mark.parametrize(("store", "seed"), list_cases())
-def test_effects_do_not_depend_on_how_often_a_job_is_woken(request, find_app, caplog, store, seed):
-    if seed in KNOWN_FAULTS:
-        request.applymarker(pytest.mark.xfail(reason=KNOWN_FAULTS[seed], raises=AssertionError, strict=True))
+def test_effects_do_not_depend_on_how_often_a_job_is_woken(find_app, caplog, store, seed):
     program = generate(seed)
 
     check(find_app(store), replace(program, is_atomic=False) if store == "redis" else program, caplog)
@@ -106,16 +99,13 @@ def test_effects_do_not_depend_on_how_often_a_job_is_woken(request, find_app, ca
     ("owner", "method", "value"),
     [
         pytest.param(CaughtErrors, "has_failed_before", False, id="forgets_errors"),
-        pytest.param(ImpliedRetry, "begin", False, id="never_retries"),
-        pytest.param(Replay, "has_elapsed", True, id="retries_early"),
+        pytest.param(Names, "number", "one", id="confuses_names"),
         pytest.param(RecordWriter, "warn", None, id="never_warns"),
     ],
 )
 @pytest.mark.slow
 def test_the_quick_programs_notice_a_broken_library(find_app, caplog, monkeypatch, owner, method, value):
     monkeypatch.setattr(owner, method, lambda *arguments: value)
-    # A wait that wrongly counts as over would block for the rest of its time, until the job's timeout.
-    monkeypatch.setattr("flask_jobs.records.waits.time", SimpleNamespace(sleep=lambda _: None))
-    programs = [generate(seed) for seed in QUICK_SEEDS["fake"] if seed not in KNOWN_FAULTS]
+    programs = [generate(seed) for seed in QUICK_SEEDS["fake"]]
 
     assert any(find_fault(find_app("fake"), program, waking=Waking.OFTEN, caplog=caplog) for program in programs)

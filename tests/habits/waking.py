@@ -56,6 +56,10 @@ class DatabaseShop(Shop):
     def items(self):
         return self._app.session.scalars(sa.select(Item).order_by(Item.id)).all()
 
+    def until_accepted(self, call):
+        """Let a refusal fail the attempt, so that the worker retries the job."""
+        return call()
+
     def add_item(self, key):
         self._app.session.add(Item(id=key))
 

@@ -10,7 +10,7 @@ import sqlalchemy as sa
 
 from flask_jobs import ConnectionLost, FailOnException, JobInterrupted, current_job
 from tests.support.apps import Note, Order
-from tests.support.stores import DAY, QUEUED, SQL, drain, on, wait_for_ever, wake, warnings_in
+from tests.support.stores import DAY, QUEUED, SQL, drain, on, wait_for_ever, wake, warnings_besides_sleep, warnings_in
 
 
 class Declined(Exception):
@@ -175,7 +175,7 @@ def test_a_sleep_right_after_an_error_retries_the_step_when_it_is_over(jobs, tra
     assert gateway.calls == 1
     travel(DAY + 60)
 
-    assert (jobs.work_one().value, warnings_in(caplog)) == ("charged", [])
+    assert (jobs.work_one().value, warnings_besides_sleep(caplog)) == ("charged", [])
 
 
 @on(*QUEUED)
@@ -201,7 +201,7 @@ def test_a_loop_backs_off_as_often_as_a_page_is_refused(jobs, travel, caplog, re
         travel(DAY + 60)
 
     results[-1].assert_done()
-    assert ([each.calls for each in gateways], warnings_in(caplog)) == ([1, refusals + 1, refusals + 1], [])
+    assert ([each.calls for each in gateways], warnings_besides_sleep(caplog)) == ([1, refusals + 1, refusals + 1], [])
     assert not in_step or len(results) == 2 * refusals + 1
 
 
@@ -731,7 +731,7 @@ def test_two_steps_can_back_off_under_the_same_name(jobs, travel, caplog):
         travel(DAY + 60)
 
     results[2].assert_done()
-    assert ([each.calls for each in gateways.values()], warnings_in(caplog)) == ([2, 2], [])
+    assert ([each.calls for each in gateways.values()], warnings_besides_sleep(caplog)) == ([2, 2], [])
 
 
 @on("fake")

@@ -8,7 +8,7 @@ import pytest
 from flask_jobs import JobInterrupted, current_job
 from tests.records.test_caught_errors import Declined, Gateway, fail_with
 from tests.support.apps import Order
-from tests.support.stores import DAY, QUEUED, SQL, drain, on, wake, warnings_in
+from tests.support.stores import DAY, QUEUED, SQL, drain, on, wake, warnings_besides_sleep
 
 
 def try_to_charge(gateway, tries, pause=None):
@@ -57,7 +57,7 @@ def test_a_completed_step_returns_its_value_despite_fewer_tries(jobs, travel, ca
     tries.append(2)
 
     assert (drain(jobs)[-1].value, gateway.calls) == ("shipped", 3)
-    assert ["It restarts" in each for each in warnings_in(caplog)] == [True]
+    assert ["It restarts" in each for each in warnings_besides_sleep(caplog)] == [True]
 
 
 @on(*SQL)

@@ -67,15 +67,15 @@ def test_plain_jobs_need_no_upgrade_and_init_db_enables_records(old_shop, store)
 
 
 @on(*STORES)
-def test_plain_jobs_never_touch_records(shop, jobs, monkeypatch):
+def test_plain_jobs_only_look_for_a_record_when_they_are_retried(shop, jobs, monkeypatch):
     calls = []
     for name in filter(lambda name: "record" in name, WritesRecordsWithin.__abstractmethods__):
-        monkeypatch.setattr(jobs.driver(), name, lambda *arguments, **_: calls.append(arguments), raising=False)
+        monkeypatch.setattr(jobs.driver(), name, lambda *_, name=name, **__: calls.append(name), raising=False)
 
     jobs.batch([Note("one"), Burst("two")], allow_failures=True)
     shop.work()
 
-    assert (calls, len(shop.noted)) == ([], 5)
+    assert (calls, len(shop.noted)) == (["find_record"] * 2, 5)
 
 
 def test_a_job_resumes_from_a_stored_record_of_format_1(jobs):

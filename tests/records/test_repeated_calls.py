@@ -12,7 +12,7 @@ from flask import current_app, g
 from flask_jobs import current_job
 from tests.records.test_caught_errors import Declined, Gateway
 from tests.records.test_changed_retry_loops import pass_days
-from tests.support.stores import DAY, QUEUED, SQL, on, warnings_in
+from tests.support.stores import DAY, QUEUED, SQL, on, warnings_besides_sleep
 
 SETTINGS = SimpleNamespace(key=None)
 sdk = ModuleType("sdk")
@@ -78,7 +78,7 @@ def test_a_try_runs_if_the_job_has_changed_its_state(jobs, travel, caplog, monke
     sent = jobs.dispatch(send())
     pass_days(jobs, travel, 2)
 
-    assert (jobs.find_job(sent).value, warnings_in(caplog)) == ("sent", [])
+    assert (jobs.find_job(sent).value, warnings_besides_sleep(caplog)) == ("sent", [])
 
 
 @on(*SQL)
@@ -131,7 +131,7 @@ def test_a_reused_error_is_logged_without_a_warning(jobs, travel, caplog):
     jobs.dispatch(send())
     pass_days(jobs, travel, 2)
 
-    assert (caplog.text.count("look identical"), warnings_in(caplog)) == (1, [])
+    assert (caplog.text.count("look identical"), warnings_besides_sleep(caplog)) == (1, [])
 
 
 @on(*QUEUED)
@@ -185,4 +185,4 @@ def test_a_loop_with_changing_tries_repeats_only_one(jobs, travel, caplog, form,
     sent = jobs.dispatch(send())
     pass_days(jobs, travel, 5)
 
-    assert ("".join(calls), jobs.find_job(sent).value, warnings_in(caplog)) == (expected, "given up", [])
+    assert ("".join(calls), jobs.find_job(sent).value, warnings_besides_sleep(caplog)) == (expected, "given up", [])

@@ -232,7 +232,8 @@ def test_a_test_accepts_a_loop_over_a_shrinking_query_whose_steps_are_named_by_k
 
     jobs.run(ship_all(), resume=True).assert_done()
 
-    assert (committed(shop), warnings_in(caplog)) == (["shipped"] * 3, [])
+    assert committed(shop) == ["shipped"] * 3
+    assert ["skipped its completed step" in each for each in warnings_in(caplog)] == [True]
 
 
 @on(*QUEUED)

@@ -7,7 +7,7 @@ import pytest
 
 from flask_jobs import current_job
 from tests.records.test_changed_retry_loops import pass_days
-from tests.support.stores import DAY, QUEUED, on, warnings_in
+from tests.support.stores import DAY, QUEUED, on, warnings_besides_sleep
 
 ORDERS = [order for order in permutations(["sleep", "send", "commit"]) if order.index("send") < order.index("commit")]
 
@@ -68,7 +68,7 @@ def test_steps_around_and_within_nested_loops_are_not_reported(jobs, travel, cap
     jobs.dispatch(mail())
     pass_days(jobs, travel, 7)
 
-    assert (sent, warnings_in(caplog)) == ([0, 1, 2, 3], [])
+    assert (sent, warnings_besides_sleep(caplog)) == ([0, 1, 2, 3], [])
 
 
 @on(*QUEUED)

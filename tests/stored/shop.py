@@ -121,7 +121,8 @@ def export() -> None:
 def remind() -> None:
     """Sleeps between two steps."""
     current_job.step("welcome", write, "welcomed")
-    current_job.sleep("trial", current_app.config.get("DEADLINE", 0))
+    pause = getattr(current_job, "wait", current_job.sleep)  # the releases that stored this job had only `sleep`
+    pause("trial", current_app.config.get("DEADLINE", 0))
     current_job.step("remind", write, "reminded")
 
 

@@ -143,6 +143,11 @@ def warnings_in(caplog):
     return [record.getMessage() for record in caplog.records if record.levelno >= logging.WARNING]
 
 
+def warnings_besides_sleep(caplog):
+    """Return the warnings, apart from the one that a job gets when its `sleep` retries a step."""
+    return [message for message in warnings_in(caplog) if "It called current_job.sleep()" not in message]
+
+
 def add(shop: InProcessShop, state: object) -> Order:
     order = Order(state=str(state))
     shop.session.add(order)

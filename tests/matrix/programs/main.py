@@ -5,6 +5,7 @@ The programs may only use what every compared release offers.
 
 import json
 import logging
+import os
 import sys
 import time
 from pathlib import Path
@@ -12,6 +13,7 @@ from pathlib import Path
 import crashes
 import locks
 import order
+import sleeps
 import transactions
 from application import app, db, jobs
 
@@ -31,6 +33,8 @@ def main():
     results += order.finish_programs(started)
     results += locks.run_programs()
     results += crashes.run_programs()
+    if os.environ["OLD_RELEASE"] >= "0.4.0" and app.config.get("JOBS_DEFAULT") == "fake":
+        results += sleeps.run_programs()
 
     with app.app_context():
         jobs.close()

@@ -51,7 +51,9 @@ def back_off():
     try:  # not in a loop, because 0.3.0 rejects a second call of a step in one attempt
         current_job.step("call", call)
     except ConnectionError:
-        current_job.sleep("pause", TURN_SECONDS / 2)
+        # The deploy replaces `sleep` with `wait`. A sleep that is already stored keeps its retry.
+        pause = getattr(current_job, "wait", current_job.sleep) if app.config["TURN"] else current_job.sleep
+        pause("pause", TURN_SECONDS / 2)
     wait_for_turn(LAST_TURN)
     log_once("back-off", "finished")
 
