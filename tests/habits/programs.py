@@ -240,7 +240,13 @@ NESTING = {
 }
 
 # Inside a `try`, the error would be caught.
-OUTERMOST = {"uncaught_error": 'shop.until_accepted(lambda: job.step(f"call @", shop.call, f"call @", REFUSALS))'}
+# The first step ends any series of ignored errors, which the job's next attempt would repeat.
+OUTERMOST = {
+    "uncaught_error": """
+        job.step(f"before @", int)
+        shop.until_accepted(lambda: job.step(f"call @", shop.call, f"call @", REFUSALS))
+    """
+}
 
 # These may break a replay rule, depending on what changes while the job waits.
 HAZARDS = {
