@@ -20,6 +20,7 @@ from itertools import takewhile
 from cronsim import CronSim, CronSimError
 
 from ..errors import InvalidArgument
+from .spelling import is_typo
 
 UTC = "UTC"
 
@@ -29,6 +30,9 @@ _HOUR, _DAY = 3_600, 86_400
 _FIRST_MONDAY = 4 * _DAY
 
 _EVERY = "every "
+
+# One letter turns a shorter name into another place, as with Rome and Nome.
+_SHORTEST_TYPO = 5
 
 _MACROS = {
     "@yearly": "0 0 1 1 *",
@@ -54,6 +58,10 @@ class Timing(ABC):
     @abstractmethod
     def in_words(self) -> str:
         """The timing as a phrase, such as ``At 07:00 on Monday through Friday``."""
+
+    def may_tick(self, since: int, until: int) -> bool:
+        """Whether there may be a tick after `since`, up to `until`. This is much cheaper than finding the ticks."""
+        return self.after(since) <= until
 
     def ticks(self, after: float) -> Iterator[int]:
         """Yield all ticks after this timestamp, indefinitely."""
@@ -124,6 +132,9 @@ class Cron(Timing):
     def after(self, timestamp: float) -> int:
         return self._after_by_wall_clock(timestamp) if self._follows_clock else self._after_by_fixed_times(timestamp)
 
+    def may_tick(self, since: int, until: int) -> bool:
+        return not _parse_minutes(self.text.partition(" ")[0]).isdisjoint(_list_minutes(self.zone, since, until))
+
     @property
     def in_words(self) -> str:
         """The cron expression as a phrase, such as ``At 07:00 on Monday through Friday``."""
@@ -175,7 +186,7 @@ class Cron(Timing):
         return int(offset.total_seconds())
 
 
-@lru_cache(maxsize=256)
+@lru_cache(maxsize=1_024)
 def time_zone(name: str) -> dt.tzinfo:
     """Return the time zone, or raise `InvalidArgument` with a suggestion."""
     if name == UTC:  # available even without a time zone database
@@ -197,24 +208,42 @@ def _similar_zone(name: object) -> str:
     if not zones:
         return " This system has no time zones at all: pip install tzdata."
     normalized = str(name).lower().replace(" ", "_")
-    cities = {zone.rpartition("/")[2]: zone for zone in sorted(zones)}
-    city = next(iter(get_close_matches(normalized.rpartition("/")[2], cities, n=1, cutoff=0.75)), "")
-    near = next(iter(get_close_matches(normalized, zones, n=1, cutoff=0.8)), cities.get(city))
+    near = normalized if normalized in zones else _find_city(normalized)
     return " Use a name such as 'Europe/Berlin'." if near is None else f" Did you mean {zones[near]!r}?"
+
+
+@lru_cache(maxsize=1_024)
+def _find_city(name: str) -> str | None:
+    """Return the zone of this city, allowing for one typo. Similar offsets and abbreviations are unrelated zones."""
+    region, _, city = name.rpartition("/")
+    cities = {zone: zone.rpartition("/")[2] for zone in zones_by_lower_case() if re.match(r"(?!etc/).+/", zone)}
+    matches = [zone for zone, own in cities.items() if own == city]
+    if not matches and len(city) >= _SHORTEST_TYPO:
+        matches = [zone for zone, own in cities.items() if is_typo(city, own) or is_typo(name, zone)]
+    return min(matches, key=lambda zone: (not zone.startswith(region), zone), default=None)
 
 
 _FIELDS = ("minute", "hour", "day of the month", "month", "day of the week")
 _LOWEST, _HIGHEST = (0, 0, 1, 1, 0), (59, 23, 31, 12, 7)
 _PERIODS = ((60, "hour"), (24, "day"), (31, "month"), (12, "year"), (7, "week"))
 _MONTHS = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")
+_SPACED_OPERATOR = re.compile(r"[,/-]\s|\s[,/-]")
 _DAYS = ("sun", "mon", "tue", "wed", "thu", "fri", "sat")
 
 
+@lru_cache(maxsize=16_384)
 def cron_text(text: str) -> str:
     """Return the cron expression in its stored form, or raise `InvalidArgument` with a suggested correction."""
     parts = _MACROS.get(text.strip().lower(), text).lower().split()
     if len(parts) == 1 and (macro := get_close_matches(f"@{parts[0].lstrip('@')}", _MACROS, n=1)):
         raise InvalidArgument(f"{text!r} is not a valid cron expression. Did you mean {macro[0]!r}?")
+    if spaced := _SPACED_OPERATOR.search(text):
+        joined = re.sub(r"\s*([,/-])\s*", r"\1", text.strip())
+        if len(joined.split()) == 5:
+            raise InvalidArgument(
+                f"{text!r} is not a valid cron expression: the space beside {spaced[0].strip()!r} starts a new field. "
+                f"Did you mean {joined!r}?"
+            )
     if len(parts) != 5:
         raise InvalidArgument(f"{text!r} is not a valid cron expression: {_explain_field_count(parts)}")
     # Store Sunday as 7 at the end of a range, so that cronsim accepts it in older library versions too.
@@ -222,20 +251,41 @@ def cron_text(text: str) -> str:
     wrong = next((index for index, part in enumerate(parts) if not _is_field(index, part)), None)
     if wrong is not None:
         near = [_nearest(index, part) for index, part in enumerate(parts)]
+        if wrong == 1 and parts[1] != "24" and _is_field(0, parts[1]) and _is_field(1, parts[0]) and parts[0] != "0":
+            near[:2] = parts[1], parts[0]  # written like a time of day
         hint = f" Did you mean {' '.join(near)!r}?" if all(_is_field(*each) for each in enumerate(near)) else ""
         raise InvalidArgument(
             f"{text!r} is not a valid cron expression: {parts[wrong]!r} is not a valid {_FIELDS[wrong]} "
             f"({_LOWEST[wrong]} to {_HIGHEST[wrong]}).{hint}"
         )
-    cron = " ".join(parts)
-    try:
-        next(CronSim(cron, dt.datetime(2000, 1, 1)))
-    except (CronSimError, StopIteration):
+    if not _has_date(*parts[2:]):
         last_day = " ".join([*parts[:2], "L", *parts[3:]])
         raise InvalidArgument(
             f"The cron expression {text!r} matches no date. For the last day of the month write {last_day!r}."
-        ) from None
-    return cron
+        )
+    return " ".join(parts)
+
+
+@lru_cache(maxsize=4_096)
+def _has_date(day: str, month: str, weekday: str) -> bool:
+    try:
+        next(CronSim(f"0 0 {day} {month} {weekday}", dt.datetime(2000, 1, 1)))
+    except (CronSimError, StopIteration):
+        return False
+    return True
+
+
+@lru_cache(maxsize=4_096)
+def _parse_minutes(field: str) -> frozenset[int]:
+    return frozenset(CronSim(f"{field} * * * *", dt.datetime(2000, 1, 1)).minutes)
+
+
+@lru_cache(maxsize=1_024)
+def _list_minutes(zone: str, since: int, until: int) -> frozenset[int]:
+    """Return the local minutes of the hour after `since`, up to `until`. A clock change can make any minute tick."""
+    start, end = (dt.datetime.fromtimestamp(time, time_zone(zone)) for time in (since, until))
+    count = min(60, (start.second + until - since) // 60) if start.utcoffset() == end.utcoffset() else 60
+    return frozenset((start.minute + step) % 60 for step in range(1, count + 1))
 
 
 def oversized_steps(cron: str) -> Iterator[tuple[str, str, str]]:
@@ -252,6 +302,7 @@ def _explain_field_count(parts: list[str]) -> str:
     return f"it has {len(parts)} of the five fields minute, hour, day, month, weekday, as in '0 7 * * mon-fri'."
 
 
+@lru_cache(maxsize=4_096)
 def _is_field(index: int, part: str) -> bool:
     parts = ["*"] * 5
     parts[index] = part

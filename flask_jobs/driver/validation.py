@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import datetime as dt
 import inspect
+import logging
 import re
 import uuid
 from collections.abc import Iterable, Mapping
@@ -12,6 +13,7 @@ from difflib import get_close_matches
 from functools import lru_cache
 from typing import Any, TypeGuard
 
+from .._internal import log
 from ..errors import InvalidArgument
 from .envelope import After, At, When
 
@@ -130,6 +132,8 @@ def seconds(value: object, *, what: str) -> float:
 
 def parse_duration(text: str) -> float | None:
     """Parse text such as ``30``, ``5min`` or ``1h30m`` into seconds, or return None. The range is not checked."""
+    if re.fullmatch(r"\s*\d+\s*M\s*", text):
+        _warn_of_minutes(text.strip())
     text = text.strip().lower()
     try:
         if not re.fullmatch(f"(?:{_DURATION_PART.pattern})+", text):
@@ -137,6 +141,12 @@ def parse_duration(text: str) -> float | None:
         return sum(float(number) * _DURATION_UNITS[unit] for number, unit in _DURATION_PART.findall(text))
     except (KeyError, ValueError):
         return None
+
+
+@lru_cache(maxsize=100)
+def _warn_of_minutes(text: str) -> None:
+    message = "The duration %r means minutes, not months. Write %r for minutes, or days such as '30d'."
+    log.write(logging.getLogger(__name__), logging.WARNING, message, text, text.lower())
 
 
 def when(value: object, *, what: str) -> When:

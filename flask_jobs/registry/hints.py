@@ -1,4 +1,4 @@
-"""Suggests the correct name for options that are misspelled or come from Celery or RQ."""
+"""Suggests the correct name for options that are misspelled or come from Celery, RQ or Laravel."""
 
 from __future__ import annotations
 
@@ -9,12 +9,29 @@ from collections.abc import Callable, Iterator
 from functools import wraps
 from typing import ParamSpec, TypeVar
 
+from .._internal.spelling import is_typo
 from ..job import Job
 
 P = ParamSpec("P")
 R = TypeVar("R")
 
-_EQUIVALENTS = {
+_LARAVEL_OPTIONS = {
+    "tries": "max_attempts",
+    "max_tries": "max_attempts",
+    "maxTries": "max_attempts",
+    "maxExceptions": "max_exceptions",
+    "retryUntil": "retry_until",
+    "failOnTimeout": "fail_on_timeout",
+    "afterCommit": "after_commit",
+    "uniqueFor": "unique_for",
+    "uniqueId": "unique_id",
+    "displayName": "display_name",
+    "deleteWhenMissingModels": "delete_when_missing",
+    "delete_when_missing_models": "delete_when_missing",
+}
+
+_EQUIVALENTS: dict[tuple[str, ...], str] = {
+    **{(name,): f"Use {option}." for name, option in _LARAVEL_OPTIONS.items()},
     ("max_retries", "retries", "retry", "retry_kwargs"): "Use max_attempts, which also counts the first attempt.",
     ("autoretry_for", "dont_autoretry_for"): "Every exception is retried; exclude some with FailOnException.",
     ("default_retry_delay", "retry_backoff", "retry_backoff_max", "retry_jitter"): "Use backoff.",
@@ -39,7 +56,7 @@ _EQUIVALENTS = {
 }
 
 FOREIGN_OPTIONS = {name: f" {advice}" for names, advice in _EQUIVALENTS.items() for name in names}
-"""Advice to append to an error message, keyed by Celery or RQ option name."""
+"""Advice to append to an error message, keyed by the option's name in another library."""
 
 # The remaining `FOREIGN_OPTIONS` are not checked, because applications often use them as class attributes.
 _FOREIGN_ATTRIBUTES = {"max_retries", "autoretry_for", "retry_backoff", "soft_time_limit", "job_timeout", "result_ttl"}
@@ -68,7 +85,7 @@ def find_misspellings(cls: type[Job]) -> Iterator[str]:
     names = {name: owner for owner in reversed(own) for name in vars(owner) if _may_be_option(name, owner)}
     for name in sorted(names):
         option = next((option for option in _JOB_MEMBERS if _is_misspelling(name.lower(), option)), None)
-        if name in _FOREIGN_ATTRIBUTES:
+        if name in _FOREIGN_ATTRIBUTES or name in _LARAVEL_OPTIONS:
             yield f"{names[name].__qualname__}.{name} is not an option of a job.{FOREIGN_OPTIONS[name]}"
         elif option is not None:
             kind = "a method" if inspect.isfunction(getattr(Job, option, None)) else "an option"
@@ -90,8 +107,4 @@ def _is_misspelling(name: str, option: str) -> bool:
     # Adding or dropping a final letter gives a different word, such as "queued", "handler" or "tag".
     if "_" not in option and (name[:-1] == option or name + "s" == option):
         return False
-    if len(name) != len(option):
-        shorter, longer = sorted((name, option), key=len)
-        return any(longer[:at] + longer[at + 1 :] == shorter for at in range(len(longer)))
-    different = [pair for pair in zip(name, option, strict=True) if pair[0] != pair[1]]
-    return len(different) == 1 or (len(different) == 2 and different[0] == different[1][::-1])
+    return is_typo(name, option)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import datetime as dt
 from decimal import Decimal
 from enum import Enum
-from functools import lru_cache
 from itertools import islice
 
 from .. import clock
@@ -27,7 +26,7 @@ def read_timing(cron: object, every: object, timezone: object, *, default_zone: 
     if cron is not None and every is not None:
         raise InvalidArgument("Give either a cron expression or an interval, not both.")
     zone = _read_zone(str(_clean(timezone, "time zone") or default_zone))
-    return Interval(_read_interval(every), zone) if cron is None else _read_cron(str(cron), zone)
+    return Interval(_read_interval(every), zone) if cron is None else Cron(cron_text(str(cron)), zone)
 
 
 def list_runs(timing: Timing | None, *, after: dt.datetime | None, count: int) -> list[dt.datetime]:
@@ -52,14 +51,9 @@ def _clean(value: object, what: str) -> object:
     return value or None
 
 
-@lru_cache(maxsize=10_000)
-def _read_cron(text: str, zone: str) -> Cron:
-    return Cron(cron_text(text), zone)
-
-
 def _read_interval(every: object) -> int:
     if isinstance(every, str):
-        text, every = every, validation.parse_duration(every.lower())
+        text, every = every, validation.parse_duration(every)
         if every is None:
             raise InvalidArgument(f"{text!r} is not an interval. Write seconds, or a duration such as '1h30m'.")
     seconds = validation.seconds(float(every) if isinstance(every, Decimal) else every, what="The interval")

@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import datetime as dt
 import zoneinfo
-from itertools import takewhile
+from itertools import islice, takewhile
 
 import pytest
 from cronsim import CronSim
@@ -222,3 +222,12 @@ def test_the_error_for_missing_time_zone_data_suggests_tzdata(monkeypatch: pytes
     with pytest.raises(InvalidArgument, match="pip install tzdata"):
         time_zone("Asia/Kathmandu")
     assert time_zone("UTC") is dt.UTC
+
+
+@pytest.mark.parametrize("zone", ["Europe/Berlin", "Australia/Lord_Howe", "Asia/Kathmandu"])
+@pytest.mark.parametrize("text", ["17 2 * * *", "0,59 2 * * sun", "*/25 2 * * sun"])
+def test_the_quick_test_misses_no_tick_in_a_year(text, zone):
+    cron = Cron(text, zone)
+
+    for tick in islice(cron.ticks(dt.datetime(2030, 1, 1, tzinfo=dt.UTC).timestamp()), 365):
+        assert all(cron.may_tick(tick - before, tick + after) for before in (1, 60, 7_000) for after in (0, 59))
