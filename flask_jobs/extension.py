@@ -164,7 +164,7 @@ class Jobs:
         name: str | None = None,
         queue: str | None = None,
         expires: Duration | None = None,
-        for_each: type[Any] | Select[Any] | None = None,
+        for_each: type[Any] | Select[Any] | Callable[[], Select[Any]] | None = None,
     ) -> Callable[[S], S]: ...
 
     @overload
@@ -180,7 +180,7 @@ class Jobs:
         name: str | None = None,
         queue: str | None = None,
         expires: Duration | None = None,
-        for_each: type[Any] | Select[Any] | None = None,
+        for_each: type[Any] | Select[Any] | Callable[[], Select[Any]] | None = None,
     ) -> None: ...
 
     def schedule(
@@ -195,7 +195,7 @@ class Jobs:
         name: str | None = None,
         queue: str | None = None,
         expires: Duration | None = None,
-        for_each: type[Any] | Select[Any] | None = None,
+        for_each: type[Any] | Select[Any] | Callable[[], Select[Any]] | None = None,
     ) -> Callable[[S], S] | None:
         """Dispatch a job periodically, on a cron expression or at an interval (`every`).
 
@@ -205,7 +205,8 @@ class Jobs:
         the job's options.
 
         With `for_each`, a model or a `select()` of one, each row gets its own job, with the row as its argument.
-        `cron`, `every` and `timezone` can then be columns.
+        `cron`, `every` and `timezone` can then be columns. If the query depends on the time, pass a function that
+        returns it.
 
         Declare schedules at import time or in the app factory. Declaring one in a view or a job issues a warning.
         """
@@ -224,11 +225,11 @@ class Jobs:
         def add(target: object) -> bool:
             schedule = build(target)
             if for_each is not None:
-                from .app_state.row_queries import RowQuery
                 from .app_state.row_schedules import RowSchedule
 
-                query = RowQuery(for_each, {"cron": cron, "every": every, "timezone": timezone})
-                schedule = RowSchedule(schedule, query, lambda: self.state).register(self.registry)
+                timing = {"cron": cron, "every": every, "timezone": timezone}
+                rows = RowSchedule(schedule, for_each, timing=timing, find_state=lambda: self.state)
+                schedule = rows.register(self.registry)
             return self.registry.schedules.add(schedule)
 
         if job is not None:
@@ -411,7 +412,7 @@ class Jobs:
         """Return the live worker processes, or only those that serve `queue`. The data is up to ten seconds old."""
         from .operations.jobs.status import live_workers
 
-        return live_workers(self.state.connections.driver(connection), queue)
+        return live_workers(self.state, connection, queue)
 
     def run_now(self, id: str | UUID | Dispatched, *, connection: str | None = None) -> bool:  # noqa: A002
         """Make a delayed job due now, even if it is waiting for a retry. Returns False if it was not delayed.

@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING, Any, ClassVar, Generic, Literal, ParamSpec, Pr
 
 from ._internal.introspection import signature_of
 from ._internal.redaction import sensitive_names
-from ._internal.task_calls import VARIADIC, Parameters, warn_if_discarded
+from ._internal.task_calls import VARIADIC, Parameters
+from ._internal.unused_jobs import unused, warn_if_dropped
 from .errors import InvalidArgument, UnrebuildableJob
 
 P = ParamSpec("P")
@@ -29,10 +30,6 @@ Deadline = Duration | dt.datetime | Callable[[], Duration | dt.datetime | None] 
 
 TASK_HOOKS = ("middleware", "failed", "tags")
 """Methods of `Job` that a task sets through options."""
-
-# The number of calls per task that are checked for a missing `dispatch()`. The check costs more than the call itself,
-# and the first calls are enough to reveal the mistake.
-_CHECKED_CALLS = 1_000
 
 
 class Middleware(Protocol):
@@ -221,6 +218,8 @@ class TaskJob(Job):
 
     def call_with_arguments(self, function: Callable[..., Any]) -> Any:
         """Call any function with the stored arguments and return its result."""
+        if unused:
+            unused.pop(id(self), None)
         return self.parameters.call(function, self.arguments)
 
 
@@ -233,7 +232,6 @@ class Task(Generic[P, R_co]):
         self.__name__ = getattr(function, "__name__", job.__name__)
         self.__doc__ = function.__doc__
         self.__wrapped__ = function
-        self._unchecked_calls = _CHECKED_CALLS
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> TaskJob:
         """Return the job that will call the function with these arguments."""
@@ -241,9 +239,7 @@ class Task(Generic[P, R_co]):
             job = self.job(self.job.parameters.bind(args, kwargs))
         except TypeError as error:
             raise TypeError(f"{self.__name__}(): {error}") from None
-        if self._unchecked_calls:
-            self._unchecked_calls -= 1
-            warn_if_discarded(job, self.__name__)
+        warn_if_dropped(job, self.__name__)
         return job
 
     if not TYPE_CHECKING:  # type checkers would otherwise accept any attribute
@@ -262,6 +258,7 @@ def body_of(cls: type[Job]) -> Callable[..., Any]:
 def require_job(job: object) -> None:
     """Raise `InvalidArgument` with a suggested fix unless the value is a `Job` instance."""
     if isinstance(job, Job):
+        unused.pop(id(job), None)
         return
     if isinstance(job, Task):
         raise InvalidArgument(f"{job.__name__} is a task: call it with its arguments to get the job to dispatch.")
@@ -379,6 +376,8 @@ def find_async_middleware(layers: object) -> Iterator[str]:
 
 def fields_of(job: Job) -> dict[str, object]:
     """Return the fields to store: the job's instance attributes, or the arguments of its function."""
+    if unused:
+        unused.pop(id(job), None)
     return dict(job.arguments) if isinstance(job, TaskJob) else attributes_of(job)
 
 

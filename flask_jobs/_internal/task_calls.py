@@ -1,14 +1,9 @@
-"""Binds the arguments of a task call, and warns if the caller discards the resulting job."""
+"""Binds the arguments of a task call."""
 
 from __future__ import annotations
 
 import inspect
-import sys
-import warnings
-import weakref
 from collections.abc import Callable, Mapping
-from dis import opmap
-from types import CodeType
 from typing import Any
 
 VARIADIC = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
@@ -45,41 +40,3 @@ class Parameters:
         """Call a function with the arguments passed positionally, because its parameter names may differ."""
         bound = inspect.BoundArguments(self._signature, dict(arguments))
         return function(*bound.args, **bound.kwargs)
-
-
-_POP = opmap["POP_TOP"]
-
-# The size of one bytecode instruction. Inline cache entries, which may follow an instruction, read as zeros.
-_INSTRUCTION_BYTES = 2
-
-_watched: set[weakref.ref[object]] = set()
-
-
-def warn_if_discarded(job: object, name: str) -> None:
-    """Warn if the code that called the task does not use the job.
-
-    The job is unused if the caller's next instruction discards the result and the job is freed as a consequence. If the
-    job is not freed, other code holds a reference to it, as in ``found.extend(map(remind, names))``.
-    """
-    frame = sys._getframe(2)
-    code, offset = frame.f_code, frame.f_lasti + _INSTRUCTION_BYTES
-    instructions = code.co_code
-    while instructions[offset] == 0:
-        offset += _INSTRUCTION_BYTES
-    if instructions[offset] == _POP:
-        _watch(job, name, code, offset)
-
-
-def _watch(job: object, name: str, code: CodeType, offset: int) -> None:
-    def on_collected(reference: weakref.ref[object]) -> None:
-        _watched.discard(reference)
-        frame = sys._getframe(1)
-        if frame.f_code is code and frame.f_lasti == offset:
-            warnings.warn(
-                f"{name}(...) created a job that was never dispatched. Write jobs.dispatch({name}(...)), or "
-                f"{name}.call(...) to run the function now.",
-                RuntimeWarning,
-                stacklevel=2,
-            )
-
-    _watched.add(weakref.ref(job, on_collected))

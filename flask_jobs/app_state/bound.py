@@ -10,6 +10,7 @@ from ..config import ConnectionSettings
 from ..driver import Clearable, Driver, Inspectable, KeepsSchedules, Pausable, RunsBatches, StoresFailedJobs
 from ..errors import CapabilityMissing, JobsError
 from ..events import JobEvents
+from .locations import locate_store
 from .state import AppState
 
 D = TypeVar("D", bound=Driver)
@@ -37,6 +38,11 @@ class BoundConnection:
     def name(self) -> str:
         """The name of the connection."""
         return self.settings.name
+
+    @property
+    def location(self) -> str:
+        """The address of the connection's store, without its password."""
+        return locate_store(self.state.config.store_of(self.settings), self.driver)
 
     @property
     def events(self) -> JobEvents:

@@ -5,15 +5,18 @@ The statement is not inspected until it is used, because that configures the map
 
 from __future__ import annotations
 
+import datetime as dt
+import re
 from collections.abc import Collection, Mapping, Sequence
 from functools import cached_property
 from typing import Any
 
 import sqlalchemy as sa
 from sqlalchemy.orm import Mapper, Session, load_only
+from sqlalchemy.sql import visitors
 
+from .. import clock
 from ..errors import ConfigurationError, InvalidArgument
-from ..registry.schedules import is_column
 from ..sessions.own_reads import own_reads
 
 PAGE_SIZE = 500
@@ -21,21 +24,27 @@ PAGE_SIZE = 500
 # With more due values than this, reading every row is cheaper than listing them.
 _MAX_LISTED = 500
 
+# A number within this many seconds of the current time looks like a timestamp.
+_TIMESTAMP_RANGE = 400 * 86_400
+
 Values = tuple[Any, ...]
 
 
 class RowQuery:
     """Selects rows with their timings. `columns` maps ``cron``, ``every`` or ``timezone`` to a column."""
 
-    def __init__(self, for_each: object, timing: Mapping[str, Any]) -> None:
+    def __init__(self, for_each: object, columns: Mapping[str, Any]) -> None:
         if isinstance(for_each, type) and isinstance(sa.inspect(for_each, raiseerr=False), Mapper):
             for_each = sa.select(for_each)
         if not isinstance(for_each, sa.Select):
-            raise InvalidArgument(f"for_each must be a model or a select() of one, not {type(for_each).__name__}.")
+            raise InvalidArgument(
+                f"for_each must be a model or a select() of one, or a function that returns either, not "
+                f"{type(for_each).__name__}."
+            )
         if not for_each.compare(for_each.limit(None).offset(None)):
             raise InvalidArgument("The query of for_each is read in pages. Replace limit() and offset() with where().")
         self._rows: sa.Select[Any] = for_each.order_by(None)
-        self.columns = {part: value for part, value in timing.items() if is_column(value)}
+        self.columns = columns
         if any(isinstance(each, sa.ColumnElement) and isinstance(each.type, sa.JSON) for each in self.columns.values()):
             raise InvalidArgument("A timing cannot be JSON. Add .as_string(), as in User.settings['cron'].as_string().")
 
@@ -43,6 +52,20 @@ class RowQuery:
     def model_name(self) -> str:
         """The name of the selected class."""
         return str(self._rows.column_descriptions[0]["name"])
+
+    def find_model(self) -> type:
+        """Return the selected class. Raises `ConfigurationError` unless it is one model with its timings."""
+        model: type = sa.inspect(self._with_timings.column_descriptions[0]["entity"]).mapper.class_
+        return model
+
+    def find_fixed_time(self) -> object:
+        """Return a value in the query that looks like a date or time, or None."""
+        values = (each.value for each in visitors.iterate(self._rows) if isinstance(each, sa.BindParameter))
+        return next(filter(_is_time, values), None)
+
+    def try_out(self, session: Session) -> None:
+        """Let the database validate the query, without reading a row."""
+        self._read(session, self._with_timings.order_by(*self._key).limit(0))
 
     @own_reads()
     def read_timings(self, session: Session) -> list[Values]:
@@ -96,3 +119,13 @@ class RowQuery:
 def _identity(row: object) -> Values:
     identity: Values = sa.inspect(row, raiseerr=True).identity
     return identity
+
+
+def _is_time(value: object) -> bool:
+    if isinstance(value, list | tuple):
+        return any(map(_is_time, value))
+    if isinstance(value, str):
+        return re.match(r"\d{4}-\d\d-\d\d\b", value) is not None
+    if isinstance(value, int | float):
+        return abs(value - clock.now()) < _TIMESTAMP_RANGE
+    return isinstance(value, dt.date | dt.time)

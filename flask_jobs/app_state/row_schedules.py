@@ -12,17 +12,18 @@ from dataclasses import replace
 from typing import Any
 
 from sqlalchemy.exc import InterfaceError, OperationalError
+from sqlalchemy.orm import class_mapper
 
 from .._internal import log
 from .._internal.ids import derived_id
 from ..control import Cursor, current_job
 from ..dispatch.pusher import PendingPush, new_result
 from ..dispatch.results import Options
-from ..errors import InvalidArgument, StoreError
+from ..errors import InvalidArgument, NotRegistered, StoreError
 from ..job import Job
 from ..registry.options import read_or_default
-from ..registry.registry import Registry
-from ..registry.schedules import ALL, LATEST, NONE, Schedule
+from ..registry.registry import Registry, kebab
+from ..registry.schedules import ALL, LATEST, NONE, Schedule, is_column
 from ..scheduling.row_timings import RESOLUTION, read_timing
 from ..scheduling.state import due_ticks
 from ..serializer.codec import Reference
@@ -38,15 +39,40 @@ logger = logging.getLogger(__name__)
 class RowSchedule:
     """A schedule with `for_each`. `declared` describes the job of each row, and the constant parts of its timing."""
 
-    def __init__(self, declared: Schedule, query: RowQuery, find_state: Callable[[], AppState]) -> None:
+    def __init__(
+        self, declared: Schedule, for_each: Any, *, timing: Mapping[str, object], find_state: Callable[[], AppState]
+    ) -> None:
         self.declared = declared
-        self.query = query
+        self._for_each = for_each
+        self._columns = {part: value for part, value in timing.items() if is_column(value)}
+        is_function = callable(for_each) and not isinstance(for_each, type)
+        self._fixed_query = None if is_function else RowQuery(for_each, self._columns)
         self._find_state = find_state
+
+    def build_query(self) -> RowQuery:
+        """Return the query for one run."""
+        return self._fixed_query or RowQuery(self._for_each(), self._columns)
+
+    def check(self, *, executes: bool) -> None:
+        """Raise if the query cannot run. Without `executes`, neither the database nor the app's function is used."""
+        if (query := self.build_query() if executes else self._fixed_query) is None:
+            return
+        state, model = self._find_state(), query.find_model()
+        if not any(state.registry.model_of(each.class_) for each in class_mapper(model).self_and_descendants):
+            raise NotRegistered(
+                f'Its model has no stored name. Add @jobs.model("{kebab(model)}") above {model.__name__}.'
+            )
+        if executes:
+            query.try_out(state.sessions.current())
+
+    def find_fixed_time(self) -> object:
+        """Return a date or time that was put into the query at import, or None."""
+        return None if self._fixed_query is None else self._fixed_query.find_fixed_time()
 
     @property
     def has_columns(self) -> bool:
         """Whether the rows have timings of their own."""
-        return bool(self.query.columns)
+        return bool(self._columns)
 
     @property
     def holds_unique_keys(self) -> bool:
@@ -60,9 +86,10 @@ class RowSchedule:
 
     def describe(self, default_zone: str) -> str:
         """Return a phrase such as ``For each User: At 09:00 every day, User.timezone``."""
-        columns, timing = self.query.columns, self.declared.timing(default_zone)
+        columns, timing = self._columns, self.declared.timing(default_zone)
         rule = f"every {columns['every']}" if "every" in columns else columns.get("cron", timing.in_words)
-        return f"For each {self.query.model_name}: {rule}, {columns.get('timezone', timing.zone)}"
+        model = "row" if self._fixed_query is None else self._fixed_query.model_name
+        return f"For each {model}: {rule}, {columns.get('timezone', timing.zone)}"
 
     def register(self, registry: Registry) -> Schedule:
         """Register the job that covers a window, and return the ordinary schedule that dispatches it."""
@@ -87,7 +114,7 @@ class RowSchedule:
         # The fields tell a redeclaration from another schedule with the same name.
         fields = (
             ("declared", declared),
-            *((part, getattr(column, "key", None)) for part, column in self.query.columns.items()),
+            *((part, getattr(column, "key", None)) for part, column in self._columns.items()),
         )
         schedule = replace(declared, make=make, kind=task.job, fields=fields, expires=None, rows=self)
         if not self.has_columns:
@@ -106,7 +133,7 @@ class _Window:
 
     def __init__(self, state: AppState, rows: RowSchedule, *, since: int | None, until: int, policy: Schedule) -> None:
         self._state = state
-        self._query = rows.query
+        self._query = rows.build_query()
         self._schedule = policy
         self._since, self._until = since, until
         self._session = state.sessions.current()
@@ -164,7 +191,7 @@ class _Window:
             timing = read_timing(**parts, default_zone=zone) if values else schedule.timing(zone)
         except InvalidArgument as error:
             return error
-        if timing is None:
+        if timing is None or (since is not None and not timing.may_tick(since, self._until)):
             return []
         ticks: Sequence[int] = [self._until]
         if since is not None:

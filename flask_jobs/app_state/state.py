@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+import logging
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
-from contextvars import ContextVar
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -13,8 +13,10 @@ from typing import TYPE_CHECKING, Any
 from flask import Flask, current_app, has_app_context
 
 from .. import config, drivers
+from .._internal import log
 from .._internal.app_warnings import warn_test
 from .._internal.cron import Timing
+from .._internal.job_scope import job_connection
 from ..config import ConnectionSettings
 from ..dispatch.builder import NamedConnection
 from ..dispatch.dispatcher import Dispatcher
@@ -59,11 +61,14 @@ from ..serializer.signing import ENVELOPE_SALT, Signer, Unsigned
 from ..sessions.base import NoSessions, Sessions
 from ..sessions.discovery import sessions_of
 from ..sessions.write_tracker import start_tracking
+from .locations import explain_local_file, uses_default_engine
 from .urls import bind_urls
 
 if TYPE_CHECKING:
     from ..dispatch.rollback_fixtures import RollbackFixture
     from ..tracing import Tracing
+
+logger = logging.getLogger(__name__)
 
 EXTENSION = "flask_jobs"
 
@@ -71,8 +76,6 @@ _NO_KEY = (
     "Stored jobs are signed, and the app has no SECRET_KEY. Set app.config['SECRET_KEY'], or JOBS_SIGN = False if "
     "everybody who can write to the store may run code."
 )
-
-_job_connection: ContextVar[str | None] = ContextVar("flask_jobs.job_connection", default=None)
 
 
 class AppState:
@@ -98,6 +101,7 @@ class AppState:
         self.test_run_ids: set[str] = set()
         """The ids of the jobs that `Jobs.run` is currently running. These jobs are not stored."""
         self.used_queues: dict[str, set[str]] = {}
+        self._dispatch_warnings: dict[str, str] = {}
         self._session = session
         self._sessions: Sessions = NoSessions()
         self._serializer: Serializer | None = None
@@ -162,9 +166,16 @@ class AppState:
 
         A connection is in use if the settings, a job class or a schedule refer to it. A built-in one may be unused.
         """
-        by_jobs = {read_or_default(cls, "connection") for cls in self.registry.jobs().values()}
-        by_jobs |= {schedule.connection for schedule in self.registry.schedules.by_name.values()}
-        used = [name for name in self.config.named | by_jobs if name in self.config.connections]
+        return self._with_stores({*self.config.named, *self.job_connections()})
+
+    def job_connections(self) -> list[str]:
+        """Return the connections that store the registered and scheduled jobs, starting with the default connection."""
+        names = {read_or_default(cls, "connection") for cls in self.registry.jobs().values()}
+        names |= {schedule.connection for schedule in self.registry.schedules.by_name.values()}
+        return self._with_stores({name or self.config.default for name in names})
+
+    def _with_stores(self, names: set[str]) -> list[str]:
+        used = names & self.config.connections.keys()
         stored = [name for name in used if self.config.connections[name].driver not in config.WITHOUT_STORE]
         return sorted(stored, key=lambda name: (name != self.config.default, name))
 
@@ -182,6 +193,13 @@ class AppState:
                     f"Schedules that cannot fire: {names}. Only workers fire schedules, and the connection {name!r} "
                     f"(driver {settings.driver!r}) has none."
                 )
+
+    def check_local_file(self, settings: ConnectionSettings) -> str | None:
+        """Return a warning if this connection falls back to a SQLite file, although the app has a database."""
+        if not uses_default_engine(store := self.config.store_of(settings)):
+            return None
+        with self.ensure_context():
+            return explain_local_file(self.app, self.sessions, store)
 
     def schedule_keeper(
         self,
@@ -326,7 +344,7 @@ class AppState:
         """Return where to look for a chain or batch: on `connection`, or else on the running job's and the default."""
         if connection is not None:
             return [connection]
-        own, default = _job_connection.get(), self.config.default
+        own, default = job_connection.get(), self.config.default
         # A job may have pushed the context of an app with other connections.
         return [own, default] if own is not None and own != default and own in self.config.connections else [default]
 
@@ -338,7 +356,7 @@ class AppState:
         return context
 
     def _attempt_context(self, connection: str) -> AbstractContextManager[object]:
-        _job_connection.set(connection)  # needs no reset: each attempt has its own `contextvars.Context`
+        job_connection.set(connection)  # needs no reset: each attempt has its own `contextvars.Context`
         return self.app.app_context()
 
     @contextmanager
@@ -368,6 +386,8 @@ class AppState:
 
     def check_job(self, job: Job, connection: NamedConnection) -> Sequence[Middleware]:
         """Raise if a worker of this connection could not run the job. Return the job's middleware, if known."""
+        if self._dispatch_warnings and (warning := self._dispatch_warnings.pop(connection.settings.name, None)):
+            log.write(logger, logging.WARNING, "%s [local-file]", warning)
         cls = type(job)
         layers = self.check_limiters(job) if cls.middleware is not Job.middleware or self.config.middleware else ()
         if record_options(cls) is not None:
@@ -395,6 +415,8 @@ class AppState:
         return Signer(key, self.app.config.get("SECRET_KEY_FALLBACKS") or (), salt=salt)
 
     def _create_driver(self, settings: ConnectionSettings, answer_within: float | None) -> Driver:
+        if "local-file" not in self.config.silenced_checks and (warning := self.check_local_file(settings)):
+            self._dispatch_warnings[settings.name] = warning
         surroundings = replace(self._surroundings(self, settings), answer_within=answer_within)
         return drivers.factory(settings.driver, self._factories)(settings, surroundings)
 
@@ -428,4 +450,4 @@ class AppState:
 
 def is_in_job() -> bool:
     """Whether the caller runs within an attempt or a `failed()` hook."""
-    return _job_connection.get() is not None
+    return job_connection.get() is not None

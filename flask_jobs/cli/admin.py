@@ -136,10 +136,13 @@ def init_db(*, sql: bool, target: CommandTarget, as_json: bool) -> None:
         statements = "" if driver is None else driver.create_sql()
         show_json({"connection": target.name, "sql": statements}) if as_json else click.echo(statements.rstrip())
         return
+    store = target.location
+    if not as_json:
+        say(f"Store of connection {target.name}: {store}", err=True)
     message = f"Connection {target.name} (driver {target.settings.driver}) needs no tables."
     if driver is not None:
         driver.create_tables()
         while grouped := group_new_failures(driver, seconds=_GROUP_SECONDS):
             progress(f"{format_job_count(grouped, 'failed')} grouped by their cause")
         message = f"The tables of connection {target.name} are ready."
-    target.report({"driver": target.settings.driver, "ready": True}, message, as_json=as_json)
+    target.report({"driver": target.settings.driver, "ready": True, "store": store}, message, as_json=as_json)

@@ -2,26 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from typing import Protocol, runtime_checkable
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, redirect_stderr
+from io import StringIO
 
 import click
 from flask import current_app
 from flask.cli import ScriptInfo
 
 from ..app_state import AppState, current_state
-from ..drivers.brokers.driver import BrokerDriver
+from ..config import WITHOUT_STORE
 from ..errors import JobsError
 from ..operations import documents
+from ..operations.checks.catalog import CheckResult, run_checks
+from ..operations.checks.deployment import Deployment, WorkerPlan
 from ..operations.findings import Finding
-from ..operations.health.checks import check_app, check_grace, check_pool_grace, collect_warnings
 from . import output, parameters
 from .group import jobs_cli
 from .output import exit_with, json_option, say, show_json, show_lines
 from .parameters import is_given
-from .pools import connection_defaults, find_unserved_queues, plan_pools, read_pool_variables, read_pools
+from .pools import read_pools
 from .target import CommandTarget, connection_option
-from .work import work
+from .work import validate_options, work
 
 
 @jobs_cli.command(with_appcontext=False)
@@ -30,74 +32,106 @@ from .work import work
     "--timeout", type=parameters.seconds, default=60, show_default=True, help="The --timeout of your workers."
 )
 @click.option("--grace", type=parameters.seconds, default=30, show_default=True, help="The --grace of your workers.")
+@click.option("--threads", type=parameters.Number(1, 256), help="The --threads of your workers.")
 @connection_option
 @json_option
 @click.pass_context
 def check(
-    context: click.Context, *, no_store: bool, timeout: float, grace: float, connection: str | None, as_json: bool
+    context: click.Context,
+    *,
+    no_store: bool,
+    timeout: float,
+    grace: float,
+    threads: int | None,
+    connection: str | None,
+    as_json: bool,
 ) -> None:
     """Check jobs, settings and stores. The exit code is 1 if something is wrong.
 
     Each finding says what is wrong, where, and what to do. Without --connection the command checks all connections that
     the app's settings or its jobs name.
     """
-    connections: Sequence[str] = []
-    warnings: list[Finding] = []
+    stores: dict[str, str] = {}
     try:
         state = _load_state(context)
         connections = state.stored_connections() if connection is None else [CommandTarget.of(connection).name]
     except JobsError as error:  # invalid names or settings prevent the app from loading
-        findings = [Finding("settings", str(error))]
+        connections, results = [], [CheckResult("settings", Finding("settings", str(error)))]
     else:
         given_timeout = timeout if is_given("timeout") else None
-        findings = check_app(state, connections, timeout=given_timeout, with_stores=not no_store)
-        if is_given("timeout"):
-            findings += check_grace(timeout, grace)
-        warnings += collect_warnings(state, grace=grace if connections and not is_given("grace") else None)
-        try:
-            warnings += _check_pools(connection, grace=grace)
-        except JobsError as error:
-            findings.append(Finding("settings", str(error)))
-        if not no_store:
-            broken = {found.connection for found in findings if found.kind in ("settings", "store")}
-            warnings += _check_drivers(state, [name for name in connections if name not in broken])
+        plans, refusals = _plan_workers(state, connections, {"timeout": given_timeout, "threads": threads})
+        deployment = Deployment(
+            state,
+            connections,
+            plans,
+            grace=grace,
+            is_grace_explicit=is_given("grace"),
+            refusals=refusals,
+            timeout=given_timeout,
+            uses_stores=not no_store,
+        )
+        results = run_checks(deployment)
+        stores = {bound.name: bound.location for bound in deployment.configured}
     if as_json:
-        document = {"connections": list(connections), "findings": [documents.finding(found) for found in findings]}
-        show_json({**document, "warnings": [documents.finding(found) for found in warnings]} if warnings else document)
-    elif findings or warnings:
-        show_lines(map(str, findings))
-        for warning in warnings:
-            click.echo(f"Warning: {warning}")  # not wrapped, so that a command in it can be copied
+        show_json({"connections": connections, "stores": stores, **_serialize(results)})
     else:
-        say("No problems found.")
-    exit_with(output.ERROR if findings else output.OK)
+        _show(results, stores)
+    exit_with(output.OK if all(result.is_warning for result in results) else output.ERROR)
 
 
-def _check_pools(connection: str | None, *, grace: float) -> Iterator[Finding]:
-    """Yield warnings about `JOBS_POOLS`. Raise if `work` would reject it."""
-    pools, defaults = read_pools(work).values(), work.make_context("work", ["--no-reload"]).params
-    for name in dict.fromkeys(pool["connection"] for pool in pools if connection in (None, pool["connection"])):
-        target, own = CommandTarget.of(name), [pool for pool in pools if pool["connection"] == name]
-        if target.driver.runs_inline or target.settings.driver == "fake":
-            continue
-        plan_pools(target, defaults | connection_defaults(name) | read_pool_variables(work), own)
-        yield from check_pool_grace({pool["name"]: pool.get("timeout") for pool in own}, grace)
-        yield from find_unserved_queues(target, own)
+def _plan_workers(
+    state: AppState, connections: Sequence[str], options: Mapping[str, object]
+) -> tuple[dict[str, WorkerPlan], list[str]]:
+    """Let `work` validate itself for each connection. Return its plans, and its reasons for refusing to start."""
+    plans, refusals = {}, []
 
+    @contextmanager
+    def noting_refusal() -> Iterator[None]:
+        try:
+            with redirect_stderr(
+                StringIO()
+            ):  # its warnings are about one command, such as the pools that it leaves out
+                yield
+        except JobsError as error:
+            refusals.append(str(error))
+        except click.UsageError as error:
+            refusals.append(f"`flask jobs work` rejects its FLASK_JOBS_WORK_ variables. {error.format_message()}")
 
-@runtime_checkable
-class _DetectsPooler(Protocol):
-    """A protocol that identifies the database driver without importing it, which would load SQLAlchemy."""
-
-    def pooler_warnings(self) -> list[str]: ...
-
-
-def _check_drivers(state: AppState, connections: Sequence[str]) -> Iterator[Finding]:
+    with noting_refusal():
+        read_pools(work)
     for name in connections:
-        driver = state.connections.driver(name)
-        warnings = driver.warnings() if isinstance(driver, BrokerDriver) else []
-        warnings += driver.pooler_warnings() if isinstance(driver, _DetectsPooler) else []
-        yield from (Finding("store", warning, connection=name) for warning in warnings)
+        if state.config.connection(name).driver not in WITHOUT_STORE:
+            with noting_refusal():
+                plans[name] = _plan_connection(name, options)
+    return plans, list(dict.fromkeys(refusals))
+
+
+def _plan_connection(name: str, options: Mapping[str, object]) -> WorkerPlan:
+    defaults = {option: value for option, value in options.items() if value is not None}
+    with work.make_context("work", [], click.get_current_context().parent, default_map=defaults) as context:
+        if context.params["connection"] or context.params["pools"]:  # variables select what a plain `work` serves
+            validate_options(context.params)
+        _, settings, pools = validate_options({**context.params, "connection": name, "pools": ()})
+    return WorkerPlan(settings, pools)
+
+
+def _serialize(results: Sequence[CheckResult]) -> dict[str, list[object]]:
+    document: dict[str, list[object]] = {"findings": []}
+    for result in results:
+        entries = document.setdefault("warnings" if result.is_warning else "findings", [])
+        entries.append({**documents.finding(result.finding), "check": result.check})
+    return document
+
+
+def _show(results: Sequence[CheckResult], stores: Mapping[str, str]) -> None:
+    for name, location in stores.items():
+        say(f"Store of connection {name}: {location}", err=True)
+    show_lines(str(result) for result in results if not result.is_warning)
+    for result in results:
+        if result.is_warning:
+            click.echo(f"Warning: {output.plain(str(result))}")  # not wrapped, so that a command in it can be copied
+    if not results:
+        say("No problems found.")
 
 
 def _load_state(context: click.Context) -> AppState:

@@ -19,8 +19,7 @@ from ..config.normalize import POOL_OPTIONS
 from ..driver import KeepsNotes, Renewable
 from ..driver.validation import did_you_mean
 from ..errors import ConfigurationError, InvalidArgument
-from ..operations.findings import Finding
-from ..registry.options import WorkerDefaults, read_or_default
+from ..registry.options import WorkerDefaults
 from ..worker.settings import PoolRules, WorkerSettings, WorkSettings, check_timeouts, job_timeouts, safety_margin
 from .parameters import is_given
 from .target import CommandTarget
@@ -95,18 +94,6 @@ def _as_configuration_error(where: str) -> Iterator[None]:
         raise ConfigurationError(f"{where}: {error}") from None
 
 
-def read_pool_variables(work: click.Command) -> dict[str, Any]:
-    """Return the defaults for pools that `work` would read from this environment."""
-    context = click.Context(work, parent=click.get_current_context().parent, info_name=work.name)
-    parameters = {parameter.name: parameter for parameter in work.params}
-    values = {}
-    for option in _KEYS.values():
-        if (text := parameters[option].resolve_envvar_value(context)) is not None:
-            with _as_configuration_error(f"{context.auto_envvar_prefix}_{option.upper()}"):
-                values[option] = parameters[option].type.convert(text, None, None)
-    return values
-
-
 def connection_defaults(connection: str | None) -> dict[str, Any]:
     """Return the job defaults that a connection sets, as options of `work`."""
     config = current_state().config
@@ -164,27 +151,6 @@ def _warn_of_ignored_options(pools: Mapping[str, Options], options: Options) -> 
                 f"{', '.join(ignored)}. Use --pool {name} instead, or pass {flags}.",
                 err=True,
             )
-
-
-def find_unserved_queues(target: CommandTarget, pools: Sequence[Options]) -> Iterator[Finding]:
-    """Yield warnings that list the connection's jobs whose queue none of these pools serves, scheduled jobs first."""
-    registry, queues = target.state.registry, {pool["name"]: pool["queues"] for pool in pools}
-    schedules = registry.schedules.by_name.values()
-    scheduled = {cls for schedule in schedules for cls in (schedule.kind, schedule.job_class)}
-    uses = [("scheduled job", each.job_class, each.connection, each.queue) for each in schedules]
-    # Other jobs may get a queue at dispatch, so their warnings can be false alarms.
-    unscheduled = (cls for cls in registry.jobs().values() if cls not in scheduled)
-    uses += [("job", cls, read_or_default(cls, "connection"), None) for cls in unscheduled]
-    unserved: dict[tuple[str, str], list[str]] = {}
-    for noun, cls, connection, chosen in dict.fromkeys(uses):
-        queue = chosen or read_or_default(cls, "queue") or target.settings.queue
-        if (connection or target.state.config.default) == target.name and not find_owners(queue, queues):
-            unserved.setdefault((noun, queue), []).append(registry.name_of(cls))
-    for (noun, queue), (first, *others) in unserved.items():
-        problem = f"The {noun} {first} uses queue {queue}, which no pool of connection {target.name} serves."
-        if others:
-            problem += f" Other {noun}s on this queue: {', '.join(others)}."
-        yield Finding("queue", problem, "Add the queue to a pool in JOBS_POOLS.", first, target.name)
 
 
 def merge_pools(pools: Sequence[Options], *, is_supervised: bool) -> Options:

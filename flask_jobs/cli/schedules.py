@@ -9,7 +9,8 @@ import click
 from ..driver.validation import normalized_id
 from ..operations import documents
 from ..operations import schedules as operations
-from ..operations.health.checks import check_declared_schedules, check_store
+from ..operations.checks.jobs import check_declared_schedules
+from ..operations.health.checks import check_store
 from ..operations.schedules import ScheduleStatus, check_schedules, read_outcomes, read_schedules
 from ..scheduling.state import KEPT_TICKS, Tick
 from .group import jobs_cli, without_command

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import json
+import logging
 import os
 import socket
 import threading
@@ -15,6 +16,7 @@ from typing import Any
 import click
 from flask.cli import ScriptInfo
 
+from .._internal import log
 from .._internal.portability import can_fork_workers, can_supervise, read_peak_memory
 from ..app_state import current_state
 from ..errors import ConfigurationError, ConnectionLost, StoreRefused
@@ -38,13 +40,17 @@ from .pools import (
     Options,
     apply_connection_defaults,
     build_settings,
-    find_unserved_queues,
     merge_pools,
     plan_pools,
     select_pools,
 )
 from .streams import resilient_streams
 from .target import CommandTarget, connection_option
+
+logger = logging.getLogger(__name__)
+
+UNDER_SERVE = "_FLASK_JOBS_SERVE"
+"""The environment variable that `serve` sets for this command."""
 
 _LOADING, _WATCH_OUTPUTS = "flask_jobs.loading", "flask_jobs.watch_outputs"
 _SIGNALS = "flask_jobs.signals"
@@ -296,8 +302,11 @@ def work(**options: Any) -> None:
             exit_with(_supervise(target, settings, command, fork_server, plan=plan, pools=pools))
 
 
-def validate_options(given: Options) -> Options:
-    """Raise if `work` would refuse the current context's options. Return them, merged with those of its pools."""
+def validate_options(given: Options) -> tuple[Options, list[WorkSettings], list[Options]]:
+    """Raise if `work` would refuse the current context's options.
+
+    Return them merged with those of its pools, the settings of its workers, and the pools.
+    """
     given = {**given, "reload": bool(given["reload"])}
     is_supervised = can_supervise() and not given["in_process"]
     _reject_unavailable_options(given)
@@ -307,14 +316,11 @@ def validate_options(given: Options) -> Options:
     options = {**given, **merge_pools(pools, is_supervised=is_supervised)} if pools else given
     target = CommandTarget.of(options["connection"])
     _check(target)
-    if is_supervised:
-        plan_pools(target, given, pools)
-    else:
+    if not is_supervised:
         _reject_supervisor_options(given)
-    build_settings(target, options)
-    if given["health_port"]:
-        _listen(given["health_port"]).close()
-    return options
+    plan = plan_pools(target, given, pools) if is_supervised else []
+    settings = build_settings(target, options)
+    return options, plan or [settings], pools
 
 
 def _sent_options(handle: SupervisorHandle | None) -> dict[str, Any]:
@@ -383,12 +389,9 @@ def _supervise(
     def on_ready() -> None:
         for pool in plan or [settings]:
             _announce(target, pool)
-        for finding in find_unserved_queues(target, pools) if pools and not options["pools"] else ():
-            say(f"Warning: {finding}", err=True)
         with suppress(ConnectionLost, StoreRefused):  # the workers will log the outage
             target.warn_of_misspelling(*(queue for queue in settings.worker.queues if queue != WILDCARD))
-        grace = None if parameters.is_given("grace") else settings.grace
-        main.log_findings(target, settings, {pool["name"]: pool.get("timeout") for pool in pools}, grace=grace)
+        _log_checks(target, plan or [settings], pools)
         if not can_supervise():
             say("Development worker: this system has no supervision, hard time limits or reloading.", err=True)
         elif command is None and not options["in_process"]:
@@ -402,10 +405,29 @@ def _supervise(
         pools=plan,
         command=command,
         fork_server=fork_server,
-        health_socket=options["health_port"] and _listen(options["health_port"]),
+        health_socket=options["health_port"] and listen(options["health_port"]),
         heartbeat=options["heartbeat"],
         on_ready=on_ready,
     )
+
+
+def _log_checks(target: CommandTarget, plan: Sequence[WorkSettings], pools: Sequence[Options]) -> None:
+    """Log what `flask jobs check` would report. No finding keeps the workers from starting."""
+    from ..operations.checks.catalog import run_checks  # deferred, so that worker processes start faster
+    from ..operations.checks.deployment import Deployment, WorkerPlan
+
+    options = click.get_current_context().params
+    deployment = Deployment(
+        target.state,
+        [target.name],
+        {target.name: WorkerPlan(plan, pools, has_all_pools=not options["pools"])},
+        grace=options["grace"],
+        is_grace_explicit=parameters.is_given("grace"),
+        is_starting=True,
+        is_under_serve=UNDER_SERVE in os.environ,
+    )
+    for result in run_checks(deployment):
+        log.write(logger, logging.WARNING, "%s", result)
 
 
 def _reject_supervisor_options(options: Mapping[str, Any]) -> None:
@@ -424,7 +446,8 @@ def _reject_supervisor_options(options: Mapping[str, Any]) -> None:
         )
 
 
-def _listen(port: tuple[str, int]) -> socket.socket:
+def listen(port: tuple[str, int]) -> socket.socket:
+    """Open the health port, or raise a usage error."""
     try:
         return socket.create_server(port, family=socket.AF_INET6 if ":" in port[0] else socket.AF_INET)
     except OSError as error:

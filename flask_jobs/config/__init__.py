@@ -26,7 +26,7 @@ OnMissingCommit = Literal["discard", "store", "raise"]
 
 KEYS = tuple(SETTINGS)
 
-_MISSPELLING_WARNS = ("JOBS_ON_MISSING_COMMIT", "JOBS_LOCK_REFRESH")
+_MISSPELLING_WARNS = ("JOBS_ON_MISSING_COMMIT", "JOBS_LOCK_REFRESH", "JOBS_SILENCED_CHECKS")
 
 # Likely guesses by users of other libraries, without the "JOBS_" or "JOBS_DEFAULT_" prefix. Generic words are omitted,
 # because the app may use them for its own keys.
@@ -153,6 +153,7 @@ class Config:
     lock_refresh: Literal["all", "returned"] | None = None
     pools: object = field(default_factory=dict)
     guessed: tuple[str, ...] = ()
+    silenced_checks: frozenset[str] = frozenset()
 
     def queue_is_late_after(self, queue: str) -> float:
         """Return the latency, in seconds, above which this queue is late."""
@@ -172,13 +173,22 @@ class Config:
             if isinstance(pool, Mapping) and pool.get("connection", self.default) == connection.name
         }
 
+    def store_of(self, connection: ConnectionSettings) -> ConnectionSettings:
+        """Return the connection behind a broker's connection, or else the connection itself."""
+        return self.connections.get(str(connection.options.get("store")), connection)
+
     def url_of_trace(self, trace_id: str) -> str | None:
         """Return the URL of this trace, or None if JOBS_TRACE_URL is not set."""
         return None if self.trace_url is None else self.trace_url.replace("{trace}", trace_id)
 
     def warnings(self) -> list[str]:
-        """Return a warning for each setting that is valid but probably a mistake."""
-        return list(self.guessed) + [
+        """Return a warning for each setting that is valid but probably a mistake, unless its check is silenced."""
+        checks = {"unknown-setting": self.guessed, "relative-path": self.find_relative_paths()}
+        return [warning for name, found in checks.items() if name not in self.silenced_checks for warning in found]
+
+    def find_relative_paths(self) -> list[str]:
+        """Return a warning for each connection with a relative SQLite path."""
+        return [
             f"The connection {name!r} has a relative SQLite path, which resolves to {path} here. A process started in "
             f"another directory uses a different store. Use an absolute path: sqlite:///{path.as_posix()}"
             for name, settings in self.connections.items()
@@ -227,6 +237,7 @@ def read(source: Mapping[str, Any], driver_keys: DriverKeys) -> Config:
         lock_refresh=_lock_refresh(source.get("JOBS_LOCK_REFRESH")),
         pools=source.get("JOBS_POOLS", {}),
         guessed=tuple(_find_guessed(source, default)),
+        silenced_checks=_check_names(source.get("JOBS_SILENCED_CHECKS", ())),
     )
 
 
@@ -241,6 +252,13 @@ def _middleware(value: object) -> tuple[Middleware, ...]:
     for problem in find_async_middleware(middleware):
         raise ConfigurationError(f"JOBS_MIDDLEWARE: {problem}")
     return middleware
+
+
+def _check_names(value: object) -> frozenset[str]:
+    names = value.replace(",", " ").split() if isinstance(value, str) else value
+    if isinstance(names, Collection) and all(isinstance(name, str) and ":" not in name for name in names):
+        return frozenset(name.strip().lower() for name in names)
+    raise _invalid("JOBS_SILENCED_CHECKS", "a list of names, such as ['pool-size']", value)
 
 
 def _find_guessed(source: Mapping[str, Any], default: str) -> Iterator[str]:

@@ -73,7 +73,9 @@ def _normalize_pools(raw: object, connections: Collection[str]) -> object:
     converters = {**POOL_OPTIONS, "connection": lambda name: _match(name, connections)}
     pools = _merge_connections({name: _mapping(options) for name, options in raw.items()}, ())
     return {
-        name: _convert(_merge_keys(options, converters), converters) if isinstance(options, Mapping) else options
+        name: _convert(_merge_keys(options, converters, {"max_attempts": "tries"}), converters)
+        if isinstance(options, Mapping)
+        else options
         for name, options in pools.items()
     }
 
@@ -84,7 +86,8 @@ def _normalize_options(
     drivers = [value for key, value in raw.items() if _word(key) == "driver" and _text(value) is not None]
     driver, own = _find_driver(drivers[-1] if drivers else default_driver, driver_keys)
     job_options = available_job_options(own)
-    options = _merge_keys(raw, ["driver", *COMMON_OPTIONS, *job_options, *own])
+    aliases = {"tries": "max_attempts"} if "max_attempts" in job_options else {}
+    options = _merge_keys(raw, ["driver", *COMMON_OPTIONS, *job_options, *own], aliases)
     converters = {key: convert for key, (_, convert) in COMMON_OPTIONS.items()}
     converters |= job_options
     converters |= _DRIVER_OPTIONS.get(str(driver), {})
@@ -99,11 +102,12 @@ def available_job_options(own: Collection[str]) -> _Converters:
     return {key: convert for key, convert in JOB_OPTIONS.items() if key not in taken}
 
 
-def _merge_keys(raw: Mapping[Any, Any], known: Collection[str]) -> dict[str, Any]:
+def _merge_keys(raw: Mapping[Any, Any], known: Collection[str], aliases: Mapping[Any, str]) -> dict[str, Any]:
     """Give each key its known spelling. If a key occurs in several spellings, the last non-empty value wins."""
     options: dict[str, Any] = {}
     for key, value in raw.items():
         key = _match(key, known)
+        key = key if key in known else aliases.get(_word(key), key)
         if key not in options or _text(value) is not None:
             options[key] = value
     return options
@@ -246,6 +250,7 @@ SETTINGS: _Converters = {
     "JOBS_TRACE": _trace,
     "JOBS_TRACE_URL": _url,
     "JOBS_POOLS": _mapping,
+    "JOBS_SILENCED_CHECKS": _text,
 }
 """The name and converter of each setting. Connection names are matched later, once all connections are known."""
 

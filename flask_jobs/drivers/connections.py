@@ -122,7 +122,7 @@ class Connections:
                 driver = self._create_driver(settings, answer_within)
                 if isinstance(driver, KeepsHistory):
                     # A broker's connection shares the history of its store.
-                    store = self.config.connections.get(str(settings.options.get("store")), settings)
+                    store = self.config.store_of(settings)
                     driver.keep_history, driver.max_history = store.keep_history, store.max_history
                 self._drivers[key] = driver
                 # A finalizer keeps its driver alive. Third-party drivers get none, because they may refer to the app.

@@ -11,6 +11,7 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from .._internal import log
+from .._internal.unused_jobs import unused
 from ..control import DiscardJob, FailJob, JobInterrupted, JobStopped, ReleaseJob
 from ..driver import history
 from ..errors import (
@@ -236,6 +237,7 @@ class Checkpoints:
 
     def _declare(self, name: object) -> None:
         """Check that a step or cursor may begin here, and claim the record on first use."""
+        unused.clear()  # a replayed step or a pause rightly drops the jobs that were created for it
         session = self._session_for_checkpoint()
         if not isinstance(name, str) or not name:
             self._reject("The name of a step or cursor must be a non-empty string.")

@@ -196,6 +196,14 @@ def keep_more_connections(pool: Any, size: int) -> None:
             pool._max_overflow = overflow if overflow < 0 else overflow - more
 
 
+def count_allowed_connections(pool: Any) -> int | None:
+    """Return the upper limit of a `QueuePool`, or None if the pool has none. `max_overflow` cannot be read publicly."""
+    with suppress(AttributeError):
+        if pool._max_overflow >= 0:
+            return int(pool.size() + pool._max_overflow)
+    return None
+
+
 def open_unpooled_connection(pool: sa.Pool, entry: ConnectionPoolEntry | None) -> DBAPIConnection:
     """Connect as the pool would, without using one of its slots. An engine hides its `connect_args` and `creator`."""
     return pool._invoke_creator(entry)  # type: ignore[arg-type]  # only the app's listeners receive the entry

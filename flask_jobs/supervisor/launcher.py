@@ -16,9 +16,13 @@ import time
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
 
 _STOP_SIGNALS = ("SIGTERM", "SIGINT", "SIGQUIT")
 _OTHER_SIGNALS = ("SIGHUP", "SIGUSR1", "SIGUSR2")
+
+_SHELLS = ("sh", "bash", "dash", "zsh", "busybox")
 
 # The restart delay doubles from the first to the second value, in seconds, until `work` outlives the second.
 _FIRST_DELAY, _MAX_DELAY = 1.0, 30.0
@@ -78,6 +82,7 @@ class WorkProcess:
             self._process = subprocess.Popen(
                 self._command,
                 env=self._environment,
+                cwd=self._environment.get("PWD"),  # resolved at each start, because a deploy may have moved a symlink
                 stdin=subprocess.DEVNULL,
                 process_group=0 if _HAS_PROCESS_GROUPS else None,  # otherwise Ctrl-C would arrive twice
                 preexec_fn=_build_parent_death_hook(),
@@ -91,6 +96,52 @@ class WorkProcess:
         self._start_at = now + delay
         self._delay = min(2 * delay, _MAX_DELAY)
         _print_error(f"`flask jobs work` {problem}, so no jobs are started. Retrying in {delay:g} s.")
+
+
+class _Process(NamedTuple):
+    pid: int
+    started: str  # tells it from a later process with the same pid
+
+
+class ServerProcess:
+    """The web server's command. It stays in this process group, so that a debugger can read from the terminal.
+
+    A shell such as ``sh -c`` dies of a signal without forwarding it. On Linux, its children then get the signal, and
+    take its place as the server.
+    """
+
+    def __init__(self, command: Sequence[str], environment: Mapping[str, str]) -> None:
+        self.process = subprocess.Popen(command, env=environment, preexec_fn=_build_parent_death_hook())
+        self._servers = {process for process in _read_parents() if process.pid == self.process.pid}
+        self._signal = signal.SIGTERM
+        self._parents: dict[_Process, int] = {}  # as they were before the latest signal
+
+    def send_signal(self, number: signal.Signals) -> None:
+        """Signal the server."""
+        self._parents = _read_parents()
+        # A shell that waits for a command ignores the other stop signals.
+        is_shell = any(_is_shell(process.pid) for process in self._servers)
+        self._signal = signal.SIGTERM if is_shell and number.name in _STOP_SIGNALS else number
+        if self.process.poll() is None:
+            self.process.send_signal(self._signal)
+        else:
+            self._kill(self._servers)
+
+    def is_running(self) -> bool:
+        """Whether the server is still running. Passes the latest signal on from the processes that it has ended."""
+        code = self.process.poll()
+        if code is None or -code not in handled_signals():
+            return code is None
+        ended = {process.pid for process in self._servers if not _is_alive(process)}
+        orphans = {process for process, parent in self._parents.items() if parent in ended}
+        self._kill(orphans)
+        self._servers = {process for process in self._servers if process.pid not in ended} | orphans
+        return bool(self._servers)
+
+    def _kill(self, processes: set[_Process]) -> None:
+        for process in filter(_is_alive, processes):
+            with suppress(OSError):
+                os.kill(process.pid, self._signal)
 
 
 class ServerLauncher:
@@ -109,17 +160,14 @@ class ServerLauncher:
         """Run both commands until they have exited, and return the server's exit code."""
         self._install_handlers()
         try:
-            # The server stays in this process group, so that a debugger can read from the terminal.
-            server = subprocess.Popen(
-                self._server_command, env=self._environment, preexec_fn=_build_parent_death_hook()
-            )
+            server = ServerProcess(self._server_command, self._environment)
         except OSError as error:
             _print_error(f"Cannot start the server: {error}. Check the command after --.")
             return 1
-        while server.poll() is None or self._work.pid is not None or self._signals:
+        while server.is_running() or self._work.pid is not None or self._signals:
             self._supervise(server)
             time.sleep(_POLL_SECONDS)
-        code = server.returncode
+        code = server.process.returncode
         if self._stopped_at is not None and -code in handled_signals():
             return 0  # a server without a handler, such as `flask run`, stopped as requested
         return code if code >= 0 else 128 - code
@@ -130,21 +178,21 @@ class ServerLauncher:
         if hasattr(signal, "pthread_sigmask"):
             signal.pthread_sigmask(signal.SIG_UNBLOCK, handled_signals())  # `serve` blocked them for the exec
 
-    def _supervise(self, server: subprocess.Popen[bytes]) -> None:
+    def _supervise(self, server: ServerProcess) -> None:
         while self._signals:
             self._forward(self._signals.popleft(), server)
         if self._stopped_at is None:
-            if server.returncode is None:
+            if server.is_running():
                 self._work.keep_running()
             else:
                 self._work.stop()
         elif self._work.pid is None and time.monotonic() >= self._terminate_server_at:
             self._terminate_server_at = math.inf
-            server.terminate()
+            server.send_signal(signal.SIGTERM)
         if os.getpid() == 1:
-            _reap_orphans(children=(server.pid, self._work.pid))
+            _reap_orphans(children=(server.process.pid, self._work.pid))
 
-    def _forward(self, number: signal.Signals, server: subprocess.Popen[bytes]) -> None:
+    def _forward(self, number: signal.Signals, server: ServerProcess) -> None:
         if number.name in _STOP_SIGNALS:
             self._stop(number, server)
         elif number.name != "SIGHUP":
@@ -152,7 +200,7 @@ class ServerLauncher:
         elif self._stopped_at is None:
             self._hang_up(server)
 
-    def _hang_up(self, server: subprocess.Popen[bytes]) -> None:
+    def _hang_up(self, server: ServerProcess) -> None:
         """Stop if the terminal was closed. Otherwise reload the server and the workers."""
         if self._had_terminal and _read_foreground_group() is None:
             self._stop(signal.SIGTERM, server)
@@ -160,7 +208,7 @@ class ServerLauncher:
             server.send_signal(signal.SIGHUP)
             self._work.stop()
 
-    def _stop(self, number: signal.Signals, server: subprocess.Popen[bytes]) -> None:
+    def _stop(self, number: signal.Signals, server: ServerProcess) -> None:
         now, previous = time.monotonic(), self._stopped_at
         if previous is not None and now - previous < _REPEAT_SECONDS:
             return
@@ -183,6 +231,31 @@ def handled_signals() -> list[signal.Signals]:
     """Return the signals that the launcher handles. SIGHUP is left out if it is ignored, as under `nohup`."""
     numbers = [number for number in signal.Signals if number.name in (*_STOP_SIGNALS, *_OTHER_SIGNALS)]
     return [number for number in numbers if number.name != "SIGHUP" or signal.getsignal(number) != signal.SIG_IGN]
+
+
+def _read_stat(pid: int | str) -> tuple[_Process, int] | None:
+    """Return a running process and the pid of its parent, or None."""
+    with suppress(OSError):
+        state, parent, *others = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].decode().split()
+        return None if state == "Z" else (_Process(int(pid), others[17]), int(parent))
+    return None
+
+
+def _read_parents() -> dict[_Process, int]:
+    with suppress(OSError):
+        if os.readlink("/proc/self") == str(os.getpid()):  # otherwise /proc belongs to another PID namespace
+            return dict(filter(None, map(_read_stat, filter(str.isdecimal, os.listdir("/proc")))))
+    return {}
+
+
+def _is_alive(process: _Process) -> bool:
+    return process in (_read_stat(process.pid) or ())
+
+
+def _is_shell(pid: int) -> bool:
+    with suppress(OSError):
+        return Path(f"/proc/{pid}/exe").readlink().name in _SHELLS
+    return False
 
 
 def _read_foreground_group() -> int | None:

@@ -6,25 +6,22 @@ it would slow down their startup.
 
 from __future__ import annotations
 
-import logging
 import socket
 import threading
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import AbstractContextManager, ExitStack, closing, nullcontext, suppress
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, ExitStack, closing, nullcontext
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Protocol, runtime_checkable
 
 from .. import clock
-from .._internal import log
 from ..app_state import BoundConnection
 from ..driver import KeepsLocks, KeepsNotes
 from ..errors import ConnectionLost, StoreRefused
 from ..execution import sentry
 from ..execution.attempt_log import AttemptLog, read_attempts
-from ..operations.health.checks import check_clock, check_jobs, check_pool_grace, check_time_limits, collect_warnings
 from ..operations.health.metrics import expected_series, metrics, pool_name
 from ..operations.notes.heartbeats import SupervisorHeartbeat, SupervisorReport
 from ..operations.notes.queue_marks import QueueHeartbeat
@@ -43,8 +40,6 @@ from .probes import Probes
 from .recorder import Recorder
 from .spawn.fork_server import ForkServer
 from .supervisor import Supervisor
-
-logger = logging.getLogger(__name__)
 
 # Seconds between checks for a restart request.
 _CHECK_RESTART_EVERY = 2.0
@@ -115,24 +110,6 @@ def _prepare_store(bound: BoundConnection, settings: WorkerSettings) -> StopReas
     if reason is StopReason.STORE_UNAVAILABLE:
         outage.log_giving_up()
     return reason
-
-
-def log_findings(
-    bound: BoundConnection,
-    settings: WorkSettings,
-    pool_timeouts: Mapping[str | None, float | None],
-    *,
-    grace: float | None,
-) -> None:
-    """Log the problems that `flask jobs check` finds with the settings, jobs, time limits and clock."""
-    state, driver = bound.state, bound.driver
-    findings = [*check_jobs(state), *collect_warnings(state)]
-    findings += check_time_limits(bound, timeout=settings.worker.defaults.timeout, grace=grace)
-    findings += [] if grace is None else check_pool_grace(pool_timeouts, grace)
-    with suppress(ConnectionLost, StoreRefused):  # the workers log outages
-        findings += check_clock(bound.name, driver)
-    for finding in findings:
-        log.write(logger, logging.WARNING, "%s", finding)
 
 
 def _run_supervisor(

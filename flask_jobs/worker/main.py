@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import os
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
@@ -44,6 +45,8 @@ _MAINTENANCE_FAILED = "The JOBS_MAINTENANCE function failed; workers fetch no jo
 def run(bound: BoundConnection, settings: WorkSettings, handle: SupervisorHandle) -> int:
     """Run jobs as one worker process of a supervisor, and return the exit code."""
     set_process_title(f"flask jobs: worker {handle.slot} of {bound.name}")
+    if sys.breakpointhook is sys.__breakpointhook__ and not os.environ.get("PYTHONBREAKPOINT"):
+        sys.breakpointhook = _reject_breakpoint
     process = SupervisedProcess(handle, grace=settings.grace)
     memory = over_fair_share(settings.processes) if settings.memory is None else memory_limit(settings)
     changes = code_changed() if settings.reload else lambda: None
@@ -61,6 +64,13 @@ def run(bound: BoundConnection, settings: WorkSettings, handle: SupervisorHandle
         stop = process.run(threads, settings.name or WORKER_NAME)
     process.end()
     return stop.exit_code
+
+
+def _reject_breakpoint(*args: object, **kwargs: object) -> None:
+    raise ConfigurationError(
+        "breakpoint() needs the terminal, which a supervised worker does not have. Run `flask jobs work --in-process "
+        "--timeout 0`."
+    )
 
 
 def create_scheduler(bound: BoundConnection) -> contextlib.AbstractContextManager[object]:

@@ -1,65 +1,103 @@
-"""Calling a task as a bare statement triggers a warning. Any other use does not."""
+"""A task's job that is dropped unused in a request, job or command causes a warning."""
 
-from __future__ import annotations
-
+import gc
 import warnings
-from collections.abc import Callable
+from contextlib import nullcontext
 
 import pytest
 
-from flask_jobs import Job, Jobs
+from flask_jobs import current_job
+from tests.support.stores import wait_for_ever, wake
 
-jobs = Jobs()
-found: list[Job] = []
+MISTAKES = {
+    "returned": lambda task: task("Ada"),
+    "collected": lambda task: [task(name="Ada")].clear(),
+    "printed": lambda task: str(task("Ada")),
+}
 
-
-@jobs.task("remind")
-def remind(name: str) -> None: ...
-
-
-def call() -> None:
-    remind("Ada")
-
-
-def call_by_name() -> None:
-    remind(name="Ada")
-
-
-def call_in_a_loop() -> None:
-    for name in ("Ada", "Bo"):
-        remind(name)
-
-
-def keep() -> None:
-    job = remind("Ada")
-    found.append(job)
+USES = {
+    "dispatch": lambda jobs, task: jobs.dispatch(task("Ada")),
+    "dispatch_many": lambda jobs, task: jobs.dispatch_many(map(task, "ab")),
+    "chain": lambda jobs, task: jobs.chain([task("a"), task("b")], catch=task("c")),
+    "batch": lambda jobs, task: jobs.batch([task("a")], then=task("b")).add([task("c")]),
+    "empty chain": lambda jobs, task: jobs.chain([], catch=task("a")),
+    "empty batch": lambda jobs, task: jobs.batch([], then=task("a"), catch=task("b")),
+    "handle": lambda jobs, task: task("Ada").handle(),
+    "run": lambda jobs, task: jobs.run(task("Ada")),
+    "assertion": lambda jobs, task: jobs.fake_queue().assert_not_pushed(task("Ada")),
+}
 
 
-def pass_as_argument() -> None:
-    str(remind("Ada"))
+@pytest.fixture
+def store():
+    return "fake"
 
 
-def keep_all() -> None:
-    found.extend(map(remind, ("Ada", "Bo")))
+@pytest.fixture
+def remind(jobs):
+    @jobs.task("remind")
+    def remind(name="Bo"): ...
+
+    return remind
 
 
-def return_job() -> Job:
-    return remind("Ada")
-
-
-@pytest.mark.parametrize(("calls", "times"), [(call, 1), (call_by_name, 1), (call_in_a_loop, 2)])
-def test_discarding_the_result_of_a_task_call_warns(calls: Callable[[], object], times: int) -> None:
-    with pytest.warns(RuntimeWarning, match=r"Write jobs\.dispatch\(remind\(\.\.\.\)\)") as caught:
-        calls()
-
-    assert [warning.filename for warning in caught] == [__file__] * times
-
-
-@pytest.mark.parametrize("calls", [keep, pass_as_argument, keep_all, return_job])
-def test_using_the_result_of_a_task_call_does_not_warn(calls: Callable[[], object]) -> None:
+@pytest.fixture
+def caught():
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")
-        calls()
-        found.clear()
+        yield caught
+
+
+@pytest.mark.parametrize("mistake", MISTAKES)
+@pytest.mark.parametrize("place", ["request", "job", "step", "command", "script"])
+def test_a_dropped_job_warns_where_it_was_created(shop, jobs, remind, caught, place, mistake):
+    def forget():
+        MISTAKES[mistake](remind)
+
+    match place:
+        case "job":
+            jobs.run(jobs.task("outer")(forget)())
+        case "step":
+            jobs.run(jobs.task("outer")(lambda: current_job.step("forget", forget))())
+        case "command":
+            shop.app.test_cli_runner().invoke(shop.app.cli.command("forget")(forget))
+        case _:
+            shop.app.testing = place == "request"
+            with shop.app.test_request_context() if place == "request" else nullcontext():
+                forget()
+
+    (warning,) = caught
+    assert (warning.filename, warning.lineno) == (__file__, MISTAKES[mistake].__code__.co_firstlineno)
+    assert "Write jobs.dispatch(remind(...))" in str(warning.message)
+
+
+def test_a_task_that_is_also_a_command_warns(shop, remind, caught):
+    shop.app.test_cli_runner().invoke(shop.app.cli.command("remind")(remind))
+    gc.collect()  # the runner keeps the traceback of the command's exit
+
+    assert [warning.category for warning in caught] == [RuntimeWarning]
+
+
+@pytest.mark.parametrize("use", USES)
+def test_a_job_that_is_used_does_not_warn(shop, jobs, remind, caught, use):
+    with shop.app.test_request_context():
+        USES[use](jobs, remind)
+
+    assert caught == []
+
+
+def test_a_test_may_inspect_a_job(remind, caught):
+    assert (remind("Ada").tags(), caught) == ((), [])
+
+
+def test_a_replay_or_a_pause_may_drop_the_job_of_a_step(jobs, remind, caught):
+    @jobs.task("outer")
+    def outer():
+        later = remind("later")
+        current_job.step("now", jobs.dispatch, remind("now"))
+        wait_for_ever()
+        current_job.step("later", jobs.dispatch, later)
+
+    wake(jobs, jobs.dispatch(outer()), 2)
 
     assert caught == []

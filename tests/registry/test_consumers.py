@@ -4,7 +4,7 @@ import pytest
 from flask import Flask
 
 from flask_jobs import ConfigurationError, InvalidArgument, Jobs, Message
-from flask_jobs.operations.health.checks import check_consumers
+from flask_jobs.operations.checks.jobs import check_consumers
 
 
 def test_consumer_is_a_task_named_after_its_queue():

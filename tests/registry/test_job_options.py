@@ -69,7 +69,7 @@ def test_an_invalid_option_warns_at_registration_and_fails_only_its_own_dispatch
     assert [each.filename for each in warned] == [__file__]
     with pytest.raises(InvalidArgument, match=rf"export\.{option}\b"):
         jobs_shop.jobs.dispatch(export())
-    assert f"reports.export cannot be dispatched. export.{option}" in invoke(jobs_shop, "check").output
+    assert f"reports.export cannot be dispatched. export.{option}" in invoke(jobs_shop, "check").stdout
     assert_worker_runs_other_jobs(jobs_shop)
 
 
@@ -161,7 +161,7 @@ def test_attribute_matching_a_constructor_argument_is_not_an_option(
     export = type("Export", (base,), {"__init__": lambda self, **arguments: base.__init__(self, **arguments)})
 
     assert_runs_as_a_plain_job(jobs_shop, jobs_shop.jobs.register("export")(export)())
-    assert invoke(jobs_shop, "check").output == "No problems found.\n"
+    assert invoke(jobs_shop, "check").stdout == "No problems found.\n"
 
 
 @pytest.mark.parametrize("name", NEWER_OPTIONS)
@@ -171,7 +171,7 @@ def test_invalid_value_for_a_newer_option_is_ignored_with_a_warning(jobs_shop: I
     checked = invoke(jobs_shop, "check")
 
     assert_runs_as_a_plain_job(jobs_shop, export())
-    assert (checked.exit_code, checked.output.startswith(f"Warning: Export.{name} ")) == (0, True)
+    assert (checked.exit_code, checked.stdout.startswith(f"Warning: Export.{name} ")) == (0, True)
 
 
 def test_task_option_can_share_its_name_with_a_task_parameter(jobs_shop: InProcessShop) -> None:

@@ -38,7 +38,7 @@ def test_check_warns_about_an_unknown_setting_and_suggests_the_real_one(
     result = check(open_shop(JOBS_CONNECTIONS={"database": {"renew": True, "retry_after": 600}}, **{key: value}))
 
     assert result.exit_code == 0
-    assert result.output.startswith(f"Warning: {key} is not a setting")
+    assert result.stdout.startswith(f"Warning: {key} is not a setting")
     assert advice in result.output
     assert "secret" not in result.output
 
@@ -55,7 +55,7 @@ def test_check_warns_about_an_unknown_setting_and_suggests_the_real_one(
 def test_check_ignores_the_apps_own_config_keys(
     open_shop: Callable[..., InProcessShop], config: dict[str, object]
 ) -> None:
-    assert check(open_shop(**config)).output == "No problems found.\n"
+    assert check(open_shop(**config)).stdout == "No problems found.\n"
 
 
 def test_check_only_warns_about_a_timeout_above_the_default_grace(jobs_shop: InProcessShop) -> None:

@@ -381,3 +381,11 @@ def test_the_jobs_match_a_minute_by_minute_reference(office, seed, night, missed
         office.run(len(minutes) * MINUTE)
 
         assert sorted((number, tick.astimezone(dt.UTC)) for number, tick in office.runs) == expected
+
+
+def test_a_function_builds_the_query_for_each_run(office):
+    office.add(0)
+    office.add(1)
+    office.declare(for_each=lambda: sa.select(Report).filter_by(number=dt.datetime.now(dt.UTC).minute))
+
+    assert [office.run(), office.run(), office.run()] == [["0 08:00"], ["1 08:01"], []]

@@ -116,6 +116,14 @@ class SchemaChecks(Driver):
                 return []
         return [f"{mask_password(self.engine.url)} {POOLER_WARNING}"]
 
+    def find_missing_grants(self, *, with_history: bool) -> list[str]:
+        """Return the tables and sequences on which the user lacks a privilege that the driver needs."""
+        # `problems` reads the version table, and only its owner has to write it.
+        unused = [schema.schema] if with_history else [schema.schema, schema.outcomes, schema.refs]
+        tables = [table for table in schema.metadata.tables.values() if table not in unused]
+        with self.translating(), self._connecting() as connection:
+            return self.dialect.find_missing_grants(connection, tables)
+
     def require_table(self, table: sa.Table) -> None:
         """Ensure that a table added after the first release exists.
 

@@ -14,6 +14,8 @@ from werkzeug.local import LocalProxy
 
 from ... import clock
 from ..._internal import log
+from ...app_state import AppState
+from ...config.job_defaults import list_queues
 from ...control import running
 from ...dispatch.pusher import PendingPush
 from ...dispatch.results import Dispatched, Status
@@ -37,7 +39,7 @@ from ...records.service import AppRecords, require_records, store_of
 from ...registry.options import read_or_default
 from ...serializer.index_keys import digest_in_scope, row_key, tag_key
 from ...sessions import transactions
-from ..notes.heartbeats import read_heartbeats
+from ..notes.heartbeats import SupervisorReport, read_heartbeats
 from .describing import describe_envelope
 from .lookup import find_workflow
 from .resolver import JobResolver
@@ -206,8 +208,15 @@ def key_of_row(records: AppRecords, row: object) -> str:
     return row_key(reference)
 
 
-def live_workers(driver: Driver, queue: str | None) -> list[WorkerInfo]:
+def live_workers(state: AppState, connection: str | None, queue: str | None) -> list[WorkerInfo]:
     """Return the started workers of all supervisors that are reporting, optionally only those of one queue."""
+    settings = state.config.connection(connection)
+    has_pool = any(queue in named for named in list_queues(state.config.pools_of(settings), settings.queue).values())
+
+    def serves(report: SupervisorReport) -> bool:
+        # In a pool, `*` leaves out the queues that other pools name.
+        return queue in (None, *report.queues) or ("*" in report.queue_pattern and not (report.is_pool and has_pool))
+
     return [
         WorkerInfo(
             host=report.host,
@@ -218,8 +227,8 @@ def live_workers(driver: Driver, queue: str | None) -> list[WorkerInfo]:
             is_paused=report.is_paused or worker.is_paused or worker.is_in_maintenance,
             is_stopping=worker.is_stopping,
         )
-        for report in read_heartbeats(driver)
-        if not report.is_silent and queue in (None, *report.queues)
+        for report in read_heartbeats(state.connections.driver(connection))
+        if not report.is_silent and serves(report)
         for worker in report.workers
         if worker.is_ready
     ]

@@ -30,8 +30,9 @@ def test_check_finds_no_problems_in_a_healthy_app(shop: Any) -> None:
 
     result = shop.invoke("check")
 
-    assert (result.exit_code, result.output) == (0, "No problems found.\n")
-    assert shop.json("check") == {"connections": ["database"], "findings": []}
+    assert (result.exit_code, result.stdout) == (0, "No problems found.\n")
+    stores = {"database": f"sqlite:///{shop.folder}/shop.sqlite"}
+    assert shop.json("check") == {"connections": ["database"], "stores": stores, "findings": []}
 
 
 def test_check_reports_a_duplicate_job_name(shop: Any) -> None:
@@ -130,7 +131,7 @@ def test_check_reports_an_unavailable_store_unless_given_the_no_store_flag(shop:
     with_store, without_store = shop.json("check", exit_code=1), shop.json("check", "--no-store")
 
     assert [(finding["kind"], finding["connection"]) for finding in with_store["findings"]] == [("store", "redis")]
-    assert without_store == {"connections": ["database", "redis"], "findings": []}
+    assert (without_store["connections"], without_store["findings"]) == (["database", "redis"], [])
 
 
 @pytest.mark.filterwarnings("ignore:Job 'video.convert'")

@@ -77,7 +77,7 @@ def test_the_connections_timeout_must_fit_the_lease(open_site: OpenSite, pools: 
 def test_check_compares_the_connections_timeout_with_the_grace_period(open_site: OpenSite) -> None:
     open_site({"timeout": 600})
 
-    assert "A job of connection database may run for 600 s" in invoke("check", "--no-store").output
+    assert "A job of connection database may run for 600 s" in invoke("check", "--no-store").stdout
 
 
 def test_sync_applies_the_connections_timeout(open_site: OpenSite) -> None:
@@ -147,7 +147,7 @@ def test_check_lists_every_unserved_job_with_scheduled_ones_first(open_site: Ope
     @jobs.task("purge")
     def purge() -> None: ...
 
-    first, _, rest = invoke("check", "--no-store").output.partition("\n")
+    first, _, rest = invoke("check", "--no-store").stdout.partition("\n")
 
     assert "The scheduled job purge uses queue default" in first
     assert all(name in rest for name in ("send", "hang", "greet"))

@@ -110,13 +110,13 @@ def test_keys_that_resemble_the_setting_are_still_accepted(shop: Any) -> None:
     assert "JOBS_POOL is not a setting of flask_jobs. Set JOBS_POOLS" in result.stdout
 
 
-def test_environment_variables_override_the_settings_of_a_pool(shop: Any) -> None:
+def test_environment_variables_override_the_settings_of_a_pool(caplog, shop: Any) -> None:
     shop.config["JOBS_POOLS"] = {"mail": {"queue": "video"}, "MAIL": {"QUEUE": {"mail": 2, "reports": 1}}}
 
     result = shop.invoke("work", "--once")
 
     assert "queues mail, reports." in result.stderr
-    assert "uses queue default, which no pool of connection database serves." in result.stderr
+    assert "uses queue default, which no pool of connection database serves." in caplog.text
 
 
 POOL_KEYS = "connection queue processes threads balance clear_in jobs_each total timeout tries backoff memory recycle"
@@ -128,7 +128,7 @@ def test_an_empty_setting_selects_the_default(shop: Any, empty: str | None) -> N
 
     checked, worked = shop.invoke("check", "--no-store"), shop.invoke("work", "--once")
 
-    assert checked.exit_code == 0, checked.output
+    assert checked.exit_code == 0, checked.stdout
     assert "on connection database, queues default." in worked.stderr
 
 
@@ -144,7 +144,7 @@ def test_case_and_surrounding_whitespace_are_ignored_except_for_the_case_of_queu
 
     checked, worked = shop.invoke("check", "--no-store"), shop.invoke("work", "--once")
 
-    assert checked.exit_code == 0, checked.output
+    assert checked.exit_code == 0, checked.stdout
     assert "on connection database, queues Mail, video." in worked.stderr
 
 

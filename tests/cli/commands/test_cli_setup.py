@@ -26,7 +26,12 @@ def test_init_db_creates_the_tables_and_is_idempotent(shop: Any) -> None:
 
 
 def test_init_db_json_reports_ready(shop: Any) -> None:
-    assert shop.json("init-db") == {"connection": "database", "driver": "database", "ready": True}
+    assert shop.json("init-db") == {
+        "connection": "database",
+        "driver": "database",
+        "ready": True,
+        "store": f"sqlite:///{shop.folder}/shop.sqlite",
+    }
 
 
 def test_init_db_does_nothing_for_a_driver_without_tables(shop: Any) -> None:
@@ -35,7 +40,7 @@ def test_init_db_does_nothing_for_a_driver_without_tables(shop: Any) -> None:
     result = shop.invoke("init-db")
 
     assert (result.exit_code, result.stdout) == (0, "Connection sync (driver sync) needs no tables.\n")
-    assert shop.json("init-db") == {"connection": "sync", "driver": "sync", "ready": True}
+    assert shop.json("init-db") == {"connection": "sync", "driver": "sync", "ready": True, "store": "the driver sync"}
     assert shop.invoke("init-db", "--sql").stdout.strip() == ""
 
 

@@ -53,7 +53,7 @@ def test_a_pool_skips_the_queues_of_other_pools(shop: Any) -> None:
     shop.work("--pool", "rest")
 
     assert shop.notes == ["mail"]
-    assert "no pool" not in shop.invoke("check", "--no-store").output
+    assert "no pool" not in shop.invoke("check", "--no-store").stdout
 
 
 @pytest.mark.parametrize("command", [["work", "--once"], ["check", "--no-store"]])

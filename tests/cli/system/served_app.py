@@ -34,6 +34,26 @@ def hold_job():
     hold(f"attempt {current_job.attempt}")
 
 
+@jobs.task("report")
+def report():
+    record(f"release one, debug {app.debug}")
+
+
+@jobs.task("pause", max_attempts=1, connection=app.config.get("PAUSE_ON"))
+def pause():
+    sys.breakpointhook()
+
+
+@app.get("/run/<name>")
+def dispatch_by_name(name):
+    return jobs.dispatch({"report": report, "pause": pause}[name]()).id
+
+
+@app.get("/workers/<queue>")
+def list_pools(queue):
+    return " ".join(str(worker.pool) for worker in jobs.workers(queue))
+
+
 @app.get("/")
 def index():
     return "up"

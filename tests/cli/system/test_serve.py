@@ -334,3 +334,85 @@ def test_a_mistake_is_reported_before_anything_starts(tmp_path, arguments, pools
 
     assert result.exit_code != 0
     assert message in result.output
+
+
+def wait_for_report(host, expected):
+    def is_reported():
+        with suppress(OSError):  # the server may be starting
+            host.get("/run/report")
+        return expected in events()
+
+    wait_until(is_reported, interval=0.5)
+
+
+def test_debug_reloads_the_workers_too(host):
+    host.start("--debug")
+    wait_for_report(host, "release one, debug True")
+
+    Path("shop.py").write_text(Path("shop.py").read_text().replace("release one", "the edit"))
+
+    wait_for_report(host, "the edit, debug True")
+    assert "Debug mode: on" in log()
+
+
+def test_a_restart_follows_a_moved_symlink(host, tmp_path, monkeypatch):
+    current = tmp_path / "current"
+    for release in ("one", "two"):
+        Path(release).mkdir()
+        Path(release, "events").symlink_to(tmp_path / "events")
+        Path(release, "shop.py").write_text(Path("shop.py").read_text().replace("release one", release))
+    current.symlink_to("one")
+    monkeypatch.chdir(current)
+    monkeypatch.setenv("PWD", str(current))
+    monkeypatch.setenv("FLASK_JOBS_CONNECTIONS__database__url", f"sqlite:///{tmp_path}/jobs.db")
+    host.start(*SCRIPT)
+    wait_for_report(host, "one, debug False")
+
+    current.unlink()
+    current.symlink_to("two")
+    subprocess.run([*FLASK, "jobs", "restart"], check=True)
+
+    wait_for_report(host, "two, debug False")
+
+
+@linux_only
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
+@pytest.mark.parametrize("script", ["{server}; exit", "sh -c '{server}; exit'; exit"])
+def test_a_server_behind_a_shell_finishes_its_requests_and_stops(host, script, number):
+    host.start("--", "sh", "-c", script.format(server=f'"{sys.executable}" shop.py drain'))
+    host.start_job()
+    with ThreadPoolExecutor() as threads:
+        response = threads.submit(host.get, "/slow")
+        wait_until(lambda: "request started" in events())
+        host.launcher.send_signal(number)
+        code = host.finish()
+
+    assert (code, response.result()) == (0, "complete")
+
+
+def test_a_second_connection_has_its_tables_and_is_reported_as_unserved(host, tmp_path, monkeypatch):
+    connections = {"other": {"driver": "database", "url": f"sqlite:///{tmp_path}/other.db"}}
+    monkeypatch.setenv("FLASK_JOBS_CONNECTIONS", json.dumps(connections))
+    monkeypatch.setenv("FLASK_PAUSE_ON", "other")
+
+    host.start("--", "sh", "-c", "grep -q flask_jobs_failed other.db && exec sleep 100")
+
+    wait_until(lambda: "`flask jobs work --connection other` beside it. [unserved-connection]" in log())
+    assert host.command.poll() is None
+
+
+def test_a_worker_of_all_queues_is_listed_for_a_new_queue(host, monkeypatch):
+    monkeypatch.setenv("FLASK_JOBS_POOLS", json.dumps({"mail": {"queue": "mail"}, "rest": {"queue": "*"}}))
+    host.start(*SCRIPT)
+    wait_until(host.is_up, interval=0.1)
+
+    wait_until(lambda: (host.get("/workers/new"), host.get("/workers/mail")) == ("rest", "mail"), interval=0.2)
+
+
+def test_a_breakpoint_in_a_job_points_to_the_in_process_worker(host):
+    host.start(*SCRIPT)
+    wait_until(host.is_up, interval=0.1)
+
+    host.get("/run/pause")
+
+    wait_until(lambda: "Run `flask jobs work --in-process" in log())

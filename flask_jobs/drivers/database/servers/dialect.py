@@ -101,6 +101,10 @@ class Dialect(ABC):
             connection.invalidate()  # after a failover, a new connection reaches the new primary
             raise
 
+    def find_missing_grants(self, connection: sa.Connection, tables: Sequence[sa.Table]) -> list[str]:
+        """Return those of these tables and their sequences that the user may not both read and write."""
+        return []
+
     def check_server(self, connection: sa.Connection) -> None:
         """Raise `ConfigurationError` if the server lacks a feature that the driver needs."""
 

@@ -168,8 +168,15 @@ class Mysql(base.Dialect):
 
     def history_access(self, connection: PoolProxiedConnection, tables: Sequence[str]) -> tuple[bool, bool]:
         can_read = all(_is_allowed(connection, f"SELECT * FROM {table} WHERE false") for table in tables)
-        writes = (write.format(table=table) for table in tables for write in _EMPTY_WRITES)
+        writes = (write.format(table=table, column="at") for table in tables for write in _EMPTY_WRITES)
         return can_read, can_read and all(_is_allowed(connection, write) for write in writes)
+
+    def find_missing_grants(self, connection: sa.Connection, tables: Sequence[sa.Table]) -> list[str]:
+        def is_granted(table: sa.Table) -> bool:
+            writes = (write.format(table=table.name, column=table.c[0].name) for write in _EMPTY_WRITES)
+            return all(_is_allowed(connection.connection, write, if_missing=True) for write in writes)
+
+        return [table.name for table in tables if not is_granted(table)]
 
     def is_duplicate(self, error: BaseException) -> bool:
         return number(error) == DUPLICATE
@@ -183,20 +190,22 @@ class Mysql(base.Dialect):
 
 _EMPTY_WRITES = (
     "INSERT INTO {table} SELECT * FROM {table} WHERE false",
-    "UPDATE {table} SET at = 0 WHERE false",
+    "UPDATE {table} SET `{column}` = `{column}` WHERE false",
     "DELETE FROM {table} WHERE false",
 )
 
 
-def _is_allowed(connection: PoolProxiedConnection, statement: str) -> bool:
-    """Whether the statement's tables exist and the user may run it. The catalog omits the privileges of roles."""
+def _is_allowed(connection: PoolProxiedConnection, statement: str, *, if_missing: bool = False) -> bool:
+    """Whether the user may run the statement. The catalog omits the privileges of roles."""
     try:
         with closing(connection.cursor()) as cursor:
             cursor.execute(f"EXPLAIN {statement}")
             cursor.fetchall()
     except Exception as error:  # the app's connection may use any DBAPI
         code = getattr(error, "errno", None) or number(error)
-        if code in _ERROR_CODES.no_tables or code in _ERROR_CODES.no_permission:
+        if code in _ERROR_CODES.no_tables:
+            return if_missing
+        if code in _ERROR_CODES.no_permission:
             return False
         if code not in _ERROR_CODES.read_only:
             raise

@@ -85,6 +85,17 @@ SELECT has_table_privilege(t, 'SELECT'),
     has_table_privilege(t, 'INSERT') AND has_table_privilege(t, 'UPDATE') AND has_table_privilege(t, 'DELETE')
 FROM to_regclass(convert_from(decode('{name}', 'hex'), 'UTF8')) AS t"""
 
+# An identity column needs no privilege on its sequence, and its dependency has another type.
+_MISSING_GRANTS = """
+WITH tables AS (SELECT to_regclass(name) AS id FROM unnest(CAST(%(tables)s AS text[])) AS name)
+SELECT id::text FROM tables, unnest(ARRAY['SELECT', 'INSERT', 'UPDATE', 'DELETE']) AS privilege
+WHERE NOT has_table_privilege(id, privilege)
+UNION
+SELECT seqrelid::regclass::text
+FROM tables JOIN pg_depend ON refobjid = id AND deptype = 'a' JOIN pg_sequence ON seqrelid = objid
+WHERE NOT has_sequence_privilege(seqrelid, 'USAGE, UPDATE')
+ORDER BY 1"""
+
 _NOW = "extract(epoch FROM statement_timestamp())::float8"
 
 
@@ -209,6 +220,10 @@ class Postgresql(OnConflictDialect):
         queries = [_TABLE_ACCESS.format(name=table.encode().hex()) for table in tables]
         rows = _query(connection, " UNION ALL ".join(queries))
         return all(row[0] for row in rows), all(row[0] and row[1] for row in rows)
+
+    def find_missing_grants(self, connection: sa.Connection, tables: Sequence[sa.Table]) -> list[str]:
+        names = [table.name for table in tables]
+        return list(connection.exec_driver_sql(_MISSING_GRANTS, {"tables": names}).scalars())
 
     def is_pooled(self, connection: PoolProxiedConnection) -> bool:
         # A pooler reports its own process id. pg8000 does not expose the reported id.

@@ -1,0 +1,1 @@
+"""The checks that `flask jobs check`, `work` and `serve` run. `catalog` lists them."""

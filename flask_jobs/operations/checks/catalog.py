@@ -1,0 +1,103 @@
+"""Names every check, and runs them all. The names are public, and the reference has a line for each."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import NamedTuple
+
+from ...driver.validation import did_you_mean
+from ...errors import (
+    JobsError,
+)
+from ..advice import qualify_findings
+from ..findings import Finding
+from ..schedules import check_cron_steps
+from . import jobs, queued_jobs, stores, workers
+from .deployment import Deployment
+
+Check = Callable[[Deployment], Iterable[Finding]]
+
+
+def _as_findings(messages: Iterable[str]) -> list[Finding]:
+    return [Finding("settings", message) for message in messages]
+
+
+def _check_setting_names(deployment: Deployment) -> Iterator[Finding]:
+    config = deployment.state.config
+    yield from _as_findings(config.guessed)
+    for name in sorted(config.silenced_checks - WARNINGS.keys()):
+        hint = " Only warnings can be silenced." if name in PROBLEMS else did_you_mean(name, WARNINGS)
+        yield Finding("settings", f"JOBS_SILENCED_CHECKS names {name!r}, which is not a warning.{hint}")
+
+
+PROBLEMS: Mapping[str, Check] = {
+    "job-options": jobs.check_jobs,
+    "schedule-connection": lambda deployment: jobs.check_declared_schedules(deployment.state),
+    "schedule-query": jobs.check_row_queries,
+    "consumer": lambda deployment: jobs.check_consumers(deployment.state),
+    "settings": stores.check_connections,
+    "record-options": jobs.check_record_options,
+    "time-limits": workers.check_time_limits,
+    "store": stores.check_stores,
+    "grants": stores.check_grants,
+    "clock": stores.check_clocks,
+    "queued-names": queued_jobs.check_names,
+    "queued-arguments": queued_jobs.check_arguments,
+    "worker-startup": lambda deployment: _as_findings(deployment.refusals),
+}
+"""The checks for what is certain to fail."""
+
+WARNINGS: Mapping[str, Check] = {
+    "unknown-setting": _check_setting_names,
+    "relative-path": lambda deployment: _as_findings(deployment.state.config.find_relative_paths()),
+    "local-file": stores.check_local_files,
+    "no-store": workers.check_default_connection,
+    "no-session": jobs.check_session,
+    "cron-step": lambda deployment: check_cron_steps(deployment.state),
+    "frozen-time": jobs.check_frozen_times,
+    "ignored-option": jobs.check_ignored_options,
+    "grace": workers.check_grace,
+    "atomic-arguments": jobs.check_atomic_arguments,
+    "pool-size": workers.check_threads,
+    "unserved-queue": workers.check_served_queues,
+    "unserved-connection": workers.check_served_connections,
+    "broker": stores.check_brokers,
+    "pooler": stores.check_poolers,
+    "queued-jobs": queued_jobs.check_doubtful_jobs,
+}
+"""The checks for what may be intended. `JOBS_SILENCED_CHECKS` turns them off."""
+
+
+class CheckResult(NamedTuple):
+    """A finding, and the name of the check that made it."""
+
+    check: str
+    finding: Finding
+
+    @property
+    def is_warning(self) -> bool:
+        """Whether the finding may be intended."""
+        return self.check in WARNINGS
+
+    def __str__(self) -> str:
+        """Return the message, with the name by which a warning can be silenced."""
+        return f"{self.finding} [{self.check}]" if self.is_warning else str(self.finding)
+
+
+def run_checks(deployment: Deployment) -> list[CheckResult]:
+    """Return the problems and then the warnings. A message that several checks give is reported once."""
+    silenced = deployment.state.config.silenced_checks & WARNINGS.keys()
+    results: list[CheckResult] = []
+    for name, check in {**PROBLEMS, **WARNINGS}.items():
+        if name not in silenced:
+            known = {str(result.finding) for result in results}
+            findings = qualify_findings(deployment.state, _run(check, deployment))
+            results += [CheckResult(name, finding) for finding in findings if str(finding) not in known]
+    return results
+
+
+def _run(check: Check, deployment: Deployment) -> Iterator[Finding]:
+    try:
+        yield from check(deployment)
+    except JobsError as error:  # a store may fail at any time, which must not keep workers from starting
+        yield Finding("store", str(error))

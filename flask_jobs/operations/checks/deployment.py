@@ -1,0 +1,86 @@
+"""What is checked: an app, and the workers that will run its jobs."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Any, NamedTuple
+
+from ...app_state import AppState, BoundConnection
+from ...errors import (
+    ConfigurationError,
+    ConnectionLost,
+)
+from ...worker.settings import WorkSettings
+from ..findings import Finding
+from ..health.checks import check_server
+
+
+class WorkerPlan(NamedTuple):
+    """The workers of one connection. `pools` are its parsed `JOBS_POOLS`, and `settings` has one entry per pool."""
+
+    settings: Sequence[WorkSettings]
+    pools: Sequence[Mapping[str, Any]]
+    has_all_pools: bool = True
+
+
+@dataclass
+class Deployment:
+    """An app and its workers.
+
+    - `plans`: the workers of each connection. `refusals` says why those of other connections would not start.
+    - `timeout`: the workers' `--timeout`, if it was passed to `check`.
+    - `uses_stores`: whether checks may connect to the stores.
+    - `is_starting`: workers are starting, and must not wait for checks that read jobs or the app's tables.
+    - `is_under_serve`: the workers belong to `flask jobs serve`, which is usually an app's only command.
+    """
+
+    state: AppState
+    connections: Sequence[str]
+    plans: Mapping[str, WorkerPlan]
+    grace: float
+    is_grace_explicit: bool
+    refusals: Sequence[str] = ()
+    timeout: float | None = None
+    uses_stores: bool = True
+    is_starting: bool = False
+    is_under_serve: bool = False
+
+    @property
+    def reads_data(self) -> bool:
+        """Whether checks may read queued jobs and the app's tables."""
+        return self.uses_stores and not self.is_starting
+
+    def bind(self, connection: str) -> BoundConnection:
+        """Return the connection with its driver. Raises `ConfigurationError` if it cannot be used."""
+        driver = self.state.connections.driver(connection)
+        self.state.serializer_for(driver)
+        return BoundConnection(self.state, self.state.connections.settings(connection), driver)
+
+    @cached_property
+    def configured(self) -> list[BoundConnection]:
+        """The connections whose settings are valid."""
+        found = []
+        for name in self.connections:
+            with suppress(ConfigurationError):
+                found.append(self.bind(name))
+        return found
+
+    @cached_property
+    def store_problems(self) -> dict[str, list[Finding]]:
+        """The problems of each store that may be used."""
+        stores = [bound for bound in self.configured if self.uses_stores and not bound.driver.runs_inline]
+        return {bound.name: self._check_store(bound) for bound in stores}
+
+    @property
+    def healthy(self) -> list[BoundConnection]:
+        """The connections whose stores can be queried."""
+        return [bound for bound in self.configured if self.store_problems.get(bound.name) == []]
+
+    def _check_store(self, bound: BoundConnection) -> list[Finding]:
+        try:
+            return check_server(bound.name, bound.driver)
+        except ConnectionLost as error:
+            return [Finding("store", str(error), connection=bound.name)]

@@ -1,0 +1,147 @@
+"""Checks the registered jobs, consumers and schedules."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import partial
+
+from ..._internal.introspection import signature_of
+from ...app_state import AppState
+from ...driver import history
+from ...errors import (
+    CapabilityMissing,
+    ConfigurationError,
+    InvalidArgument,
+    JobsError,
+    NoCurrentJob,
+)
+from ...job import Job
+from ...registry import options
+from ...registry.hints import find_misspellings
+from ...sessions.base import NoSessions
+from ..findings import Finding
+from .deployment import Deployment
+
+
+def check_jobs(deployment: Deployment) -> Iterator[Finding]:
+    """Check the options, queue, connection and limiters of each registered job."""
+    state = deployment.state
+    for name, cls in state.registry.jobs().items():
+        checks: dict[str, Callable[[], object]] = {
+            "options": partial(options.check, cls),
+            "limiter": partial(_check_limiters, state, cls),
+            "queue": partial(options.read_option, cls, "queue"),
+            "connection": partial(_check_connection, state, cls),
+        }
+        for kind, check in checks.items():
+            try:
+                check()
+            except (ConfigurationError, InvalidArgument) as error:
+                yield Finding(kind, f"The job {name} cannot be dispatched. {error}", subject=name)
+            except Exception:  # application code may need real fields or a request; the check is repeated at dispatch
+                continue
+
+
+def check_ignored_options(deployment: Deployment) -> Iterator[Finding]:
+    """Warn about attributes of job classes that look like options, but have no effect."""
+    for name, cls in deployment.state.registry.jobs().items():
+        messages = (*find_misspellings(cls), *options.find_shadowed(cls), *options.find_invalid(cls, only_ignored=True))
+        yield from (Finding("options", message, subject=name) for message in messages)
+
+
+def check_session(deployment: Deployment) -> Iterator[Finding]:
+    """Warn if the app registers models, but workers have no session to load their rows with."""
+    if isinstance(deployment.state.sessions, NoSessions) and (names := deployment.state.registry.model_names()):
+        problem = f"The model {names[0]} is registered, but no SQLAlchemy session is known, so jobs with rows fail."
+        yield Finding("settings", problem, "Use Flask-SQLAlchemy, or Jobs(session=scoped_session(...)).")
+
+
+def check_record_options(deployment: Deployment) -> Iterator[Finding]:
+    """Check that each connection supports `keep_result` and `atomic` if jobs that default to it use these options."""
+    state, connections = deployment.state, {bound.name: bound for bound in deployment.configured}
+    for name, cls in state.registry.jobs().items():
+        if (bound := connections.get(options.read_or_default(cls, "connection") or state.config.default)) is None:
+            continue
+        connect = deployment.reads_data and bound in deployment.healthy
+        try:
+            with suppress(InvalidArgument):  # reported by `check_jobs`
+                state.records.check(cls, bound.settings, bound.driver, connect=connect)
+        except (CapabilityMissing, ConfigurationError) as error:
+            yield Finding("options", f"The job {name} cannot be dispatched. {error}", "", name, bound.name)
+
+
+def check_atomic_arguments(deployment: Deployment) -> Iterator[Finding]:
+    """Warn about atomic jobs that take a model from a second database. Whether they write to it cannot be checked."""
+    state = deployment.state
+    for name, cls in state.registry.jobs().items():
+        with suppress(Exception):  # other checks report misconfiguration, and `get_bind` may need a request
+            record_options = options.record_options(cls)
+            fields = state.records.atomic.find_other_binds(cls) if record_options and record_options.atomic else []
+            for field in fields:
+                problem = f"The job {name} is atomic, and fails if it writes to the database of its argument {field!r}."
+                yield Finding("options", problem, "Move such writes to a job that is not atomic.", name)
+
+
+def check_consumers(state: AppState) -> Iterator[Finding]:
+    """Check that the connections of all consumers have a message broker."""
+    for (connection, queue), task in state.registry.consumers.by_queue.items():
+        name = state.config.default if connection is None else connection
+        settings = state.config.connections.get(name)
+        if settings is None or "store" not in settings.options:
+            problem = f"The consumer {task.__name__} of queue {queue} will not receive messages."
+            advice = f"The connection {name!r} has no message broker: use one with the rabbitmq or sqs driver."
+            yield Finding("consumer", problem, advice, state.registry.name_of(task))
+
+
+def check_declared_schedules(state: AppState) -> Iterator[Finding]:
+    """Check that the connections of all schedules exist and have workers."""
+    for name, schedule in state.registry.schedules.by_name.items():
+        if schedule.connection is not None and schedule.connection not in state.config.connections:
+            advice = f"Configured connections: {', '.join(state.config.connections)}."
+            problem = f"The schedule {name} cannot fire: there is no connection {schedule.connection!r}."
+            yield Finding("schedule", problem, advice, name)
+    for problem in state.idle_schedules():
+        yield Finding("schedule", problem)
+
+
+def check_row_queries(deployment: Deployment) -> Iterator[Finding]:
+    """Check that the query of each schedule with `for_each` can run."""
+    for name, schedule in deployment.state.registry.schedules.by_name.items():
+        if schedule.rows is None:
+            continue
+        try:
+            with deployment.state.isolated_context(), suppress(NoCurrentJob):  # a function may read `current_job`
+                schedule.rows.check(executes=deployment.reads_data)
+        except JobsError as error:
+            yield Finding("schedule", f"The schedule {name} cannot run. {error}", subject=name)
+        except Exception as error:  # the app's function and its database may raise anything
+            problem = f"The query of the schedule {name} raises {history.summary(error)}."
+            yield Finding("schedule", problem, "Correct its for_each, or migrate the database.", name)
+
+
+def check_frozen_times(deployment: Deployment) -> Iterator[Finding]:
+    """Warn about a `for_each` query with a date or time that was computed at import."""
+    for name, schedule in deployment.state.registry.schedules.by_name.items():
+        if schedule.rows is not None and (time := schedule.rows.find_fixed_time()) is not None:
+            problem = f"The query of the schedule {name} contains the time {time}, which is fixed at import."
+            advice = "To compute it for each run, pass a function: for_each=lambda: select(...).where(...)."
+            yield Finding("schedule", problem, advice, name)
+
+
+def _check_connection(state: AppState, cls: type[Job]) -> None:
+    state.config.connection(options.read_option(cls, "connection"))
+
+
+def _check_limiters(state: AppState, cls: type[Job]) -> None:
+    """Check a job's limiters using mock fields. Errors that the mocks may cause are left to the check at dispatch."""
+    if cls.middleware is Job.middleware:
+        return
+    from unittest.mock import MagicMock  # imported here, because workers should start fast
+
+    job = object.__new__(cls)
+    for field in signature_of(cls).parameters:
+        object.__setattr__(job, field, MagicMock())
+    # A mock may cause a spurious `InvalidArgument`. Isolate the middleware, which could break the caller's session.
+    with suppress(InvalidArgument), state.isolated_context():
+        state.check_limiters(job)

@@ -1,0 +1,111 @@
+"""Checks that this code can rebuild the jobs that are already queued."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import suppress
+from contextvars import copy_context
+
+from ...app_state import AppState
+from ...driver import Driver, Inspectable
+from ...driver.envelope import Envelope
+from ...errors import (
+    MalformedEnvelope,
+    NewerVersion,
+    UnknownJob,
+    UnrebuildableJob,
+)
+from ...job import Job, TaskJob, advice_on_missing_field
+from ...serializer.codec import Reference
+from ..findings import Finding
+from .deployment import Deployment
+
+_PAGE = 20
+
+_SEARCHED_JOBS = 1_000
+"""How many of each queue's oldest jobs are checked."""
+
+
+def check_names(deployment: Deployment) -> Iterator[Finding]:
+    """Check that a class is registered for each stored job."""
+    return _report(deployment, "name", _find_unknown_name)
+
+
+def check_arguments(deployment: Deployment) -> Iterator[Finding]:
+    """Check that the stored arguments fit each job's class."""
+    return _report(deployment, "arguments", _find_misfit)
+
+
+def check_doubtful_jobs(deployment: Deployment) -> Iterator[Finding]:
+    """Warn about jobs that lack an attribute of their class, or that only another deployment can read."""
+    return _report(deployment, "arguments", _find_doubt)
+
+
+def _report(
+    deployment: Deployment, kind: str, find_fault: Callable[[AppState, Envelope], tuple[str, str] | None]
+) -> Iterator[Finding]:
+    """Yield a finding for each queue, job name and fault. A fault is a problem and its advice."""
+    for bound in deployment.healthy if deployment.reads_data else ():
+        faults = Counter((job.queue, job.name, find_fault(deployment.state, job)) for job in _read_jobs(bound.driver))
+        for (queue, name, fault), count in faults.items():
+            if fault is not None:
+                jobs = "1 job is" if count == 1 else f"{count:,} jobs are"
+                problem = f"{jobs} stored as {name!r} in queue {queue} of connection {bound.name}: {fault[0]}"
+                yield Finding(kind, problem, fault[1], name, bound.name)
+
+
+def _read_jobs(driver: Driver) -> Iterator[Envelope]:
+    if not isinstance(driver, Inspectable):
+        return
+    for queue in driver.queues():
+        after, left = None, _SEARCHED_JOBS
+        while left > 0 and (page := driver.jobs(queue, after=after, limit=_PAGE)):
+            yield from (job.envelope for job in page)
+            after, left = page[-1].envelope.id, left - len(page)
+
+
+def _find_unknown_name(state: AppState, envelope: Envelope) -> tuple[str, str] | None:
+    try:
+        state.registry.job_class(envelope.name)
+    except UnknownJob:
+        advice = f"Register the class with aliases=[{envelope.name!r}], or delete the jobs with `flask jobs cancel`."
+        return "no class has this name.", advice
+    return None
+
+
+def _find_misfit(state: AppState, envelope: Envelope) -> tuple[str, str] | None:
+    error = _rebuild(state, envelope)
+    if not isinstance(error, UnrebuildableJob) or isinstance(error, NewerVersion | UnknownJob):
+        return None
+    return str(error), "They will fail unless you undo that change, or migrate them with an upcaster."
+
+
+def _find_doubt(state: AppState, envelope: Envelope) -> tuple[str, str] | None:
+    job = _rebuild(state, envelope)
+    if isinstance(job, MalformedEnvelope | NewerVersion):
+        return str(job), ""
+    if not isinstance(job, Job) or isinstance(job, TaskJob):
+        return None
+    # A parameter whose name the constructor also uses as an attribute is probably stored, as in `self.order = order`.
+    cls = type(job)
+    for name in getattr(getattr(cls.__init__, "__code__", None), "co_names", ()):
+        is_missing = name not in dir(job)
+        if is_missing and (advice := advice_on_missing_field(cls, envelope.name, name)):
+            return f"the attribute {name!r} is missing.", advice
+    return None
+
+
+def _rebuild(state: AppState, envelope: Envelope) -> Job | Exception:
+    """Return the job, or the error of rebuilding it. Rows are loaded only if an upcaster or codec needs them."""
+
+    def skip_rows(references: Collection[Reference]) -> Mapping[Reference, object]:
+        return {reference: state.registry.model_named(reference.model) for reference in references}
+
+    with suppress(Exception):
+        return state.serializer.decode(envelope, skip_rows)
+    try:
+        with state.isolated_context():
+            return copy_context().run(state.serializer.decode, envelope, restores=True)
+    except Exception as error:  # the app's code and its database may raise anything
+        return error

@@ -1,0 +1,111 @@
+"""Checks the options of the workers against the app's jobs and settings."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+from ...app_state import BoundConnection
+from ...config import WITHOUT_STORE
+from ...config.job_defaults import find_owners
+from ...driver import Renewable
+from ...registry import options
+from ...registry.options import read_or_default
+from ...sessions.internals import count_allowed_connections
+from ...worker.settings import check_timeouts, job_timeouts
+from ..findings import Finding
+from .deployment import Deployment
+
+
+def check_time_limits(deployment: Deployment) -> Iterator[Finding]:
+    """Check that timeouts fit within the lease, and an explicit `--timeout` within the grace period."""
+    given, grace, limits = deployment.timeout, deployment.grace, job_timeouts(deployment.state.registry)
+    for bound in (each for each in deployment.configured if not each.driver.runs_inline):
+        if bound.name in deployment.plans:  # planning has applied the same rule to each pool
+            continue
+        candidates = given, bound.settings.job_defaults.timeout, options.DEFAULT_TIMEOUT
+        timeout = next(each for each in candidates if each is not None)
+        renew = bound.settings.renew and isinstance(bound.driver, Renewable)
+        for found in check_timeouts(timeout, limits, retry_after=bound.settings.retry_after, renew=renew):
+            yield Finding("timeout", found.problem, found.advice, found.job or found.setting, bound.name)
+    if given is not None and given > grace:
+        problem = f"--timeout lets jobs run for {given:g} s, but a shutdown interrupts them after {grace:g} s."
+        yield Finding("timeout", problem, f"Set --grace {given:g}, or lower --timeout.", "--grace")
+
+
+def check_grace(deployment: Deployment) -> Iterator[Finding]:
+    """Warn if a shutdown may interrupt jobs. An explicit `--grace` of `work` says that this is intended."""
+    state = deployment.state
+    if deployment.connections and not deployment.is_grace_explicit:
+        limits: dict[str, float | None] = {**job_timeouts(state.registry)}
+        for name, settings in state.config.connections.items():
+            if settings.driver not in WITHOUT_STORE:
+                limits[f"A job of connection {name}"] = settings.job_defaults.timeout
+        yield from _compare_with_grace(deployment, limits)
+    if not (deployment.is_starting and deployment.is_grace_explicit):
+        for plan in deployment.plans.values():
+            limits = {f"A job of pool {pool['name']}": pool.get("timeout") for pool in plan.pools}
+            yield from _compare_with_grace(deployment, limits)
+
+
+def check_default_connection(deployment: Deployment) -> Iterator[Finding]:
+    """Warn if `work` refuses the default connection, because it stores no jobs."""
+    settings = deployment.state.config.connection(None)
+    if settings.driver in WITHOUT_STORE and not deployment.state.app.testing:
+        problem = f"The default connection {settings.name!r} stores no jobs, so it needs no worker and cannot have one."
+        yield Finding("settings", problem, "In production, set JOBS_DEFAULT to 'database' or 'redis'.")
+
+
+def check_threads(deployment: Deployment) -> Iterator[Finding]:
+    """Warn if a process has more threads than one of the app's engines has connections."""
+    threads = max((pool.threads for plan in deployment.plans.values() for pool in plan.settings), default=1)
+    limits = (count_allowed_connections(engine.pool) for engine in deployment.state.sessions.engines())
+    if (limit := min(filter(None, limits), default=threads)) < threads:
+        problem = (
+            f"A worker has {threads} threads, but the app's connection pool allows only {limit} connections. Jobs that "
+            "wait too long for one fail with TimeoutError."
+        )
+        advice = f"Set the engine's pool_size to {threads}, as in SQLALCHEMY_ENGINE_OPTIONS, or use fewer threads."
+        yield Finding("settings", problem, advice, "--threads")
+
+
+def check_served_queues(deployment: Deployment) -> Iterator[Finding]:
+    """Warn about the queues that jobs use, but no pool serves."""
+    for name, plan in deployment.plans.items():
+        if plan.pools and plan.has_all_pools:
+            yield from _find_unserved_queues(deployment.bind(name), plan.pools)
+
+
+def check_served_connections(deployment: Deployment) -> Iterator[Finding]:
+    """Warn about the connections that jobs use, but `serve` does not serve."""
+    for name in deployment.state.job_connections() if deployment.is_under_serve else ():
+        if name not in deployment.connections:
+            problem = f"Jobs use the connection {name}, which `flask jobs serve` does not serve."
+            yield Finding("connection", problem, "Run `flask jobs work` beside it.", name, name)
+
+
+def _compare_with_grace(deployment: Deployment, limits: Mapping[str, float | None]) -> Iterator[Finding]:
+    for found in check_timeouts(None, limits, retry_after=0, renew=True, grace=deployment.grace):
+        subject = found.job if found.job in deployment.state.registry.jobs() else found.setting
+        yield Finding("timeout", found.problem, found.advice, subject)
+
+
+def _find_unserved_queues(bound: BoundConnection, pools: Sequence[Mapping[str, Any]]) -> Iterator[Finding]:
+    """Yield warnings that list the connection's jobs whose queue none of these pools serves, scheduled jobs first."""
+    registry, queues = bound.state.registry, {pool["name"]: pool["queues"] for pool in pools}
+    schedules = registry.schedules.by_name.values()
+    scheduled = {cls for schedule in schedules for cls in (schedule.kind, schedule.job_class)}
+    uses = [("scheduled job", each.job_class, each.connection, each.queue) for each in schedules]
+    # Other jobs may get a queue at dispatch, so their warnings can be false alarms.
+    unscheduled = (cls for cls in registry.jobs().values() if cls not in scheduled)
+    uses += [("job", cls, read_or_default(cls, "connection"), None) for cls in unscheduled]
+    unserved: dict[tuple[str, str], list[str]] = {}
+    for noun, cls, connection, chosen in dict.fromkeys(uses):
+        queue = chosen or read_or_default(cls, "queue") or bound.settings.queue
+        if (connection or bound.state.config.default) == bound.name and not find_owners(queue, queues):
+            unserved.setdefault((noun, queue), []).append(registry.name_of(cls))
+    for (noun, queue), (first, *others) in unserved.items():
+        problem = f"The {noun} {first} uses queue {queue}, which no pool of connection {bound.name} serves."
+        if others:
+            problem += f" Other {noun}s on this queue: {', '.join(others)}."
+        yield Finding("queue", problem, "Add the queue to a pool in JOBS_POOLS.", first, bound.name)
