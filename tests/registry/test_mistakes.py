@@ -64,7 +64,7 @@ def test_check_only_warns_about_a_timeout_above_the_default_grace(jobs_shop: InP
     result = check(jobs_shop)
 
     assert result.exit_code == 0
-    assert result.output.startswith("Warning: billing.send-invoice may run for 60 s")
+    assert result.stdout.startswith("Warning: billing.send-invoice may run for 60 s")
 
 
 def test_a_schedule_declared_in_a_view_warns(open_shop: Callable[..., InProcessShop]) -> None:

@@ -392,3 +392,10 @@ def test_a_request_reveals_whether_it_shares_the_app_context():
         g.outer = True
         is_detected, is_shared = app.test_client().get("/").json
     assert is_detected == is_shared
+
+
+@pytest.mark.parametrize(("max_overflow", "expected"), [(3, 5), (-1, None)])
+def test_a_pool_reveals_how_many_connections_it_allows(max_overflow, expected):
+    pool = sa.QueuePool(lambda: None, pool_size=2, max_overflow=max_overflow)
+
+    assert internals.count_allowed_connections(pool) == expected

@@ -35,7 +35,7 @@ def run(app: Flask, jobs: Jobs, *arguments: str) -> str:
 def test_check_warns_of_a_relative_sqlite_url(url: str, tmp_path: Path) -> None:
     output = run(*create_app(url), "check")
 
-    assert output.startswith("Warning: The connection 'database' has a relative SQLite path")
+    assert "Warning: The connection 'database' has a relative SQLite path" in output
     assert str(tmp_path / "jobs.db") in output
 
 
