@@ -410,7 +410,7 @@ class Jobs:
 
     def workers(self, queue: str | None = None, *, connection: str | None = None) -> list[WorkerInfo]:
         """Return the live worker processes, or only those that serve `queue`. The data is up to ten seconds old."""
-        from .operations.jobs.status import live_workers
+        from .operations.jobs.queries import live_workers
 
         return live_workers(self.state, connection, queue)
 
@@ -509,9 +509,9 @@ class Jobs:
         different type, the call returns None. `wait` polls for up to that many seconds until the job has finished.
         Waiting raises `InvalidArgument` where it could deadlock: inside a job, or before the caller's own commit.
         """
-        from .operations.jobs.status import JobLookup
+        from .operations.jobs.queries import JobQuery
 
-        return JobLookup(self.state.records, of).find(id, wait=wait, connection=connection)
+        return JobQuery(self.state.records, of).find(id, wait=wait, connection=connection)
 
     def find_jobs(
         self,
@@ -527,9 +527,9 @@ class Jobs:
         `row` is a model instance, or text such as ``"order:1234"``. `of` selects a task or class, and `state` a
         `JobState`. If values are carried with `scope=True`, only jobs with the caller's values are found.
         """
-        from .operations.jobs.status import JobLookup
+        from .operations.jobs.queries import JobQuery
 
-        return JobLookup(self.state.records, of).find_all(row, tag=tag, state=state, connection=connection)
+        return JobQuery(self.state.records, of).find_all(row, tag=tag, state=state, connection=connection)
 
     @overload
     def results(
@@ -550,9 +550,9 @@ class Jobs:
         succeeded are omitted. Raises `InvalidArgument` if `of` does not set `keep_result`. Iterating raises `NoResult`
         if results of a batch's members have expired.
         """
-        from .operations.jobs.status import JobLookup
+        from .operations.jobs.queries import JobQuery
 
-        return JobLookup(self.state.records, of).results(within=within, connection=connection)
+        return JobQuery(self.state.records, of).results(within=within, connection=connection)
 
     def find_batch(self, batch_id: str, *, connection: str | None = None) -> Batch | None:
         """Return the batch with this id, or None if there is none or it was pruned.

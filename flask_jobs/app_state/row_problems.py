@@ -7,10 +7,9 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from contextlib import suppress
 from itertools import islice
 
-from ..driver import Driver, KeepsNotes
+from ..driver import PORTION, Driver, KeepsNotes
 from ..driver.notes import Note
 from ..serializer.codec import READ_ERRORS, Reference, read_key_part, write_key_part
 
@@ -22,11 +21,14 @@ _KIND, _LIFETIME = "schedule-rows", 400 * 86_400.0
 
 def read_problems(driver: Driver, schedule: str) -> dict[Reference, str]:
     """Return what is wrong with each remembered row."""
-    if isinstance(driver, KeepsNotes) and (note := driver.find_note(_KIND, schedule)) is not None:
-        with suppress(*READ_ERRORS):  # written by another release
-            rows = json.loads(note.text)
-            return {Reference(model, tuple(map(read_key_part, key))): text for model, key, text in rows}
-    return {}
+    note = driver.find_note(_KIND, schedule) if isinstance(driver, KeepsNotes) else None
+    return {} if note is None else _parse(note.text)
+
+
+def read_all_problems(driver: Driver) -> dict[str, dict[Reference, str]]:
+    """Return the remembered rows of every schedule, by its name."""
+    notes = driver.notes(_KIND, limit=PORTION) if isinstance(driver, KeepsNotes) else []
+    return {note.key: _parse(note.text) for note in notes}
 
 
 def write_problems(driver: Driver, schedule: str, problems: Mapping[Reference, str]) -> None:
@@ -35,3 +37,10 @@ def write_problems(driver: Driver, schedule: str, problems: Mapping[Reference, s
     rows = [[row.model, list(map(write_key_part, row.identity)), text] for row, text in kept]
     if isinstance(driver, KeepsNotes):
         driver.write_notes([Note(_KIND, schedule, json.dumps(rows), _LIFETIME)])
+
+
+def _parse(text: str) -> dict[Reference, str]:
+    try:
+        return {Reference(model, tuple(map(read_key_part, key))): problem for model, key, problem in json.loads(text)}
+    except READ_ERRORS:  # written by another release
+        return {}

@@ -14,11 +14,12 @@ from ..driver.stored import FailedJob
 from ..errors import InvalidArgument
 from ..operations import documents
 from ..operations.formatting import relative
-from ..operations.jobs.lookup import find_in_store, find_stop_request
-from ..operations.jobs.outcomes import describe_reach, name_status
-from ..operations.jobs.resolver import JobResolver
-from ..operations.jobs.status import key_of_row
-from ..records.info import JobInfo, JobState
+from ..operations.jobs.browsing import AnyJob
+from ..operations.jobs.lookup.finder import FoundJob, JobFinder
+from ..operations.jobs.lookup.infos import name_status
+from ..operations.jobs.queries import key_of_row
+from ..operations.jobs.reports import describe_reach, find_stop_request
+from ..records.info import JobInfo
 from ..serializer.index_keys import digest_in_scope, digests_in_any_scope, tag_key
 from .output import say, show_json_with, show_page
 from .target import CommandTarget
@@ -54,10 +55,10 @@ def list_indexed(
     """Print the jobs under these digests, newest first."""
     driver = target.require(Inspectable)
     needs_ended = after is not None or state in (None, documents.FINISHED)  # the job `after` may have ended since
-    infos = JobResolver(target.state.records, driver).find_all(digests, ended=needs_ended)
+    indexed = JobFinder(target.state.records, driver, is_brief=True).find_indexed(digests, ended=needs_ended)
     if after is not None:
-        _skip_past(infos, after)
-    described = (_describe(driver, info) for info in infos if queue in (None, info.queue))
+        _skip_past(indexed, after)
+    described = (_describe(driver, info, job) for info, job in indexed if queue in (None, info.queue))
     found = list(islice(((job, text) for job, text in described if state in (None, job["state"])), limit))
     if as_json:
         show_json_with({"connection": target.name}, "jobs", (job for job, _ in found))
@@ -80,16 +81,15 @@ def _parse_scope(options: Sequence[str], names: Sequence[str]) -> dict[str, str]
     return scope
 
 
-def _skip_past(infos: Iterator[JobInfo[Any]], job_id: str) -> None:
-    if not any(info.id == job_id for info in infos):
+def _skip_past(indexed: Iterator[FoundJob], job_id: str) -> None:
+    if not any(info.id == job_id for info, _ in indexed):
         raise click.BadParameter(f"The job {job_id} is no longer in this list.", param_hint="--after")
 
 
-def _describe(driver: Inspectable, info: JobInfo[Any]) -> tuple[dict[str, Any], str]:
+def _describe(driver: Inspectable, info: JobInfo[Any], job: AnyJob | None) -> tuple[dict[str, Any], str]:
     """Return the job's document, with the state that `--state` selects, and that state in words."""
     document, now = documents.job_status(info), clock.now()
-    has_left = info.state in (JobState.DONE, JobState.ENDED)
-    if not has_left and (job := find_in_store(driver, info.id)) is not None:
+    if job is not None:
         stop = find_stop_request(driver, job)
         document |= documents.failed_job(job) if isinstance(job, FailedJob) else documents.stored_job(job)
         return document | documents.stopping(stop), documents.state_text(job, now, stop)

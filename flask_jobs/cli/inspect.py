@@ -17,11 +17,11 @@ from ..driver.stored import FailedJob, StoredBatch, StoredChain, StoredJob
 from ..driver.validation import normalized_id
 from ..operations import documents
 from ..operations.formatting import relative, short
-from ..operations.jobs.browsing import AnyJob, stored_jobs
+from ..operations.jobs.browsing import AnyJob, chain_of, find_workflow, stored_jobs
 from ..operations.jobs.checkpoints import summarize_record
 from ..operations.jobs.explain import explain
-from ..operations.jobs.lookup import chain_of, find_stop_request, find_workflow, report_on
-from ..operations.jobs.outcomes import UnstoredJob, name_status
+from ..operations.jobs.lookup.infos import name_status
+from ..operations.jobs.reports import UnstoredJob, find_stop_request, report_on
 from ..operations.notes.audit_log import Action
 from ..operations.notes.control_commands import Commands, read_commands
 from ..operations.notes.finished import EndedJob, find_finished, finished_body, finished_jobs

@@ -12,13 +12,8 @@ import click
 from ..driver import PORTION, Inspectable, RunsBatches, StoresFailedJobs
 from ..driver.stored import State, StoredBatch, StoredChain
 from ..driver.validation import did_you_mean, normalized_id, split_short_id
-from ..operations.jobs.browsing import AnyJob, failed_jobs, stored_jobs
-from ..operations.jobs.lookup import (
-    find_stored_job,
-    find_workflow,
-    first_newer,
-)
-from ..operations.jobs.outcomes import UnstoredJob, describe_reach, id_of, look_up_job
+from ..operations.jobs.browsing import AnyJob, failed_jobs, find_stored_job, find_workflow, first_newer, stored_jobs
+from ..operations.jobs.reports import UnstoredJob, describe_reach, id_of, look_up_job
 from ..operations.notes.finished import finished_jobs
 from ..operations.schedules import read_schedules
 from . import output

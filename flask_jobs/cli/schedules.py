@@ -11,7 +11,8 @@ from ..operations import documents
 from ..operations import schedules as operations
 from ..operations.checks.jobs import check_declared_schedules
 from ..operations.health.checks import check_store
-from ..operations.schedules import ScheduleStatus, check_schedules, read_outcomes, read_schedules
+from ..operations.jobs.scheduled_runs import RunOutcome, read_outcomes
+from ..operations.schedules import ScheduleStatus, check_schedules, read_schedules
 from ..scheduling.state import KEPT_TICKS, Tick
 from .group import jobs_cli, without_command
 from .output import say, show_json, show_lines, why_option
@@ -30,7 +31,7 @@ def schedules(*, target: CommandTarget, as_json: bool) -> None:
     Use the subcommands to run, pause or resume a schedule.
     """
     found = read_schedules(target)
-    outcomes = read_outcomes(target.driver, found, last=_LAST)
+    outcomes = read_outcomes(target, found, last=_LAST)
     findings = [
         *check_schedules(found),
         *check_declared_schedules(target.state),
@@ -41,7 +42,6 @@ def schedules(*, target: CommandTarget, as_json: bool) -> None:
         show_json({**document, "schedules": [documents.schedule(status, outcomes) for status in found]})
         return
     show_lines(f"! {finding}" for finding in findings)
-    outcomes = operations.with_stored_outcomes(target.driver, outcomes)
     for status in found:
         show_lines(_lines(status, outcomes))
     if not found:
@@ -95,19 +95,18 @@ def explain_schedule(target: CommandTarget, name: str, *, as_json: bool) -> bool
     found = next((each for each in read_schedules(target) if each.name == name), None)
     if found is None:
         return False
-    outcomes = read_outcomes(target.driver, [found], last=KEPT_TICKS)
+    outcomes = read_outcomes(target, [found], last=KEPT_TICKS)
     if as_json:
         show_json({"connection": target.name, **documents.schedule(found, outcomes, last=KEPT_TICKS)})
         return True
     show_lines(f"! {finding}" for finding in check_schedules([found]))
-    outcomes = operations.with_stored_outcomes(target.driver, outcomes)
     show_lines(_lines(found, outcomes, last=0))
     for tick in found.last:
-        show_lines([f"- {found.local(tick.at)}: {outcomes[tick]} {tick.job_id or ''}".rstrip()])
+        show_lines([f"- {found.local(tick.at)}: {outcomes[tick].label} {tick.job_id or ''}".rstrip()])
     return True
 
 
-def _lines(status: ScheduleStatus, outcomes: Mapping[Tick, str], *, last: int = _LAST) -> Iterator[str]:
+def _lines(status: ScheduleStatus, outcomes: Mapping[Tick, RunOutcome], *, last: int = _LAST) -> Iterator[str]:
     """Describe the schedule, its upcoming ticks and its recent outcomes."""
     yield f"{status.name}: {status.words}"
     if status.schedule is None:
@@ -119,5 +118,5 @@ def _lines(status: ScheduleStatus, outcomes: Mapping[Tick, str], *, last: int = 
             yield f"  due since {status.local(status.due_since)}"
         upcoming = "as each row says" if status.follows_rows else ", ".join(map(status.local, status.upcoming))
         yield f"  next: {upcoming}"
-    if ticks := [f"{status.local(tick.at)} {outcomes[tick]}" for tick in status.last[:last]]:
+    if ticks := [f"{status.local(tick.at)} {outcomes[tick].label}" for tick in status.last[:last]]:
         yield f"  {'last checks' if status.follows_rows else 'last'}: {', '.join(ticks)}"

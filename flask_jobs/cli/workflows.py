@@ -14,7 +14,7 @@ from ..operations.formatting import format_job_count, relative
 from ..operations.jobs.actions import cancel_batch
 from ..operations.jobs.batches import BatchReport, report_on_batch, report_on_batches
 from ..operations.jobs.browsing import AnyJob
-from ..operations.jobs.lookup import report_on
+from ..operations.jobs.reports import report_on
 from ..operations.jobs.selection import select_failed, select_failed_of_batch
 from ..operations.notes.audit_log import Action, record_action
 from . import output, parameters

@@ -21,14 +21,23 @@ from ..driver.validation import normalized_id, split_short_id
 from ..errors import InvalidArgument
 from ..execution.stop_requests import StopRequest
 from ..operations import documents
-from ..operations.jobs.audit_trail import find_removal
 from ..operations.jobs.batches import report_on_batch, report_on_batches
-from ..operations.jobs.browsing import SEARCHED_JOBS, AnyJob, Page, first_matches, listed_jobs
+from ..operations.jobs.browsing import (
+    SEARCHED_JOBS,
+    AnyJob,
+    Page,
+    chain_of,
+    find_stored_job,
+    find_workflow,
+    first_matches,
+    listed_jobs,
+)
 from ..operations.jobs.checkpoints import summarize_record
 from ..operations.jobs.edit import position_lost_by_editing
 from ..operations.jobs.explain import describe_history
-from ..operations.jobs.lookup import chain_of, find_stored_job, find_workflow, report_on
-from ..operations.jobs.outcomes import UnstoredJob, describe_reach, id_of, look_up_job, name_status
+from ..operations.jobs.lookup.fallback import find_removal
+from ..operations.jobs.lookup.infos import name_status
+from ..operations.jobs.reports import UnstoredJob, describe_reach, id_of, look_up_job, report_on
 from ..operations.jobs.retries import Retry, latest_error
 from ..operations.jobs.search import Search
 from ..operations.jobs.selection import Selection, select_failed_of_batch

@@ -16,7 +16,7 @@ from ..driver.validation import split_short_id
 from ..errors import CapabilityMissing, SchemaMissing
 from ..operations.jobs.browsing import Page, first_matches
 from ..operations.jobs.indexed_search import SearchTerm
-from ..operations.jobs.outcomes import describe_reach, look_up_job
+from ..operations.jobs.reports import describe_reach, look_up_job
 from ..operations.jobs.search import Search, rows_named_by, split_terms
 from .failure_views import failed_rows
 from .job_views import finished_rows, queued_rows, url_for_id

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import replace
+from functools import partial
 from itertools import islice
 from operator import itemgetter
 from typing import Any
@@ -12,13 +13,13 @@ from .. import clock
 from .._internal.ids import created_at
 from ..driver import PORTION, Inspectable
 from ..driver.envelope import Envelope, Ties
-from ..driver.stored import FailedJob
+from ..driver.stored import FailedJob, StoredJob
 from ..operations import documents
 from ..operations.jobs.browsing import Page, first_matches
 from ..operations.jobs.indexed_search import SearchTerm
-from ..operations.jobs.lookup import find_in_store, find_stop_request
-from ..operations.jobs.outcomes import resolve_job
+from ..operations.jobs.lookup.finder import FoundJob, JobFinder
 from ..operations.jobs.retries import error_text, latest_error
+from ..operations.notes.control_commands import Commands, read_commands
 from ..operations.notes.finished import finished_body
 from ..records.info import JobInfo, JobState
 from .job_views import describe_state, label_status
@@ -33,30 +34,34 @@ def read_timeline(current: DashboardRequest, terms: Sequence[SearchTerm], *, ski
     """Return the page after the first `skip` indexed jobs. The last page adds the `scanned` ids that are unindexed."""
     # A row usually has fewer jobs than a tag.
     first, *others = sorted(terms, key=lambda term: (not term.names_row, not term.digests))
-    infos = first.find_jobs()
-    listed = {info.id for info in islice(infos, skip)}
-    rows = (_row(current, info, others) for info in infos)
+    indexed = first.find_jobs()
+    listed = {found.info.id for found in islice(indexed, skip)}
+    describe = partial(_row, current, read_commands(current.driver))
+    rows = (describe(found, others) for found in indexed)
     page = first_matches(rows, limit=PAGE_ROWS, scan=PORTION, seconds=_SECONDS)
     if page.last is not None:
         return page
     listed.update(row["id"] for row in page.rows)
-    unindexed = _unindexed_rows(current, set(scanned) - listed)
+    unindexed = [describe(found, ()) for found in _find_unindexed(current, set(scanned) - listed)]
     return replace(page, rows=sorted([*page.rows, *unindexed], key=itemgetter("dispatched_at", "id"), reverse=True))
 
 
-def _unindexed_rows(current: DashboardRequest, ids: Iterable[str]) -> Iterator[dict[str, Any]]:
+def _find_unindexed(current: DashboardRequest, ids: Collection[str]) -> Iterator[FoundJob]:
+    finder = JobFinder(current.state.records, current.bound.require(Inspectable), is_brief=True)
+    known = finder.find_many(ids)
     for job_id in ids:
-        yield _row(current, resolve_job(current.bound, job_id) or JobInfo(job_id, None, JobState.ENDED), ())
+        yield known.get(job_id) or finder.search(job_id) or FoundJob(JobInfo(job_id, None, JobState.ENDED))
 
 
-def _row(current: DashboardRequest, info: JobInfo[Any], terms: Sequence[SearchTerm]) -> dict[str, Any]:
-    driver, has_left = current.bound.require(Inspectable), info.state in (JobState.DONE, JobState.ENDED)
-    if not has_left and (job := find_in_store(driver, info.id)) is not None:
+def _row(current: DashboardRequest, commands: Commands, found: FoundJob, terms: Sequence[SearchTerm]) -> dict[str, Any]:
+    info, job = found
+    if job is not None:
         job = current.visible(job)
-        envelope, state = job.envelope, describe_state(job, clock.now(), find_stop_request(driver, job))
+        stop = commands.stop_of(job) if isinstance(job, StoredJob) and info.state is JobState.RUNNING else None
+        envelope, state = job.envelope, describe_state(job, clock.now(), stop)
         error = error_text(job.error) if isinstance(job, FailedJob) else latest_error(job)
     else:
-        body = finished_body(driver, info.id) if current.settings.keep_fields else None
+        body = finished_body(current.driver, info.id) if current.settings.keep_fields else None
         ties = Ties(chain=info.chain, batch=info.batch)
         envelope = Envelope(info.id, info.name or "", info.queue or "", body or "", ties=ties)
         state, error = {"state": label_status(info)}, ""

@@ -22,6 +22,7 @@ from ..operations.health.metrics import metrics_of_all_hosts
 from ..operations.health.partitions import check_queue_partitions
 from ..operations.health.status import STATUS_NOTES, check_progress, read_status
 from ..operations.jobs.browsing import listed_jobs
+from ..operations.jobs.scheduled_runs import read_outcomes
 from ..operations.jobs.selection import Selection
 from ..operations.locks import read_lock_overview
 from ..operations.notes.audit_log import read_actions
@@ -31,7 +32,7 @@ from ..operations.notes.kinds import DEPLOYS, NoteStore, store_time
 from ..operations.notes.queue_sizes import last_counted, read_rates
 from ..operations.notes.stats import HOUR, read_stats, sum_stats
 from ..operations.queues import QueueStatus, active_queues, read_queue, read_queues
-from ..operations.schedules import read_outcomes, read_schedules, with_stored_outcomes
+from ..operations.schedules import read_schedules
 from .charts import Hour
 from .job_views import describe_state
 from .redaction import redact_action
@@ -40,9 +41,6 @@ from .waiting import format_state_counts
 
 _TICKS = 3
 """The number of past ticks shown per schedule."""
-
-_OUTCOMES = 100
-"""The maximum number of scheduled runs whose outcome is looked up."""
 
 _NEXT = 10
 """The number of upcoming jobs shown for a queue."""
@@ -172,13 +170,9 @@ def schedules(current: DashboardRequest) -> Response:
     """List the schedules, with their upcoming runs and recent outcomes."""
     driver = current.driver
     found = read_schedules(current.bound, now=store_time(driver))
-    outcomes = read_outcomes(driver, found, last=_TICKS)
+    outcomes = read_outcomes(current.bound, found, last=_TICKS)
     document = {"schedules": [documents.schedule(status, outcomes) for status in found]}
-    # Every schedule's latest run comes before any earlier run.
-    ticks = [tick for age in range(_TICKS) for status in found for tick in status.last[age : age + 1]]
-    ended = [tick for tick in ticks if outcomes[tick] == "ended"][:_OUTCOMES]
-    labels = {**outcomes, **with_stored_outcomes(driver, dict.fromkeys(ended, "ended"))}
-    rows = [(status, [(tick, labels[tick]) for tick in status.last[:_TICKS]]) for status in found]
+    rows = [(status, [(tick, outcomes[tick].label) for tick in status.last[:_TICKS]]) for status in found]
     return current.show("schedules.html", document, schedules=rows)
 
 

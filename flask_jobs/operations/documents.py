@@ -19,8 +19,8 @@ from ..serializer.serializer import Description
 from .findings import Finding
 from .formatting import duration, iso, relative
 from .jobs.batches import BatchReport
-from .jobs.lookup import JobReport
-from .jobs.outcomes import UnstoredJob
+from .jobs.reports import JobReport, UnstoredJob
+from .jobs.scheduled_runs import RunOutcome
 from .locks import SlotStatus
 from .notes.audit_log import Action
 from .notes.finished import EndedJob
@@ -266,7 +266,7 @@ def action(done: Action) -> dict[str, Any]:
     }
 
 
-def schedule(status: ScheduleStatus, outcomes: Mapping[Tick, str], *, last: int = 3) -> dict[str, Any]:
+def schedule(status: ScheduleStatus, outcomes: Mapping[Tick, RunOutcome], *, last: int = 3) -> dict[str, Any]:
     """Serialize a schedule, including its upcoming ticks and recent outcomes."""
     stored = status.stored
     return {
@@ -278,7 +278,7 @@ def schedule(status: ScheduleStatus, outcomes: Mapping[Tick, str], *, last: int 
         "next": [iso(tick) for tick in status.upcoming],
         "paused_since": None if stored is None else iso(stored.paused_since),
         "problem": None if stored is None else stored.problem or None,
-        "last": [_tick(tick, outcomes[tick]) for tick in status.last[:last]],
+        "last": [_tick(tick, outcomes[tick].state) for tick in status.last[:last]],
     }
 
 

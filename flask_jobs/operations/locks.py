@@ -13,6 +13,7 @@ from ..config import MEMORY
 from ..driver import Inspectable, KeepsLocks, RunsLines
 from ..driver.locks import BookedTurn, Hold, InspectableStore, stored_key
 from ..driver.stored import StoredJob, StoredLine
+from ..driver.traces import read_traces
 from ..errors import CapabilityMissing
 from ..job import Job
 from ..middleware.lock_holders import is_mirror, mirror_id
@@ -95,7 +96,7 @@ def find_locks(bound: BoundConnection, key: str) -> list[LockStatus]:
     slots: list[LockStatus] = []
     for stored in dict.fromkeys((key, stored_key(key))) if key else ():
         holds = list(_holds_of(inspectable_store(bound), stored))
-        jobs = [_find(bound, hold.job_id) for hold in holds]
+        jobs = _find_jobs(bound, holds)
         slots += [
             SlotStatus(_redact_key(bound.state, key, job), hold, job) for hold, job in zip(holds, jobs, strict=True)
         ]
@@ -150,23 +151,25 @@ def _mirror_of(hold: Hold) -> str:
 
 
 def _with_jobs(bound: BoundConnection, slots: Sequence[S]) -> list[SlotStatus[S]]:
-    found = [(slot, _find(bound, slot.job_id)) for slot in slots]
+    found = zip(slots, _find_jobs(bound, slots), strict=True)
     return [SlotStatus(_display_key(bound.state, slot.key, job), slot, job) for slot, job in found]
 
 
-def _find(bound: BoundConnection, job_id: str) -> StoredJob | None:
-    """Find the job on the lock's connection, falling back to the default connection."""
+def _find_jobs(bound: BoundConnection, slots: Sequence[S]) -> list[StoredJob | None]:
+    """Find each slot's job on the lock's connection, falling back to the default connection."""
     default = bound.state.config.default
+    found: dict[str, StoredJob] = {}
     for each in (bound.driver,) if bound.name == default else (bound.driver, bound.state.connections.reader(default)):
-        if isinstance(each, Inspectable) and (job := each.find(job_id)) is not None:
-            return job
-    return None
+        if isinstance(each, Inspectable):
+            jobs = read_traces(each, {slot.job_id for slot in slots}.difference(found)).jobs
+            found |= {job_id: job for job_id, job in jobs.items() if isinstance(job, StoredJob)}
+    return [found.get(slot.job_id) for slot in slots]
 
 
 def _find_redacted(bound: BoundConnection, key: str) -> Iterator[LockStatus]:
     """Yield the locks that match a redacted key. A redacted key ends with the id of the job holding the lock."""
     for hold in _all_holds(inspectable_store(bound)):
-        job = _find(bound, hold.job_id) if key.endswith(hold.job_id) else None
+        job = _find_jobs(bound, [hold])[0] if key.endswith(hold.job_id) else None
         if _display_key(bound.state, hold.key, job) == key:
             yield SlotStatus(key, hold, job)
 

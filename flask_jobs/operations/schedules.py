@@ -1,8 +1,8 @@
-"""Schedule status, recent outcomes and alerts, and the actions that run, pause and resume a schedule."""
+"""Schedule status and alerts, and the actions that run, pause and resume a schedule."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from itertools import islice, pairwise
@@ -11,11 +11,10 @@ from .. import clock
 from .._internal.cron import Timing, oversized_steps
 from .._internal.ids import new_id
 from ..app_state import AppState, BoundConnection
-from ..app_state.row_problems import read_problems
-from ..driver import Driver, Inspectable, KeepsHistory, KeepsSchedules, StoresFailedJobs
-from ..driver.operator_capabilities import ReportsJobStates
+from ..app_state.row_problems import read_all_problems
+from ..driver import Driver, KeepsSchedules
 from ..driver.pushes import Push, Pushed
-from ..driver.stored import State, StoredNote
+from ..driver.stored import StoredNote
 from ..driver.validation import did_you_mean
 from ..errors import InvalidArgument, SchemaMissing
 from ..registry.schedules import Schedule
@@ -32,12 +31,6 @@ _UPCOMING = 3
 
 # How long missed runs are still reported after the schedule has resumed, in seconds.
 _REPORT_GAPS_FOR = 3_600.0
-
-_WITHOUT_JOB = {
-    TickResult.PAUSED: "paused",
-    TickResult.MISSED: "missed",
-    TickResult.DROPPED: "dropped, because another job held its unique key",
-}
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,7 +100,9 @@ def read_schedules(bound: BoundConnection, *, now: float | None = None) -> list[
     declared = {schedule.name: schedule for schedule in bound.state.schedules(bound.name)}
     now, notes = _read_notes(bound.driver, now)
     stored = {name: found for name, note in notes.items() if (found := StoredSchedule.load(note.text)) is not None}
-    problems = {name: read_problems(bound.driver, name) for name in stored if name in declared and declared[name].rows}
+    with_rows = [name for name in stored if name in declared and declared[name].rows]
+    noted = read_all_problems(bound.driver) if with_rows else {}
+    problems = {name: noted.get(name, {}) for name in with_rows}
     return [
         ScheduleStatus(name, timing, declared.get(name), stored.get(name), now, problems.get(name, {}))
         for name in sorted({*declared, *stored})
@@ -198,24 +193,6 @@ def check_cron_steps(state: AppState) -> Iterator[Finding]:
             yield Finding("cron-step", problem, "For a longer interval, use every=timedelta(...).", name)
 
 
-def read_outcomes(driver: Driver, statuses: Iterable[ScheduleStatus], *, last: int) -> Mapping[Tick, str]:
-    """Describe the outcomes of recent ticks. `last` is the number of ticks to include per schedule."""
-    ticks = [tick for status in statuses for tick in status.last[:last]]
-    states = _read_states(driver, {tick.job_id for tick in ticks if tick.job_id and tick.result not in _WITHOUT_JOB})
-    return {tick: _WITHOUT_JOB.get(tick.result) or states.get(tick.job_id or "", "ended") for tick in ticks}
-
-
-def with_stored_outcomes(driver: Driver, outcomes: Mapping[Tick, str]) -> Mapping[Tick, str]:
-    """Return labels to display, with the stored outcome in place of "ended". This takes one lookup per tick."""
-    described = {tick: "queued" if outcome == "waiting" else outcome for tick, outcome in outcomes.items()}
-    for tick, outcome in outcomes.items():
-        if outcome == "ended" and tick.job_id and isinstance(driver, KeepsHistory):
-            stored = driver.find_outcome(tick.job_id)
-            if stored is not None and stored.job_id == tick.job_id and stored.outcome:
-                described[tick] = {"returned": "succeeded", "forgotten": "deleted"}.get(stored.outcome, stored.outcome)
-    return described
-
-
 def record_failed_runs(driver: Driver, failed_ids: Collection[str]) -> None:
     """Record which of these failed jobs were scheduled runs, so that the outcome is known after they are deleted."""
     _, notes = _read_notes(driver, clock.now())
@@ -299,18 +276,3 @@ def _declared(state: AppState, connection: str, name: str) -> Schedule:
     if elsewhere is not None:
         hint = f" It belongs to the connection {elsewhere.connection or state.config.default!r}: add --connection."
     raise InvalidArgument(f"There is no schedule {name!r} on connection {connection!r}.{hint}")
-
-
-def _read_states(driver: Driver, job_ids: Collection[str]) -> Mapping[str, str]:
-    """Map job ids to their states, omitting jobs that are neither stored nor known to have failed."""
-    if not job_ids or not isinstance(driver, Inspectable):
-        return dict.fromkeys(job_ids, "dispatched")
-    states = {note.key: "failed" for note in NoteStore(driver).newest(FAILED_RUNS, limit=FAILED_RUNS.keep)}
-    if isinstance(driver, ReportsJobStates):
-        return {**states, **driver.job_states(job_ids)}
-    for job_id in job_ids:
-        if (job := driver.find(job_id)) is not None:
-            states[job_id] = "running" if job.state is State.RESERVED else "waiting"
-        elif isinstance(driver, StoresFailedJobs) and driver.find_failed(job_id) is not None:
-            states[job_id] = "failed"
-    return states

@@ -51,6 +51,12 @@ STATEMENTS: Mapping[str, str] = {
     "PlannedJobs._drop_links": "cancel_planned: deletes a link and those after it.",
     "PlannedJobs._callbacks": "planned_callbacks: reads the callbacks that a batch has not queued.",
     "PlannedJobs._places": "settle, cancel, forget: reads the marks of a batch's dropped callbacks.",
+    "_TraceStatements.jobs": "find_traces: reads stored jobs by id.",
+    "_TraceStatements.failed": "find_traces: reads failed jobs by id.",
+    "_TraceStatements.outcomes": "find_traces: reads the outcomes of jobs.",
+    "_TraceStatements.records": "find_traces: reads the records of jobs.",
+    "_TraceStatements.chains": "find_traces: asks which chains exist.",
+    "_TraceStatements.batches": "find_traces: asks which batches exist.",
     # records
     "_RecordStatements.insert": "claim_record: creates an empty record unless the job has one.",
     "_RecordStatements.restamp": "claim_record: locks the record and fences its earlier holder.",

@@ -19,7 +19,7 @@ from flask_jobs.drivers.brokers.driver import SENT_AND_STORED
 from flask_jobs.drivers.memory.driver import MemoryDriver
 from flask_jobs.events import ConnectionEvents
 from flask_jobs.execution.stop_requests import StopRequest
-from flask_jobs.operations.jobs.audit_trail import id_of_retry
+from flask_jobs.operations.jobs.lookup.fallback import id_of_retry
 from flask_jobs.operations.notes.audit_log import actions_on, read_actions
 from flask_jobs.operations.notes.control_commands import read_commands
 from flask_jobs.operations.notes.deploys import Deploy, read_deploys

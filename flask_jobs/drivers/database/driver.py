@@ -24,7 +24,6 @@ from ..transitions import check_names
 from .admin import AdminQueries
 from .compiler import parameter
 from .failed import FailedJobs
-from .history.operations import HistoryOperations
 from .history.pruning import HistoryPruner
 from .lines import provisional_heads
 from .notes import Notes
@@ -50,6 +49,7 @@ from .settle import Leases, SettlementWriter
 from .statements import PARAMETER_STYLES
 from .store import DatabaseStore
 from .throttle import CheckThrottle
+from .traces import TraceOperations
 from .workflows import WorkflowOperations, Workflows, jobs_by_line, partitions_of
 
 PARTITION_SCAN_INTERVAL = 5.0
@@ -66,7 +66,7 @@ PAUSE_FACTOR = 50
 
 
 class TableDriver(
-    HistoryOperations, Leases, WorkflowOperations, AdminQueries, FailedJobs, Notes, KeepsLocks, KeepsTables
+    TraceOperations, Leases, WorkflowOperations, AdminQueries, FailedJobs, Notes, KeepsLocks, KeepsTables
 ):
     """Stores jobs in tables, using its own engine (see `open_engine` and `engine_beside`).
 

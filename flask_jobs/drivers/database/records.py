@@ -25,6 +25,8 @@ from .servers.postgresql.dialect import Postgresql, text_statement
 from .servers.postgresql.sql import WRITE_RECORD
 from .statements import OwnTransaction, Transaction, rows_in_chunks
 
+RECORD_COLUMNS = (table.c.job_id, table.c.first_id, table.c.owner, table.c.stamp, table.c.text)
+
 
 class _StaleClaim(Exception):
     """Raised to roll back the claim on a record if the job's reservation is stale."""
@@ -157,7 +159,7 @@ class _RecordStatements:
             "text": sa.literal_column("''", sa.Text),
         }
         of_job, has_stamp = table.c.job_id == job_id, table.c.stamp == parameter("old_stamp", sa.String)
-        select = sa.select(table.c.job_id, table.c.first_id, table.c.owner, table.c.stamp, table.c.text)
+        select = sa.select(*RECORD_COLUMNS)
         update = sa.update(table).where(of_job)
         page = select.where(table.c.owner == owner, table.c.first_id > parameter("after", sa.String))
         self.insert = compile_(compile_.dialect.insert_new(table, new))

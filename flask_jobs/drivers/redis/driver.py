@@ -24,10 +24,10 @@ from .admin import RedisAdminQueries
 from .client import Server
 from .failed import RedisFailedJobs
 from .notes import RedisNotes
-from .outcomes import RedisHistory
 from .records import RedisRecords
 from .scripts import SEPARATOR, KeyNames, Scripts, member
 from .store import RedisStore
+from .traces import RedisTraces
 from .values import decoded, followed, pop_arguments, push_one_arguments, reclaimed, reservation, settle_arguments
 from .workflows import RedisWorkflows, push_all, pushed_as
 
@@ -54,7 +54,7 @@ class RedisDriver(
     RedisFailedJobs,
     RedisNotes,
     RedisRecords,
-    RedisHistory,
+    RedisTraces,
     Renewable,
     TracksProgress,
     KeepsLocks,

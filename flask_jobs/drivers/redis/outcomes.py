@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from typing import Literal, cast
 
@@ -15,6 +15,8 @@ from .client import Server
 from .outcome_lines import entry_text, parse_outcome, summary_text
 from .scripts import Argument, KeyNames, Scripts
 from .values import decoded, planned_envelope
+
+_IDS_PER_SEARCH = 200
 
 
 class RedisHistory(KeepsHistory):
@@ -43,12 +45,12 @@ class RedisHistory(KeepsHistory):
         self._scripts.limit_history(self.keep_history, size)
 
     def find_outcome(self, job_id: str) -> StoredOutcome | None:
-        """Scan the log until the id is found. The time in an id sets no bound, because the app may have chosen it."""
-        found = (stored for _, stored in self._search_log("id", job_id) if stored is not None)
+        """Search the log until the id is found. The time in an id sets no bound, because the app may have chosen it."""
+        found = (stored for _, stored in self._search_log("nearest", job_id) if stored is not None)
         return max(found, key=lambda stored: stored.job_id, default=None)
 
     def find_by_digest(self, digest: str, *, ended: bool = True) -> Iterator[tuple[str, StoredOutcome | None]]:
-        """Return the job ids under this digest, highest first. With `ended`, this scans the log once."""
+        """Return the job ids under this digest, highest first. With `ended`, this searches the log once."""
         if not ended:
             return ((job_id, None) for job_id in self._indexed_ids(digest))
         # Read the whole index first, so that a job that ends meanwhile is found in the log.
@@ -104,10 +106,24 @@ class RedisHistory(KeepsHistory):
                 return
             end = b"(" + members[-1]
 
-    def _search_log(self, kind: Literal["id", "digest"], wanted: str) -> Iterator[tuple[str, StoredOutcome | None]]:
+    def _find_outcomes(self, job_ids: Collection[str]) -> dict[str, StoredOutcome]:
+        """Return the latest outcome of each of these jobs that has one."""
+        found: dict[str, StoredOutcome] = {}
+        for chunk in chunked(list(job_ids), _IDS_PER_SEARCH):
+            segment: Argument = ""
+            while self.keep_history and segment != 0 and (wanted := set(chunk).difference(found)):
+                segment, *matches = self._scripts.run("search_history", "id", segment, len(wanted), *wanted)
+                for job_id, head in matches:
+                    if (stored := parse_outcome(decoded(job_id), decoded(head))) is not None:
+                        found[stored.job_id] = stored
+        return found
+
+    def _search_log(
+        self, kind: Literal["nearest", "digest"], wanted: str
+    ) -> Iterator[tuple[str, StoredOutcome | None]]:
         """Yield the matching entries, newest first."""
         segment: Argument = ""
         while self.keep_history and segment != 0:
-            segment, *matches = self._scripts.run("search_history", kind, wanted, segment)
+            segment, *matches = self._scripts.run("search_history", kind, segment, 1, wanted)
             for job_id, head in matches:
                 yield decoded(job_id), parse_outcome(decoded(job_id), decoded(head))

@@ -24,7 +24,7 @@ class RedisRecords(KeepsRecords):
         lease = envelope.queue, member(reservation.receipt, envelope.id)
         seconds = repr(UNFINISHED_RECORD) if create else ""
         found = self._scripts.run("claim_record", *lease, new.job_id, new.first_id, new.owner or "", new.stamp, seconds)
-        return _record(found) if found else None
+        return parse_record(found) if found else None
 
     def write_record(self, record: StoredRecord, text: str, seconds: float) -> StoredRecord | None:
         """Replace the record's text, unless its fencing token has changed."""
@@ -35,11 +35,11 @@ class RedisRecords(KeepsRecords):
     def find_record(self, job_id: str) -> StoredRecord | None:
         """Look up a record by its job's current or original id."""
         found = self._scripts.run("find_record", job_id)
-        return _record(found) if found else None
+        return parse_record(found) if found else None
 
     def records(self, owner: str, *, after: str | None = None, limit: int = 50) -> list[StoredRecord]:
         """Return a page of the records that belong to a chain or batch."""
-        return [_record(found) for found in self._scripts.run("records", owner, after or "", min(limit, PORTION))]
+        return [parse_record(found) for found in self._scripts.run("records", owner, after or "", min(limit, PORTION))]
 
     def move_record(self, old_id: str, new_id: str) -> None:
         """Reassign the record to the job `new_id`, unless that job already has a record."""
@@ -50,6 +50,7 @@ class RedisRecords(KeepsRecords):
         return int(self._scripts.run("delete_old_records", min(limit, PORTION), repr(POSTPONE_RECORD)))
 
 
-def _record(fields: list[bytes]) -> StoredRecord:
+def parse_record(fields: list[bytes]) -> StoredRecord:
+    """Parse a record as the scripts return it."""
     job_id, first_id, owner, stamp, text = map(decoded, fields)
     return StoredRecord(job_id, first_id, owner or None, stamp, text)

@@ -12,14 +12,17 @@ from operator import itemgetter
 from typing import Any, TypeVar
 
 from ... import clock
-from ...driver import PORTION, Driver, Inspectable, StoresFailedJobs, validation
+from ...driver import PORTION, Driver, Inspectable, KeepsRecords, RunsBatches, RunsChains, StoresFailedJobs, validation
 from ...driver.operator_capabilities import GroupsFailedJobs, ListsAllJobs, ListsInOrder
-from ...driver.stored import FailedJob, FailureCause, State, StoredJob
+from ...driver.stored import FailedJob, FailureCause, State, StoredBatch, StoredChain, StoredJob, StoredRecord
 from ...errors import InvalidArgument, SchemaMissing, StoreRefused
 
 T = TypeVar("T")
 
 P = TypeVar("P")
+
+_SEARCHED_JOBS = 1_000
+"""The maximum number of jobs that `first_newer` scans. It applies separately to stored and failed jobs."""
 
 AnyJob = StoredJob | FailedJob
 
@@ -232,3 +235,40 @@ def resolve_cause(driver: Driver, cause: str | None) -> str | None:
 def with_cause(method: Callable[..., T], cause: str | None) -> Callable[..., T]:
     """Bind `cause` to a driver method unless it is None, because not all drivers accept the argument."""
     return method if cause is None else partial(method, cause=cause)
+
+
+def find_stored_job(driver: Inspectable, job_id: str) -> AnyJob | None:
+    """Return the waiting, running or failed job with this id."""
+    return driver.find(job_id) or (driver.find_failed(job_id) if isinstance(driver, StoresFailedJobs) else None)
+
+
+def find_workflow(driver: Driver, id_: str) -> StoredChain | StoredBatch | None:
+    """Return the chain or batch with this id."""
+    chain = driver.chain(id_) if isinstance(driver, RunsChains) else None
+    return chain or (driver.batch(id_) if isinstance(driver, RunsBatches) else None)
+
+
+def find_record(driver: Driver, job_id: str) -> StoredRecord | None:
+    """Return the record with the steps and result of this job, or of its latest retry."""
+    return driver.find_record(job_id) if isinstance(driver, KeepsRecords) else None
+
+
+def chain_of(driver: Driver, job: AnyJob) -> StoredChain | None:
+    """Return the chain that the job belongs to."""
+    ties = job.envelope.ties
+    if ties is None or ties.chain is None or ties.is_callback or not isinstance(driver, RunsChains):
+        return None
+    return driver.chain(ties.chain)
+
+
+def first_newer(driver: Inspectable, old_id: str, predicate: Callable[[AnyJob], bool]) -> str | None:
+    """Return the id of the first matching job created after `old_id`. Ids sort by creation time."""
+
+    def summary(job: AnyJob) -> dict[str, Any]:
+        return {"id": job.envelope.id, "is_match": predicate(job)}
+
+    newer = stored_jobs(driver, driver.queues(), after=old_id, limit=_SEARCHED_JOBS, convert=summary)
+    failed: Iterator[dict[str, Any]] = iter(())
+    if isinstance(driver, StoresFailedJobs):
+        failed = failed_jobs(driver, limit=_SEARCHED_JOBS, convert=summary)
+    return next((job["id"] for jobs in (newer, failed) for job in jobs if job["is_match"]), None)

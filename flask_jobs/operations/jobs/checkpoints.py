@@ -17,8 +17,8 @@ from ...serializer.codec import JSON
 from ...serializer.describing import readable
 from ...serializer.records import WAIT_PREFIX, RecordData
 from ..notes.finished import finished_body
-from .browsing import AnyJob
-from .lookup import find_record, read_ending
+from .browsing import AnyJob, find_record
+from .lookup.fallback import FallbackReader
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +74,7 @@ def summarize_record(bound: BoundConnection, job: AnyJob | str, *, hide_values: 
     except (MalformedEnvelope, NewerVersion) as error:
         return RecordSummary(problem=str(error))
     if isinstance(job, str):
-        data = read_ending(bound.state.records, bound.require(Inspectable), job, data)
+        data = FallbackReader(bound.state.records, bound.require(Inspectable)).read_ending(job, data)
     else:
         data = replace(data if data.belongs_to(job) else RecordData(), meta=bound.state.records.meta_of(job.envelope))
     if (name := data.name if isinstance(job, str) else job.name) is None:

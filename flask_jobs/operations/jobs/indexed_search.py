@@ -4,14 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import cached_property
-from typing import Any
 
 from ...app_state import BoundConnection
 from ...driver import Inspectable, KeepsHistory
 from ...driver.envelope import Envelope
-from ...records.info import JobInfo
 from ...serializer.index_keys import digests_in_any_scope, row_key, tag_key
-from .resolver import JobResolver
+from .lookup.finder import FoundJob, JobFinder
 from .search import Search, rows_named_by
 
 
@@ -26,9 +24,11 @@ class SearchTerm:
         self.names_row = bool(rows)
         self.digests = [digest for key in keys for digest in digests_in_any_scope(key)]
 
-    def find_jobs(self) -> Iterator[JobInfo[Any]]:
+    def find_jobs(self) -> Iterator[FoundJob]:
         """Return the indexed jobs, newest first. Raises `CapabilityMissing` or `SchemaMissing` without a history."""
-        return JobResolver(self._bound.state.records, self._bound.require(Inspectable)).find_all(self.digests)
+        return JobFinder(self._bound.state.records, self._bound.require(Inspectable), is_brief=True).find_indexed(
+            self.digests
+        )
 
     def matches(self, envelope: Envelope, error: str, *, at: float) -> bool:
         """Whether the term matches a job that another term has found."""

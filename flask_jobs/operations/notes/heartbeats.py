@@ -236,6 +236,13 @@ def read_heartbeats(source: Driver | NoteStore) -> list[SupervisorReport]:
     return sorted(reports, key=lambda report: (report.host, report.pid, report.position))
 
 
+def running_since(driver: Driver, job_id: str) -> float | None:
+    """Return the start of the job's running attempt, or None if no heartbeat reports it."""
+    reports = read_heartbeats(driver)
+    ages = (job.seconds + report.seconds_ago for report in reports for job in report.jobs if job.id == job_id)
+    return next((clock.now() - age for age in ages), None)
+
+
 def check_heartbeats(
     reports: Sequence[SupervisorReport], *, retry_after: float, has_late_jobs: Callable[[SupervisorReport], bool]
 ) -> Iterator[Finding]:

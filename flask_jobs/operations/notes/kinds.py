@@ -50,7 +50,7 @@ OPEN_FINDINGS = NoteKind("findings", 30 * _DAY)  # supervisor.alerts
 POSTPONED_JOBS = NoteKind("postponed", _HOUR)  # postponed, which sets the retention of each note
 QUEUE_SIZES = NoteKind("levels", 6 * _HOUR)  # queue_sizes
 REMOVED_IDS = NoteKind("removals", 7 * _DAY, keep=100)  # audit_log
-RETRIED_IDS = NoteKind("retries", 7 * _DAY, keep=100)  # jobs.audit_trail; only versions up to 0.3 write it
+RETRIED_IDS = NoteKind("retries", 7 * _DAY, keep=100)  # jobs.lookup.fallback; only versions up to 0.3 write it
 STOPPED_PARTITIONS = NoteKind("stopped-partitions", 120.0)  # health.partitions
 RAW_STATS = NoteKind("figures-new", _HOUR)  # stats
 MINUTE_STATS = NoteKind("figures-60", 6 * _HOUR)  # stats

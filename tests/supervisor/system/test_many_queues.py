@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from flask_jobs.app_state import BoundConnection
-from flask_jobs.operations.jobs.lookup import report_on
+from flask_jobs.operations.jobs.reports import report_on
 from flask_jobs.operations.notes.heartbeats import read_heartbeats
 from flask_jobs.operations.notes.queue_marks import served
 from tests.support.faults.app import Gated

@@ -25,6 +25,10 @@ from ..workflows import Workflows
 from .pruning import HistoryPruner, select_first, select_start
 from .writer import HistoryWriter
 
+OUTCOME_COLUMNS = [
+    outcomes.c[name] for name in ("seq", "id", "outcome", "at", "name", "queue", "attempts", "retried_as")
+]
+
 # The history is pruned after this many jobs or seconds, whichever comes first.
 _PRUNE_THRESHOLD = 500
 _PRUNE_INTERVAL = 60.0
@@ -139,8 +143,7 @@ class _HistoryStatements:
         job_id, other = parameter("job_id", sa.String), outcomes.alias("other")
         earlier = sa.select(other.c.id).where(other.c.id.between(parameter("first_id", sa.String), job_id))
         nearest_id = limited(earlier.order_by(other.c.id.desc())).scalar_subquery()
-        names = ("seq", "id", "outcome", "at", "name", "queue", "attempts", "retried_as")
-        self.nearest = compile_(sa.select(*(outcomes.c[name] for name in names)).where(outcomes.c.id == nearest_id))
+        self.nearest = compile_(sa.select(*OUTCOME_COLUMNS).where(outcomes.c.id == nearest_id))
         self.start = compile_(sa.select(select_start()))
         self.summaries = compile_(_select_summaries())
         entries = sa.select(refs.c.job_id).where(refs.c.digest == parameter("digest", sa.String))

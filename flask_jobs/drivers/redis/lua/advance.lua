@@ -7,7 +7,7 @@
 --   whether there is a job, then its id, queue, front flag, due time (empty for now), deadline, job name, rest of the
 --     stored job
 -- Returns for each step: -1 if the note differs, else the result of `store_job`, or 1 without a job.
--- uses: common trimming(history_segments trimming) history(history)
+-- uses: common trimming(history_segments history_filters trimming) history(history)
 -- uses: ended_keys notify unique_keys(unique_keys) partitions(partitions) lines(lines) store_job enqueue notes
 local results = {}
 

@@ -2,7 +2,7 @@
 --
 -- Arguments: count, job ids.
 -- Returns for each job 1 if it was deleted, else 0.
--- uses: common trimming(history_segments trimming) history(history)
+-- uses: common trimming(history_segments history_filters trimming) history(history)
 -- uses: job_fields ended_keys ended_jobs notify
 -- uses: workflows(failed_indexes unique_keys(unique_keys) partitions(partitions) lines(lines) store_job enqueue workflows)
 -- uses: rate_limit_bookings partition_places

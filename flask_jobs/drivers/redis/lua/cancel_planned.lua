@@ -2,7 +2,7 @@
 --
 -- Arguments: job id, id of its workflow, its number in the workflow.
 -- Returns 1 if the job was planned, else 0.
--- uses: common trimming(history_segments trimming) history(history)
+-- uses: common trimming(history_segments history_filters trimming) history(history)
 local id, workflow, link = next_argument(), next_argument(), next_number()
 local chain, batch = key_prefix .. 'chain:' .. workflow, key_prefix .. 'batch:' .. workflow
 local ID_QUEUE_AND_NAME = '^([^\31]*)\31([^\31]*)\31[^\31]*\31[^\31]*\31[^\31]*\31([^\31]*)\31(.*)$'

@@ -3,7 +3,7 @@
 --
 -- Arguments: queue, limit.
 -- Returns the number of deleted jobs.
--- uses: common trimming(history_segments trimming) history(history)
+-- uses: common trimming(history_segments history_filters trimming) history(history)
 -- uses: job_fields ended_keys ended_jobs notify
 -- uses: workflows(failed_indexes unique_keys(unique_keys) partitions(partitions) lines(lines) store_job enqueue workflows)
 -- uses: rate_limit_bookings

@@ -2,7 +2,7 @@
 --
 -- Arguments: batch id.
 -- Returns 1 if the batch was waiting for such members, else 0.
--- uses: common trimming(history_segments trimming) history(history)
+-- uses: common trimming(history_segments history_filters trimming) history(history)
 -- uses: job_fields ended_keys ended_jobs notify
 -- uses: workflows(failed_indexes unique_keys(unique_keys) partitions(partitions) lines(lines) store_job enqueue workflows)
 local batch = workflows().batch(next_argument())

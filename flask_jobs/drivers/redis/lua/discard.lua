@@ -2,7 +2,7 @@
 --
 -- Arguments: count, then the id, summary and entry of each job (see parts/history.lua).
 -- Returns 0.
--- uses: common trimming(history_segments trimming) history(history)
+-- uses: common trimming(history_segments history_filters trimming) history(history)
 for _ = 1, next_number() do
   local id, summary, entry = next_arguments(3)
   if call('HEXISTS', JOBS, id) == 0 and call('HEXISTS', key_prefix .. 'failed', id) == 0 then

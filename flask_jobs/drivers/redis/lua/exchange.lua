@@ -10,7 +10,7 @@
 --   count, queues
 -- Returns:
 --   the reply of settle.lua, and the reply of pop.lua
--- uses: common trimming(history_segments trimming) history(history)
+-- uses: common trimming(history_segments history_filters trimming) history(history)
 -- uses: job_fields ended_keys ended_jobs notify
 -- uses: workflows(failed_indexes rate_limit_bookings unique_keys(unique_keys) partitions(partitions) lines(lines) store_job enqueue workflows release_and_fail)
 -- uses: acknowledge queue_state reserve

@@ -3,7 +3,7 @@
 -- Arguments: whether to discard the `then` callback of each member's batch (empty for no), the id of the job that
 -- replaces them (empty for none), count, job ids.
 -- Returns the number of deleted jobs.
--- uses: common trimming(history_segments trimming) history(history)
+-- uses: common trimming(history_segments history_filters trimming) history(history)
 -- uses: job_fields ended_keys ended_jobs notify failed_indexes failed_causes failed_records
 -- uses: workflows(unique_keys(unique_keys) partitions(partitions) lines(lines) store_job enqueue workflows)
 local MAX_BYTES = 8000000

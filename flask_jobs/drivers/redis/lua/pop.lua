@@ -10,7 +10,7 @@
 --   id and stored job of each reserved job
 --   for each job whose lease had expired: id, stored job, and whether the attempt counts
 --   when each reserved job was due (empty if it was not delayed)
--- uses: common trimming(history_segments trimming) history(history)
+-- uses: common trimming(history_segments history_filters trimming) history(history)
 -- uses: job_fields ended_keys ended_jobs notify
 -- uses: workflows(failed_indexes unique_keys(unique_keys) partitions(partitions) lines(lines) store_job enqueue workflows)
 -- uses: queue_state reserve

@@ -5,7 +5,7 @@
 --     count, then id and rest of each stored job
 -- Returns:
 --   one result per job: 1 if it was stored, 0 if its id is known, or the id of the job that holds its unique key
--- uses: common trimming(history_segments trimming) history(history)
+-- uses: common trimming(history_segments history_filters trimming) history(history)
 -- uses: ended_keys notify unique_keys(unique_keys) partitions(partitions) lines(lines) store_job enqueue store_many
 local _, results = push_jobs()
 write_queues()

@@ -8,7 +8,7 @@
 --     count, then id and rest of each stored job
 -- Returns:
 --   one result per member: 1 if it was stored, 0 if its id is known, or the id of the job that holds its unique key
--- uses: common trimming(history_segments trimming) history(history)
+-- uses: common trimming(history_segments history_filters trimming) history(history)
 -- uses: job_fields ended_keys ended_jobs notify
 -- uses: workflows(failed_indexes unique_keys(unique_keys) partitions(partitions) lines(lines) store_job enqueue store_many workflows batch_members)
 local id, name, allow = next_arguments(3)

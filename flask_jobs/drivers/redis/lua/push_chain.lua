@@ -2,7 +2,7 @@
 --
 -- Arguments: chain id, planned push of `catch` (empty for none), count, planned push of each link.
 -- Returns the result of `store_job` for the first link.
--- uses: common trimming(history_segments trimming) history(history)
+-- uses: common trimming(history_segments history_filters trimming) history(history)
 -- uses: ended_keys notify unique_keys(unique_keys) partitions(partitions) lines(lines) store_job enqueue
 local id, catch, total = next_argument(), next_argument(), next_number()
 local key = key_prefix .. 'chain:' .. id

@@ -2,7 +2,7 @@
 --
 -- Arguments: job id, queue, front flag, due time (empty for now), deadline, job name, rest of the stored job.
 -- Returns the result of `store_job`.
--- uses: common trimming(history_segments trimming) history(history)
+-- uses: common trimming(history_segments history_filters trimming) history(history)
 -- uses: ended_keys notify unique_keys(unique_keys) partitions(partitions) lines(lines) store_job
 local id, queue, front, due, deadline, name, rest = next_arguments(7)
 local result = store_job(id, queue, deadline, name, rest)

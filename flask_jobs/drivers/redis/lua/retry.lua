@@ -4,7 +4,7 @@
 -- or '' to keep the old one; count, then the old and new id of each job.
 -- Returns the indexes of the retried jobs; then the index of each job whose unique key is held, with the job that
 -- holds it.
--- uses: common trimming(history_segments trimming) history(history)
+-- uses: common trimming(history_segments history_filters trimming) history(history)
 -- uses: job_fields ended_keys ended_jobs notify failed_indexes failed_causes failed_records unique_keys(unique_keys)
 -- uses: partitions(partitions) job_records
 local MAX_BYTES = 8000000

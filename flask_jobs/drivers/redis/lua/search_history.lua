@@ -1,13 +1,20 @@
 -- Searches a part of the history's log, newest first.
 --
--- Arguments: `id` or `digest`; the job id or digest; the number of the first segment (empty to start with the tail).
+-- Arguments: `digest`, `id` or `nearest`; the number of the first segment (empty to start with the tail); count, digests
+-- or job ids.
 -- Returns the number of the next segment (0 at the end), then the job id, and the time and summary, of each match. An
--- id has at most one match per segment: itself, or else the nearest lower id that differs in the last four digits.
--- uses: common history_segments history_scan
+-- id is searched until it is found. Until then, `nearest` also matches, in each segment, the nearest lower id that
+-- differs in the last four digits.
+-- uses: common history_segments history_filters history_scan
 local MAX_BYTES, ID_LENGTH, DIGEST_STEP = 500000, 36, 12
-local is_id, wanted, number = next_argument() == 'id', next_argument(), next_number()
-local text = is_id and '\t' .. sub(wanted, 1, -5) or ',' .. wanted
-local reply = {0}
+local kind, number = next_argument(), next_number()
+local is_id = kind ~= 'digest'
+local filter_kind = is_id and ID_FILTER or DIGEST_FILTER
+local reply, fingerprints = {0}, {}
+for _ = 1, next_number() do
+  local wanted = next_argument()
+  fingerprints[wanted] = fingerprint(wanted, filter_kind.offset)
+end
 
 -- Returns the id of the entry in which the text was found, or nil if it was found in a job's name.
 local function id_at(segment, at)
@@ -20,7 +27,8 @@ local function id_at(segment, at)
   return at > 0 and sub(segment, at, at) == '\t' and sub(segment, at + 1, at + ID_LENGTH)
 end
 
-local function matches_in(segment)
+local function matches_in(segment, wanted)
+  local text = filter_kind.marker .. (kind == 'nearest' and sub(wanted, 1, -5) or wanted)
   local matches, line, next_line = {}, 1, 1
   local at = string.find(segment, text, 1, true)
   while at do
@@ -37,7 +45,7 @@ local function matches_in(segment)
 end
 
 -- Compares numbers, because the order of strings depends on the server's locale.
-local function nearest_of(matches)
+local function nearest_of(matches, wanted)
   local nearest, lowest, highest = nil, 0, tonumber(sub(wanted, -4), 16) or 0
   for _, match in ipairs(matches) do
     local part, has_outcome = tonumber(sub(match[1], -4), 16) or 0, string.find(match[2], '\31%l')
@@ -48,11 +56,27 @@ local function nearest_of(matches)
   return nearest
 end
 
-reply[1] = scan_segments(number, MAX_BYTES, function(segment)
-  local matches = is_id and {nearest_of(matches_in(segment))} or matches_in(segment)
+local function search(segment, wanted)
+  local matches = matches_in(segment, wanted)
+  matches = is_id and {nearest_of(matches, wanted)} or matches
   for i = #matches, 1, -1 do
     reply[#reply + 1] = matches[i]
   end
-  return matches[1] and matches[1][1] == wanted
+  if matches[1] and matches[1][1] == wanted then
+    fingerprints[wanted] = nil
+  end
+end
+
+reply[1] = scan_segments(number, MAX_BYTES, function(current)
+  local filter, segment, bytes = call('HGET', SEGMENTS, filter_kind.field .. current), nil, 0
+  for wanted, expected in pairs(fingerprints) do
+    bytes = bytes + #(filter or '')
+    if not filter or string.find(filter, expected, 1, true) then
+      segment = segment or read_segment(current)
+      bytes = bytes + #segment
+      search(segment, wanted)
+    end
+  end
+  return bytes, next(fingerprints) == nil
 end)
 return reply

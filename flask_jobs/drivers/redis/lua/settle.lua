@@ -8,7 +8,7 @@
 -- Returns:
 --   indexes of the stale settlements
 --   for each follow-up job: id, stored job, and holder of its unique key (empty if the job was pushed)
--- uses: common trimming(history_segments trimming) history(history)
+-- uses: common trimming(history_segments history_filters trimming) history(history)
 -- uses: job_fields ended_keys ended_jobs notify
 -- uses: workflows(failed_indexes rate_limit_bookings unique_keys(unique_keys) partitions(partitions) lines(lines) store_job enqueue workflows release_and_fail)
 -- uses: acknowledge

@@ -24,12 +24,13 @@ local function add(at, outcome, name, queue, entries)
   end
 end
 
-reply[1] = scan_segments(number, MAX_BYTES, function(segment)
+reply[1] = scan_segments(number, MAX_BYTES, function(current)
+  local segment = read_segment(current)
   for at, outcome, name, queue, entries in string.gmatch(segment, LINE) do
     if (tonumber(at) or -1) >= since then
       add(at, outcome, name, queue, entries)
     end
   end
-  return (start_of(segment) or since) < since
+  return #segment, (start_of(segment) or since) < since
 end)
 return reply

@@ -1,18 +1,24 @@
--- Visits the history's segments, newest first, starting with segment `number` or else with the tail. Stops when `visit`
--- returns true or `max_bytes` have been read. Returns the number of the segment to continue with, or 0 at the end.
-local function scan_segments(number, max_bytes, visit)
-  local segment, bytes = nil, 0
-  if number then
-    segment = call('HGET', SEGMENTS, number)
-  else
-    segment, number = call('GET', TAIL) or '', (call('HGET', SEGMENTS, 'last') or 0) + 1
-  end
-  while segment and not visit(segment) do
-    number, bytes = number - 1, bytes + #segment
-    if bytes >= max_bytes then
+local newest, dropped = unpack(call('HMGET', SEGMENTS, 'last', 'dropped'))
+local tail_number, oldest_number = (newest or 0) + 1, (dropped or 0) + 1
+
+local function read_segment(number)
+  return (number == tail_number and call('GET', TAIL) or call('HGET', SEGMENTS, number)) or ''
+end
+
+-- Visits the numbers of the history's segments, newest first, starting with `first` or else with the tail. `visit`
+-- returns how many bytes it has searched, and whether it is done. Returns the number to continue with after
+-- `max_bytes`, or 0 at the end.
+local function scan_segments(first, max_bytes, visit)
+  local total = 0
+  for number = first or tail_number, oldest_number, -1 do
+    if total >= max_bytes then
       return number
     end
-    segment = call('HGET', SEGMENTS, number)
+    local bytes, is_done = visit(number)
+    if is_done then
+      return 0
+    end
+    total = total + bytes
   end
   return 0
 end

@@ -33,21 +33,16 @@ local function sweep_index(max_checks)
   end
 end
 
-local function count(text, character)
-  local found, at = 0, string.find(text, character, 1, true)
-  while at do
-    found, at = found + 1, string.find(text, character, at + 1, true)
-  end
-  return found
-end
-
 local function cut_tail()
   if call('STRLEN', TAIL) < math.min(SEGMENT_BYTES, 5 * max_history) then
     return
   end
   local segment, number = call('GET', TAIL), call('HINCRBY', SEGMENTS, 'last', 1)
-  local size = math.max(count(segment, '\t'), count(segment, ','))
+  local ids, id_count = build_filter(segment, ID_FILTER)
+  local digests, digest_count = build_filter(segment, DIGEST_FILTER)
+  local size = math.max(id_count, digest_count)
   call('HSET', SEGMENTS, number, segment, 'about:' .. number, size .. ' ' .. NOW)
+  call('HSET', SEGMENTS, ID_FILTER.field .. number, ids, DIGEST_FILTER.field .. number, digests)
   call('HINCRBY', SEGMENTS, 'size', size)
   call('DEL', TAIL)
 end
@@ -65,6 +60,10 @@ local function drop_oldest()
   end
   call('HDEL', SEGMENTS, number, 'about:' .. number)
   call('HSET', SEGMENTS, 'dropped', number, 'size', total - size)
+  -- Version 0.4 leaves the filters behind when it drops a segment.
+  while call('HDEL', SEGMENTS, ID_FILTER.field .. number, DIGEST_FILTER.field .. number) > 0 do
+    number = number - 1
+  end
   return true
 end
 

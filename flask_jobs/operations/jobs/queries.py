@@ -40,16 +40,16 @@ from ...registry.options import read_or_default
 from ...serializer.index_keys import digest_in_scope, row_key, tag_key
 from ...sessions import transactions
 from ..notes.heartbeats import SupervisorReport, read_heartbeats
-from .describing import describe_envelope
-from .lookup import find_workflow
-from .resolver import JobResolver
+from .browsing import find_workflow
+from .lookup.finder import JobFinder
+from .lookup.infos import describe_envelope
 
 logger = logging.getLogger(__name__)
 
 _FIRST_POLL_INTERVAL, _MAX_POLL_INTERVAL = 0.02, 0.5
 
 
-class JobLookup:
+class JobQuery:
     """Looks up jobs of the class or task given as `of`, or all jobs if `of` is None."""
 
     def __init__(self, records: AppRecords, of: Any) -> None:
@@ -100,9 +100,9 @@ class JobLookup:
             if owner == name and digest in digests_in(envelope.body)
         }
         needs_ended = wanted in (None, JobState.DONE, JobState.ENDED)
-        stored = JobResolver(self._records, driver).find_all([digest], ended=needs_ended)
+        stored = JobFinder(self._records, driver).find_indexed([digest], ended=needs_ended)
         found: Iterator[JobInfo[Any]] = chain(
-            reversed(deferred.values()), (info for info in stored if info.id not in deferred)
+            reversed(deferred.values()), (info for info, _ in stored if info.id not in deferred)
         )
         if self._name is not None:
             found = (info for info in found if info.name is not None and self._matches(info.name))
@@ -179,10 +179,10 @@ class JobLookup:
 
     def _poll(self, driver: Inspectable, job_id: str, seconds: float) -> JobInfo[Any] | None:
         deadline, pause = clock.monotonic() + seconds, _FIRST_POLL_INTERVAL
-        resolver = JobResolver(self._records, driver, hides_expired_results=True)
-        while (info := resolver.resolve(job_id)) is not None and self._matches(info.name):
-            if info.has_ended or (left := deadline - clock.monotonic()) <= 0:
-                return info
+        finder = JobFinder(self._records, driver)
+        while (found := finder.find(job_id, hides_expired_results=True)) and self._matches(found.info.name):
+            if found.info.has_ended or (left := deadline - clock.monotonic()) <= 0:
+                return found.info
             time.sleep(min(pause, left))
             pause = min(1.5 * pause, _MAX_POLL_INTERVAL)
         return None

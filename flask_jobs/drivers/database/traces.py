@@ -1,0 +1,82 @@
+"""The database driver's implementation of `FindsManyJobs`: one statement per table."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from functools import cached_property
+from operator import attrgetter, itemgetter
+from typing import Any
+
+import sqlalchemy as sa
+
+from ...driver.stored import State, StoredJob, StoredOutcome, StoredRecord
+from ...driver.traces import FindsManyJobs, JobTraces
+from .admin import AdminQueries
+from .compiler import Compiler, in_chunks, placeholders
+from .deferred_renewals import with_renewals
+from .history.operations import OUTCOME_COLUMNS, HistoryOperations
+from .records import RECORD_COLUMNS, Records
+from .rows import FAILED_COLUMNS, JOB_COLUMNS, FailedRow, job_row
+from .schema import batches, chains, failed, jobs, outcomes, records
+from .servers.dialect import Statement
+from .statements import Row
+
+_Lookup = Callable[[int], Statement]
+
+
+class TraceOperations(HistoryOperations, AdminQueries, Records, FindsManyJobs):
+    """Looks up many jobs by id."""
+
+    def find_traces(self, job_ids: Sequence[str], known_outcomes: Mapping[str, StoredOutcome]) -> JobTraces:
+        """Return the traces of these jobs."""
+        statements, traces = self._trace_statements, JobTraces(outcomes=dict(known_outcomes))
+        if not self.has_tables():
+            return traces
+        traces.jobs.update((job.envelope.id, job) for job in self._find_stored(job_ids))
+        rows = self._look_up(statements.failed, [job_id for job_id in job_ids if job_id not in traces.jobs])
+        # An id may have several failures and outcomes. The latest replaces the others.
+        for failure in sorted(map(FailedRow._make, rows), key=attrgetter("seq")):
+            traces.jobs[failure.id] = failure.failed_job()
+        ended = [job_id for job_id in job_ids if job_id not in traces.jobs]
+        if ended and self._can_read_history():
+            rows = self._look_up(statements.outcomes, [job_id for job_id in ended if job_id not in known_outcomes])
+            for _, job_id, *values in sorted(rows, key=itemgetter(0)):
+                traces.outcomes[job_id] = StoredOutcome(job_id, *values)
+        if self.has_records_table():
+            traces.records = {row[0]: StoredRecord(*row) for row in self._look_up(statements.records, job_ids)}
+        workflow_ids = sorted(set(map(traces.workflow_of, ended)))
+        traces.chains = {row[0] for row in self._look_up(statements.chains, workflow_ids)}
+        traces.batches = {row[0] for row in self._look_up(statements.batches, workflow_ids)}
+        return traces
+
+    def _find_stored(self, job_ids: Sequence[str]) -> Iterator[StoredJob]:
+        renewals = {} if self.deferred_renewals is None else self.deferred_renewals.read()
+        for now, *row in self._look_up(self._trace_statements.jobs, job_ids):
+            job = with_renewals(job_row(row), renewals).stored_job(now)
+            if job.state is State.WAITING and job.envelope.line is None:
+                with self.reading() as transaction:
+                    job = replace(job, line=self.partitions.position(transaction, job.envelope.id))
+            yield job
+
+    def _look_up(self, lookup: _Lookup, ids: Sequence[str]) -> list[Row]:
+        return [row for chunk in in_chunks("wanted", ids) for row in self.read_autocommit(lookup(len(chunk)), chunk)]
+
+    @cached_property
+    def _trace_statements(self) -> _TraceStatements:
+        return _TraceStatements(self.compile)
+
+
+class _TraceStatements:
+    def __init__(self, compile_: Compiler) -> None:
+        def select_by(key: sa.Column[Any], *columns: sa.ColumnElement[Any]) -> _Lookup:
+            return compile_.for_each_size(
+                lambda size: sa.select(*columns).where(key.in_(placeholders("wanted", size, sa.String)))
+            )
+
+        self.jobs = select_by(jobs.c.id, compile_.now, *JOB_COLUMNS)
+        self.failed = select_by(failed.c.id, *FAILED_COLUMNS)
+        self.outcomes = select_by(outcomes.c.id, *OUTCOME_COLUMNS)
+        self.records = select_by(records.c.job_id, *RECORD_COLUMNS)
+        self.chains = select_by(chains.c.id, chains.c.id)
+        self.batches = select_by(batches.c.id, batches.c.id)

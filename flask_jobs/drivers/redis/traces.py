@@ -1,0 +1,32 @@
+"""The Redis driver's implementation of `FindsManyJobs`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from ...driver.stored import StoredOutcome
+from ...driver.traces import FindsManyJobs, JobTraces
+from .outcomes import RedisHistory
+from .records import parse_record
+from .values import failed_job, stored_job
+
+
+class RedisTraces(RedisHistory, FindsManyJobs):
+    """Looks up many jobs by id."""
+
+    def find_traces(self, job_ids: Sequence[str], known_outcomes: Mapping[str, StoredOutcome]) -> JobTraces:
+        """Return the traces of these jobs."""
+        stored = [stored_job(*parts) for parts in self._scripts.run_in_chunks("find_jobs", job_ids) if parts]
+        traces = JobTraces({job.envelope.id: job for job in stored}, dict(known_outcomes))
+        replies = self._scripts.run_in_chunks("find_traces", job_ids)
+        for job_id, (failure, record, has_chain, has_batch) in zip(job_ids, replies, strict=True):
+            if failure:
+                traces.jobs.setdefault(job_id, failed_job(job_id.encode(), failure))
+            if record:
+                traces.records[job_id] = parse_record(record)
+            if has_chain:
+                traces.chains.add(traces.workflow_of(job_id))
+            if has_batch:
+                traces.batches.add(traces.workflow_of(job_id))
+        traces.outcomes |= self._find_outcomes(set(job_ids).difference(traces.jobs, known_outcomes))
+        return traces
