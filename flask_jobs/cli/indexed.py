@@ -17,7 +17,7 @@ from ..operations.formatting import relative
 from ..operations.jobs.browsing import AnyJob
 from ..operations.jobs.lookup.finder import FoundJob, JobFinder
 from ..operations.jobs.lookup.infos import name_status
-from ..operations.jobs.queries import key_of_row
+from ..operations.jobs.queries import keys_of_row
 from ..operations.jobs.reports import describe_reach, find_stop_request
 from ..records.info import JobInfo
 from ..serializer.index_keys import digest_in_scope, digests_in_any_scope, tag_key
@@ -30,16 +30,17 @@ def select_digests(target: CommandTarget, *, row: str | None, tag: str | None, s
     if (row is None) == (tag is None):
         raise click.UsageError("Pass either --row or --tag.")
     try:
-        key = key_of_row(target.state.records, row) if tag is None else tag_key(tag)
+        keys = keys_of_row(target.state.records, row) if tag is None else [tag_key(tag)]
     except InvalidArgument as error:
         raise click.BadParameter(str(error), param_hint="--row") from None
     names = target.state.registry.carried.names(scope=True)
     if scope:
-        return [digest_in_scope(key, _parse_scope(scope, names))]
+        tenant = _parse_scope(scope, names)
+        return [digest_in_scope(key, tenant) for key in keys]
     if names:
         options = " ".join(f"--scope {name}=VALUE" for name in names)
         say(f"Listing the jobs of all tenants. Select one with {options}.", err=True)
-    return digests_in_any_scope(key)
+    return [digest for key in keys for digest in digests_in_any_scope(key)]
 
 
 def list_indexed(

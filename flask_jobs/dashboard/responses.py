@@ -126,13 +126,18 @@ class DashboardRequest:
         return qualify_command(self.state, self.connection, command)
 
     def search(self, text: str) -> Search:
-        """Parse a search query. Searching by field requires permission to see job fields."""
-        search = Search.parse(text, now=clock.now(), zone=browser_zone())
-        return (
-            search
-            if self.access.may_act
-            else search.without_fields("The 'view' role cannot search by argument or partition key.")
-        )
+        """Parse a search query, without the terms that the user may not search by."""
+        return self.restrict(self.parse_search(text))
+
+    def parse_search(self, text: str) -> Search:
+        """Parse a search query regardless of the user's role."""
+        return Search.parse(text, now=clock.now(), zone=browser_zone(), registry=self.state.registry)
+
+    def restrict(self, search: Search) -> Search:
+        """Remove the terms that require permission to see job fields, unless the user has it."""
+        if self.access.may_act:
+            return search
+        return search.without_fields("The 'view' role cannot search by argument or partition key.")
 
     def with_hint(self, search: Search) -> Search:
         """Add a "did you mean" hint to a search that found nothing."""

@@ -15,9 +15,9 @@ from ..driver.operator_capabilities import ListsAllJobs
 from ..driver.validation import split_short_id
 from ..errors import CapabilityMissing, SchemaMissing
 from ..operations.jobs.browsing import Page, first_matches
-from ..operations.jobs.indexed_search import SearchTerm
 from ..operations.jobs.reports import describe_reach, look_up_job
-from ..operations.jobs.search import Search, rows_named_by, split_terms
+from ..operations.jobs.search import Search
+from ..operations.jobs.search_terms import strip_log_label
 from .failure_views import failed_rows
 from .job_views import finished_rows, queued_rows, url_for_id
 from .responses import DashboardRequest
@@ -35,11 +35,12 @@ _MAX_SKIPPED = 1_000_000
 
 def search(current: DashboardRequest) -> Response:
     """Show the first matching jobs in each state. A search for a full id redirects to its job, chain or batch."""
-    driver, text = current.bound.require(Inspectable), request.args.get("q", "").strip()
+    driver, text = current.bound.require(Inspectable), strip_log_label(request.args.get("q", "").strip())
     address = url_for_id(current, driver, text)
     if address is not None and not _is_foreign_id(current, text):
         return Response(status=303, headers={"Location": address})
-    query = current.search(text)
+    typed = current.parse_search(text)
+    query = current.restrict(typed)
     prefix, _ = split_short_id(text) or ("", "")
     sources: dict[str, Iterator[dict[str, Any]]] = {"jobs": queued_rows(current, query, limit=PORTION)}
     if len(prefix) >= _ID_PREFIX and isinstance(driver, ListsAllJobs):
@@ -53,11 +54,11 @@ def search(current: DashboardRequest) -> Response:
         sources["finished"] = finished_rows(current, query)
     found = {state: first_matches(rows, limit=_ROWS, scan=PORTION, seconds=_SECONDS) for state, rows in sources.items()}
     skip = min(max(request.args.get("skip", 0, type=int), 0), _MAX_SKIPPED)
-    timeline, notice = _search_index(current, text, found, skip=skip)
+    timeline, notice = _search_index(current, typed, found, skip=skip)
     pages = found if timeline is None else {**found, "timeline": timeline}
     query = query if any(page.rows for page in pages.values()) else _with_hint(current, query)
     # "row:" asks the index. The scans only add jobs from before it existed.
-    needed = {"timeline": timeline} if timeline is not None and query.rows else pages
+    needed = {"timeline": timeline} if timeline is not None and query.has_term("row") else pages
     document: dict[str, Any] = {
         **{state: [row["document"] for row in page.rows] for state, page in pages.items()},
         "incomplete": [state for state, page in needed.items() if page.last],
@@ -83,17 +84,16 @@ def search(current: DashboardRequest) -> Response:
 
 
 def _search_index(
-    current: DashboardRequest, text: str, scans: Mapping[str, Page], *, skip: int
+    current: DashboardRequest, typed: Search, scans: Mapping[str, Page], *, skip: int
 ) -> tuple[Page | None, str]:
     """Return the timeline if the query names a row or tag, or else the reason why the index cannot be used."""
-    terms = [SearchTerm(current.bound, term, current.search(f'"{term}"')) for term in split_terms(text)]
-    if not any(term.digests for term in terms):
+    if not any(term.index_keys for term in typed.terms):
         return None, ""
-    if not current.access.may_act and any(term.names_row for term in terms):
+    if not current.access.may_act and any(term.rows for term in typed.terms):
         return None, "The 'view' role cannot search by row."
     scanned = (row["document"]["id"] for page in scans.values() for row in page.rows)
     try:
-        return read_timeline(current, terms, skip=skip, scanned=scanned), ""
+        return read_timeline(current, current.restrict(typed), skip=skip, scanned=scanned), ""
     except SchemaMissing:
         reason = f"No history is kept until you run `{current.qualify('flask jobs init-db')}`."
     except CapabilityMissing:
@@ -103,7 +103,7 @@ def _search_index(
 
 def _with_hint(current: DashboardRequest, query: Search) -> Search:
     models = current.state.registry.model_names()
-    if all(rows_named_by(f"row:{row}", models) for row in query.rows):
+    if all(term.rows for term in query.terms if term.kind == "row"):
         return current.with_hint(query)
     advice = "Enter a model and a primary key after row:, such as row:order:1234."
     return replace(query, problem=f"{advice} The registered models are: {', '.join(models) or 'none'}.")

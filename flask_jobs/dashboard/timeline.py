@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator
 from dataclasses import replace
 from functools import partial
 from itertools import islice
@@ -11,17 +11,19 @@ from typing import Any
 
 from .. import clock
 from .._internal.ids import created_at
-from ..driver import PORTION, Inspectable
+from ..driver import PORTION, Inspectable, KeepsHistory
 from ..driver.envelope import Envelope, Ties
 from ..driver.stored import FailedJob, StoredJob
 from ..operations import documents
 from ..operations.jobs.browsing import Page, first_matches
-from ..operations.jobs.indexed_search import SearchTerm
 from ..operations.jobs.lookup.finder import FoundJob, JobFinder
 from ..operations.jobs.retries import error_text, latest_error
+from ..operations.jobs.search import Search
+from ..operations.jobs.search_terms import Term
 from ..operations.notes.control_commands import Commands, read_commands
 from ..operations.notes.finished import finished_body
 from ..records.info import JobInfo, JobState
+from ..serializer.index_keys import digests_in_any_scope
 from .job_views import describe_state, label_status
 from .rendering import PAGE_ROWS
 from .responses import DashboardRequest
@@ -30,30 +32,45 @@ from .responses import DashboardRequest
 _SECONDS = 1.0
 
 
-def read_timeline(current: DashboardRequest, terms: Sequence[SearchTerm], *, skip: int, scanned: Iterable[str]) -> Page:
+def read_timeline(current: DashboardRequest, search: Search, *, skip: int, scanned: Iterable[str]) -> Page:
     """Return the page after the first `skip` indexed jobs. The last page adds the `scanned` ids that are unindexed."""
     # A row usually has fewer jobs than a tag.
-    first, *others = sorted(terms, key=lambda term: (not term.names_row, not term.digests))
-    indexed = first.find_jobs()
+    first, *others = sorted(search.terms, key=lambda term: (not term.rows, not term.index_keys))
+    finder = JobFinder(current.state.records, current.bound.require(Inspectable), is_brief=True)
+    indexed = finder.find_indexed(_digests_of(first))
+    indexed_ids = {term: _read_ids(current, term) for term in others}
+
+    def without_answered(job_id: str) -> Search:
+        """Remove the terms that the index answers. An ended job no longer has the rows and tags to match them."""
+        return replace(search, terms=tuple(term for term in others if job_id not in indexed_ids[term]))
+
     listed = {found.info.id for found in islice(indexed, skip)}
     describe = partial(_row, current, read_commands(current.driver))
-    rows = (describe(found, others) for found in indexed)
+    rows = (describe(found, without_answered(found.info.id)) for found in indexed)
     page = first_matches(rows, limit=PAGE_ROWS, scan=PORTION, seconds=_SECONDS)
     if page.last is not None:
         return page
     listed.update(row["id"] for row in page.rows)
-    unindexed = [describe(found, ()) for found in _find_unindexed(current, set(scanned) - listed)]
+    unindexed = [describe(found, Search()) for found in _find_unindexed(finder, set(scanned) - listed)]
     return replace(page, rows=sorted([*page.rows, *unindexed], key=itemgetter("dispatched_at", "id"), reverse=True))
 
 
-def _find_unindexed(current: DashboardRequest, ids: Collection[str]) -> Iterator[FoundJob]:
-    finder = JobFinder(current.state.records, current.bound.require(Inspectable), is_brief=True)
+def _digests_of(term: Term) -> list[str]:
+    return [digest for key in term.index_keys for digest in digests_in_any_scope(key)]
+
+
+def _read_ids(current: DashboardRequest, term: Term) -> set[str]:
+    driver = current.bound.require(KeepsHistory)
+    return {job_id for digest in _digests_of(term) for job_id, _ in driver.find_by_digest(digest)}
+
+
+def _find_unindexed(finder: JobFinder, ids: Collection[str]) -> Iterator[FoundJob]:
     known = finder.find_many(ids)
     for job_id in ids:
         yield known.get(job_id) or finder.search(job_id) or FoundJob(JobInfo(job_id, None, JobState.ENDED))
 
 
-def _row(current: DashboardRequest, commands: Commands, found: FoundJob, terms: Sequence[SearchTerm]) -> dict[str, Any]:
+def _row(current: DashboardRequest, commands: Commands, found: FoundJob, search: Search) -> dict[str, Any]:
     info, job = found
     if job is not None:
         job = current.visible(job)
@@ -67,9 +84,11 @@ def _row(current: DashboardRequest, commands: Commands, found: FoundJob, terms: 
         state, error = {"state": label_status(info)}, ""
     ended_at = None if info.ended_at is None else info.ended_at.timestamp()
     dispatched_at = created_at(info.id) or (info.dispatched_at.timestamp() if info.dispatched_at else 0.0)
+    read_fields = current.state.serializer.open_fields
+    is_match = search.matches(envelope, error, at=ended_at or dispatched_at, read_fields=read_fields)
     return {
         "id": info.id,
-        "is_match": all(term.matches(envelope, error, at=ended_at or dispatched_at) for term in terms),
+        "is_match": is_match and search.queue in (None, envelope.queue),
         "document": documents.job_status(info),
         "about": current.summary(envelope) if envelope.body else "",
         "error": error,

@@ -22,6 +22,17 @@ def find_key_owner(mapper: Mapper[Any]) -> Mapper[Any]:
     return mapper
 
 
+def shares_keys(cls: type, base: type) -> bool:
+    """Whether each row of `cls` is also the row of `base` with the same primary key."""
+    if cls is base or not issubclass(cls, base):
+        return cls is base
+    from sqlalchemy import inspect  # an app without models never imports SQLAlchemy
+
+    own: Mapper[Any] | None = inspect(cls, raiseerr=False)
+    inherited: Mapper[Any] | None = inspect(base, raiseerr=False)
+    return own is not None and inherited is not None and find_key_owner(own) is find_key_owner(inherited)
+
+
 def is_union(mapper: Mapper[Any]) -> bool:
     """Whether a query may return rows of several tables that each have their own keys."""
     if not mapper.with_polymorphic:

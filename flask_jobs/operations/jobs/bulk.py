@@ -16,7 +16,7 @@ from typing import Any
 
 from ... import clock
 from ..._internal.ids import new_id
-from ...app_state import BoundConnection
+from ...app_state import AppState, BoundConnection
 from ...driver import PORTION, Clearable, Driver, Inspectable, StoresFailedJobs
 from ...driver.history import current_wait
 from ...driver.operator_capabilities import ListsAllJobs, ListsInOrder, Promotable, ReportsJobStates, SpreadsRetries
@@ -27,7 +27,6 @@ from ..notes.kinds import store_time
 from .actions import forget_jobs, retry_jobs
 from .browsing import PAGE, failed_jobs, listed_jobs, stored_jobs, with_cause
 from .retries import error_text, latest_error, scan_retries
-from .search import ReadFields
 from .selection import Selection, selected_queues
 
 # The minimum number of jobs scanned per chunk, and the maximum bytes per page.
@@ -168,7 +167,7 @@ def cancel_selected(
 
     def cancel(current: Selection) -> Selection:
         assert isinstance(driver, Inspectable)
-        current, jobs = _next_waiting(driver, current, bound.state.serializer.open_fields)
+        current, jobs = _next_waiting(driver, current, bound.state)
         cancelled = driver.cancel_many([job.envelope.id for job in jobs[: current.chunk_size]])
         for job in compress(jobs, cancelled):
             events.removed(job, reason="cancelled")
@@ -185,7 +184,7 @@ def promote_selected(
     bound: BoundConnection, selection: Selection, *, by: str, should_continue: ShouldContinue | None = None
 ) -> Selection:
     """Make the selected retries due now, and return the remaining selection. Jobs that fail again are left alone."""
-    search = replace(selection.search, queue=selection.queue)
+    search = replace(selection.search_in(bound.state.registry), queue=selection.queue)
 
     def scan(after: str | None) -> Iterable[dict[str, Any]]:
         for row in scan_retries(
@@ -201,7 +200,8 @@ def promote_delayed(
     bound: BoundConnection, selection: Selection, *, by: str, should_continue: ShouldContinue | None = None
 ) -> Selection:
     """Make the selected delayed jobs due now, and return the remaining selection. Jobs delayed since are left alone."""
-    driver, search, read_fields = bound.require(Inspectable), selection.search, bound.state.serializer.open_fields
+    search = selection.search_in(bound.state.registry)
+    driver, read_fields = bound.require(Inspectable), bound.state.serializer.open_fields
 
     def row(job: StoredJob) -> dict[str, Any]:
         delayed_at = job.history[-1].at if job.history else job.pushed_at
@@ -289,7 +289,7 @@ def _next_failed(
 ) -> tuple[Selection, list[str]]:
     """Scan the next failed jobs, newest first, and return the ids that match."""
     driver, read_fields = bound.require(StoresFailedJobs), bound.state.serializer.open_fields
-    search, since = selection.search, selection.asked_at - (selection.older_than or 0.0)
+    search, since = selection.search_in(bound.state.registry), selection.asked_at - (selection.older_than or 0.0)
     before = int(selection.after) if selection.after else selection.upto + 1
     rows = failed_jobs(
         driver,
@@ -313,11 +313,9 @@ def _next_failed(
     return replace(selection, after=after, is_over=is_over), [id_ for _, id_, _, matches in read if matches]
 
 
-def _next_waiting(
-    driver: Inspectable, selection: Selection, read_fields: ReadFields
-) -> tuple[Selection, list[StoredJob]]:
+def _next_waiting(driver: Inspectable, selection: Selection, state: AppState) -> tuple[Selection, list[StoredJob]]:
     """Scan the next stored jobs, and return the waiting ones that match."""
-    search = selection.search
+    search, read_fields = selection.search_in(state.registry), state.serializer.open_fields
 
     def row(job: StoredJob) -> dict[str, Any]:
         is_old = job.state is not State.RESERVED and job.pushed_at <= selection.asked_at

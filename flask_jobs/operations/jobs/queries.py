@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import cache
 from itertools import chain
@@ -43,6 +43,7 @@ from ..notes.heartbeats import SupervisorReport, read_heartbeats
 from .browsing import find_workflow
 from .lookup.finder import JobFinder
 from .lookup.infos import describe_envelope
+from .search_terms import parse_row
 
 logger = logging.getLogger(__name__)
 
@@ -89,18 +90,18 @@ class JobQuery:
     def find_all(self, row: object, *, tag: object, state: object, connection: str | None) -> Iterator[JobInfo[Any]]:
         """Validate the arguments eagerly, and return a lazy iterator over the jobs of a row or tag, newest first."""
         wanted = _parse_state(state)
-        digest = digest_in_scope(self._index_key(row, tag), self._current_scope())
+        digests = [digest_in_scope(key, self._current_scope()) for key in self._index_keys(row, tag)]
         name = connection or self._connection or self._context.config.default
-        driver = self._driver(name, digest)
+        driver = self._driver(name, digests[0])
         if not isinstance(driver, Inspectable):
             raise CapabilityMissing("find_jobs() requires a connection whose driver implements KeepsHistory.")
         deferred = {
             envelope.id: describe_envelope(self._records, envelope)
             for owner, envelope in self._deferred()
-            if owner == name and digest in digests_in(envelope.body)
+            if owner == name and not set(digests).isdisjoint(digests_in(envelope.body))
         }
         needs_ended = wanted in (None, JobState.DONE, JobState.ENDED)
-        stored = JobFinder(self._records, driver).find_indexed([digest], ended=needs_ended)
+        stored = JobFinder(self._records, driver).find_indexed(digests, ended=needs_ended)
         found: Iterator[JobInfo[Any]] = chain(
             reversed(deferred.values()), (info for info, _ in stored if info.id not in deferred)
         )
@@ -154,14 +155,14 @@ class JobQuery:
             if isinstance(item, PendingPush):
                 yield from ((item.connection.settings.name, push.envelope) for push in pushes_in(item.package))
 
-    def _index_key(self, row: object, tag: object) -> str:
+    def _index_keys(self, row: object, tag: object) -> Sequence[str]:
         if (row is None) == (tag is None):
             raise InvalidArgument("find_jobs() takes either a row or tag=.")
         if row is not None:
-            return key_of_row(self._records, row)
+            return keys_of_row(self._records, row)
         if not isinstance(tag, str):
             raise InvalidArgument(f"A tag must be a string, not {type(tag).__name__}.")
-        return tag_key(tag)
+        return [tag_key(tag)]
 
     def _current_scope(self) -> dict[str, str]:
         carried = self._context.registry.carried
@@ -188,16 +189,16 @@ class JobQuery:
         return None
 
 
-def key_of_row(records: AppRecords, row: object) -> str:
-    """Return the index key of a model instance, or of text such as ``order:1234``. Raises `InvalidArgument`."""
+def keys_of_row(records: AppRecords, row: object) -> Sequence[str]:
+    """Return the index keys of a model instance, or of text such as ``order:1234``. Raises `InvalidArgument`."""
     if isinstance(row, str):
         names = records.context.registry.model_names()
-        if not any(row.startswith(f"{name}:") for name in names):
+        if not (keys := parse_row(row, records.context.registry)):
             raise InvalidArgument(
                 f"{row[:100]!r} is not a row. Write a model's name and a primary key, as in 'order:1234'. The "
                 f"registered models are: {', '.join(names) or 'none'}."
             )
-        return row_key(row)
+        return keys
     row = row._get_current_object() if isinstance(row, LocalProxy) else row
     try:
         reference = records.context.serializer.references.identify(row, allow_deleted=True)
@@ -205,7 +206,7 @@ def key_of_row(records: AppRecords, row: object) -> str:
         raise InvalidArgument(f"The row {error}") from None
     if reference is None:
         raise InvalidArgument(f"A row is a model instance or text such as 'order:1234', not {type(row).__name__}.")
-    return row_key(reference)
+    return [row_key(reference)]
 
 
 def live_workers(state: AppState, connection: str | None, queue: str | None) -> list[WorkerInfo]:

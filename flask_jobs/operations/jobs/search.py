@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import datetime as dt
 import re
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass, replace
 from difflib import get_close_matches
 
@@ -14,16 +13,10 @@ from ...driver import Inspectable, StoresFailedJobs, validation
 from ...driver.envelope import Envelope
 from ...driver.validation import parse_duration
 from ...registry.options import read_or_default
-from ...serializer.codec import JSON, InvalidValue
-from ...serializer.decoding import references_in
-from ...serializer.describing import has_value
-from ...serializer.index_keys import row_key
-from ...serializer.metadata import display_name, read_metadata
+from ...registry.registry import Registry
 from ..notes.heartbeats import read_heartbeats
 from ..queues import served_queues, similar_queue
-
-ReadFields = Callable[[Envelope], Mapping[str, JSON]]
-"""Returns a job's stored fields, excluding sensitive fields. See `Serializer.open_fields`."""
+from .search_terms import Kind, ReadFields, Term, parse_term
 
 QUALIFIERS = ("name", "queue", "error", "tag", "row", "partition", "batch", "since", "until")
 """The search qualifiers, which are written with a colon, as in ``queue:mail``."""
@@ -68,34 +61,39 @@ class Search:
     values, for users who may not see those.
     """
 
-    words: tuple[str, ...] = ()
+    terms: tuple[Term, ...] = ()
     queue: str | None = None
     problem: str = ""
-    fields: tuple[tuple[tuple[str, ...], str], ...] = ()
     since: float | None = None
     until: float | None = None
     shown: str = ""
     covers_partitions: bool = True
-    covers_rows: bool = True
-    rows: tuple[str, ...] = ()
 
     @classmethod
-    def parse(cls, text: str, *, now: float, zone: dt.tzinfo = dt.UTC) -> Search:
-        """Parse a query without ever raising. Durations are relative to `now`, and times and dates are in `zone`."""
+    def parse(cls, text: str, *, now: float, zone: dt.tzinfo = dt.UTC, registry: Registry | None = None) -> Search:
+        """Parse a query without ever raising. Durations are relative to `now`, and times and dates are in `zone`.
+
+        Only the app's `registry` can tell a row from text, so a query that is matched against jobs needs it.
+        """
         search = cls(problem=_LENGTH_ADVICE if len(text.strip()) > _MAX_QUERY_LENGTH else "")
-        for word in split_terms(text):
-            search = search._with(word, now, zone)
+        for quoted in _WORD.findall(text.strip()[:_MAX_QUERY_LENGTH]):
+            if word := quoted.replace('"', ""):
+                search = search._with(word, now=now, zone=zone, registry=registry or Registry())
         return search
 
     @property
     def reads_jobs(self) -> bool:
         """Whether the query requires a scan. Filtering by queue alone does not."""
-        return bool(self.words or self.fields or self.rows) or self.since is not None or self.until is not None
+        return bool(self.terms) or self.since is not None or self.until is not None
 
     @property
     def reads_bodies(self) -> bool:
         """Whether the query filters by fields, rows or tags."""
-        return bool(self.fields or self.rows) or any(word.startswith("tag:") for word in self.words)
+        return self.has_term("field", "row", "tag")
+
+    def has_term(self, *kinds: Kind) -> bool:
+        """Whether the query has a term of one of these kinds."""
+        return any(term.kind in kinds for term in self.terms)
 
     def is_over(self, at: float) -> bool:
         """Whether a newest-first scan can stop at this timestamp."""
@@ -103,33 +101,20 @@ class Search:
 
     def without_fields(self, problem: str) -> Search:
         """Remove any field and row filters and stop matching partition keys. `problem` is the reason to report."""
-        is_affected = self.fields or self.rows or any(word.startswith("partition:") for word in self.words)
-        return replace(
-            self,
-            fields=(),
-            rows=(),
-            covers_partitions=False,
-            covers_rows=False,
-            problem=problem if is_affected else self.problem,
-        )
+        is_affected = self.has_term("field", "row", "partition")
+        terms = tuple(replace(term, rows=()) for term in self.terms if term.kind not in ("field", "row"))
+        return replace(self, terms=terms, covers_partitions=False, problem=problem if is_affected else self.problem)
 
     def matches(self, envelope: Envelope, error: str = "", *, at: float, read_fields: ReadFields) -> bool:
         """Whether the job matches. `error` is its error text, and `at` is its dispatch, failure or finish time."""
         if (self.since is not None and at < self.since) or (self.until is not None and at > self.until):
             return False
-        partition = envelope.partition.said.lower() if envelope.partition and self.covers_partitions else ""
-        for word in self.words:
-            is_text = _is_in(word, envelope, error=error.lower(), partition=partition)
-            if not is_text and not (self.covers_rows and _names_row_of(word, envelope, read_fields)):
-                return False
-        if not all(_names_row_of(f"row:{row}", envelope, read_fields) for row in self.rows):
-            return False
-        if not self.fields:
-            return True
-        stored = read_fields(envelope)
-        return all(has_value(stored, path, value) for path, value in self.fields)
+        partition = envelope.partition.said if envelope.partition and self.covers_partitions else ""
+        return all(
+            term.matches(envelope, error=error, partition=partition, read_fields=read_fields) for term in self.terms
+        )
 
-    def _with(self, word: str, now: float, zone: dt.tzinfo) -> Search:
+    def _with(self, word: str, *, now: float, zone: dt.tzinfo, registry: Registry) -> Search:
         kind, colon, value = word.partition(":")
         if colon and kind == "queue":
             return (
@@ -141,72 +126,14 @@ class Search:
             if at is None:
                 return replace(self, problem=_TIME_ADVICE)
             return replace(self, since=at, shown=shown) if kind == "since" else replace(self, until=at, shown=shown)
-        if colon and kind == "row":
-            return replace(self, rows=(*self.rows, value), shown=f"{self.shown} row:…".strip())
-        if colon and kind == "partition":
-            return replace(self, words=(*self.words, word.lower()), shown=f"{self.shown} partition:…".strip())
-        if "=" not in word or (colon and kind in ("name", "error", "tag")):
-            return replace(self, words=(*self.words, word.lower()), shown=shown)
-        field, _, value = word.partition("=")
-        path = tuple(field.lower().split("."))
-        if not value or not all(path):
-            return replace(self, problem=_FIELD_ADVICE)
-        return replace(self, fields=(*self.fields, (path, value.lower())), shown=f"{self.shown} {field}=…".strip())
-
-
-def split_terms(text: str) -> list[str]:
-    """Return the terms of a query, without their quotes."""
-    terms = (quoted.replace('"', "") for quoted in _WORD.findall(text.strip()[:_MAX_QUERY_LENGTH]))
-    return [term for term in terms if term]
-
-
-def rows_named_by(term: str, models: Sequence[str]) -> list[str]:
-    """Return the rows that ``row:order:7``, ``order:7`` or ``order=7`` can mean, such as ``shop.order:7``."""
-    qualifier, colon, text = term.partition(":")
-    if not colon or qualifier not in QUALIFIERS:
-        text = term
-    elif qualifier != "row":
-        return []
-    elif any(text.startswith(f"{model}:") for model in models):
-        return [text]
-    rows = []
-    for model in models:
-        names = f"{re.escape(model)}|{re.escape(re.split('[.:/]', model)[-1])}"
-        if match := re.fullmatch(f"(?:{names})[:=](?:{re.escape(model)}#)?(.+)", text, re.IGNORECASE):
-            rows.append(f"{model}:{match[1]}")
-    return rows
-
-
-def _names_row_of(term: str, envelope: Envelope, read_fields: ReadFields) -> bool:
-    """Whether the term names one of the job's rows. This also finds jobs that are not indexed."""
-    if ":" not in term or '"$model"' not in envelope.body:
-        return False
-    with suppress(InvalidValue):
-        for row in references_in(dict(read_fields(envelope))):
-            if row_key(row) in map(row_key, rows_named_by(term, [row.model])):
-                return True
-    return False
-
-
-def _is_in(word: str, envelope: Envelope, *, error: str, partition: str) -> bool:
-    kind, _, value = word.partition(":")
-    name = envelope.name.lower()
-    if kind == "name" and value:
-        return value in name
-    if kind == "error" and value:
-        return value in error
-    if kind == "partition" and value:
-        return value == partition
-    if kind == "tag" and value:
-        tags = read_metadata(envelope.body).get("tags")
-        return type(tags) is list and value in [str(tag).lower() for tag in tags]
-    ties = envelope.ties
-    if kind == "batch" and validation.normalized_id(value):
-        return ties is not None and ties.batch == value
-    ids = [envelope.id] if ties is None else [envelope.id, ties.chain or "", ties.batch or ""]
-    texts = (name, (display_name(envelope) or "").lower(), error, partition)
-    start, end = validation.split_short_id(word) or (word, "")
-    return any(id_.startswith(start) and id_.endswith(end) for id_ in ids) or any(word in text for text in texts)
+        term = parse_term(word, registry)
+        if term.kind == "field":
+            if not term.value or not all(term.path):
+                return replace(self, problem=_FIELD_ADVICE)
+            shown = f"{self.shown} {word.partition('=')[0]}=…"
+        elif term.kind in ("row", "partition"):
+            shown = f"{self.shown} {term.kind}:…"
+        return replace(self, terms=(*self.terms, term), shown=shown.strip())
 
 
 def _parse_time(text: str, now: float, zone: dt.tzinfo, *, is_end: bool) -> float | None:
@@ -257,9 +184,9 @@ def queue_typo_hint(queue: str, suggestion: str) -> str:
 
 def misspelt_words(search: Search) -> Iterator[str]:
     """Yield a hint for each misspelt qualifier, such as ``nname:``, and for ``state:``."""
-    for word in search.words:
-        kind, colon, value = word.partition(":")
-        if not colon or kind in QUALIFIERS:
+    for term in search.terms:
+        kind, colon, value = term.value.lower().partition(":")
+        if term.kind != "text" or not colon or kind in QUALIFIERS:
             continue
         match _closest_match(kind, (*QUALIFIERS, "state")):
             case "state":

@@ -12,6 +12,7 @@ from ..._internal.ids import new_id
 from ...driver import PORTION, Clearable, Driver, Inspectable, StoresFailedJobs, validation
 from ...driver.operator_capabilities import SpreadsRetries
 from ...errors import CapabilityMissing, InvalidArgument
+from ...registry.registry import Registry
 from ..formatting import duration
 from ..notes.kinds import store_time
 from .browsing import PAGE, resolve_cause, with_cause
@@ -89,8 +90,12 @@ class Selection:
 
     @property
     def search(self) -> Search:
-        """The parsed query."""
+        """The parsed query, for describing the selection. Jobs are matched with `search_in`."""
         return Search.parse(self.text, now=self.asked_at, zone=_zone(self.zone))
+
+    def search_in(self, registry: Registry) -> Search:
+        """Return the parsed query, which knows the rows of this app."""
+        return Search.parse(self.text, now=self.asked_at, zone=_zone(self.zone), registry=registry)
 
     @property
     def is_by_age(self) -> bool:

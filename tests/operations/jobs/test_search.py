@@ -107,7 +107,7 @@ def test_invalid_term_is_ignored_with_a_hint(text: str) -> None:
     search = Search.parse(text, now=NOW)
 
     assert search.problem
-    assert not search.fields
+    assert not search.has_term("field")
 
 
 def test_displayed_search_hides_field_values() -> None:
