@@ -11,7 +11,7 @@ from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Se
 from contextlib import AbstractContextManager
 from datetime import datetime, tzinfo
 from functools import cache
-from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, Unpack, cast, overload
+from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeAlias, TypeVar, Unpack, cast, overload
 from uuid import UUID
 
 from blinker import ANY, Signal
@@ -29,7 +29,7 @@ from .drivers import DriverFactory, checked
 from .errors import StoreError
 from .job import ConsumerOptions, Duration, Job, Task, TaskOptions
 from .migrations import exclude_tables_from_autogenerate
-from .records.info import JobInfo, Returns, WorkerInfo
+from .records.info import JobInfo, JobOutcome, Returns, WorkerInfo, connection_of
 from .registry.carried import CarriedValue
 from .registry.consumers import Message, check_consumer
 from .registry.hints import explain_foreign_options
@@ -63,6 +63,9 @@ _APPLICATION = "the application"
 
 JobOf = Task[..., R] | type[Returns[R]]
 AsyncJobOf = JobOf[Coroutine[Any, Any, R]]
+
+JobId: TypeAlias = "str | UUID | Dispatched | JobInfo[Any]"
+"""A job's id, the result of its dispatch, or its status from `find_job` or `find_jobs`."""
 
 
 class Jobs:
@@ -365,7 +368,7 @@ class Jobs:
 
     def cancel(
         self,
-        id: str | UUID | Dispatched,  # noqa: A002  # named as in `dispatch`
+        id: JobId,  # noqa: A002  # named as in `dispatch`
         *,
         connection: str | None = None,
         after_commit: bool | None = None,
@@ -373,8 +376,8 @@ class Jobs:
     ) -> Cancellation:
         """Cancel a job that has not started. The result is truthy on success, and its status gives the details.
 
-        `id` is the job's id, or the result of its dispatch, which also supplies the connection. Any other value raises
-        `InvalidArgument`.
+        `id` is the job's id, the result of its dispatch, or its `JobInfo`. A plain id is looked up on the connections
+        that registered jobs use. Any other value raises `InvalidArgument`.
 
         Cancellation is transactional. Wherever `dispatch` would wait for a commit, the job is cancelled on commit and
         kept on rollback, and a truthy result only means that the job was still waiting at the time of the call. A job
@@ -382,10 +385,11 @@ class Jobs:
 
         The job's unique key is released. Cancelling a job stops its chain, and its batch counts it as skipped.
         """
+        target_id, connection = self._locate(id, connection)
         options = Options(connection=connection, after_commit=after_commit, session=session)
-        return self.state.dispatcher.cancel(id, options)
+        return self.state.dispatcher.cancel(target_id, options)
 
-    def stop(self, id: str | UUID | Dispatched, *, connection: str | None = None) -> bool:  # noqa: A002
+    def stop(self, id: JobId, *, connection: str | None = None) -> bool:  # noqa: A002
         """Stop a job that is running or between attempts. The job fails permanently with `JobStopped`.
 
         If this returns True, no further attempt starts. The current attempt may still succeed if it finishes before the
@@ -397,7 +401,7 @@ class Jobs:
         bound, target_id = self._bind(id, connection)
         return not bound.driver.runs_inline and bool(stop_jobs(bound, [target_id], by=_APPLICATION).done)
 
-    def retry(self, id: str | UUID | Dispatched, *, connection: str | None = None) -> str | None:  # noqa: A002
+    def retry(self, id: JobId, *, connection: str | None = None) -> str | None:  # noqa: A002
         """Retry a failed job, like ``flask jobs retry``. Returns its new id, or None if no such job has failed.
 
         The job resumes from its checkpoints. Raises `KeyHeld` if another job now holds its unique key. The call does
@@ -414,12 +418,13 @@ class Jobs:
 
         return live_workers(self.state, connection, queue)
 
-    def run_now(self, id: str | UUID | Dispatched, *, connection: str | None = None) -> bool:  # noqa: A002
+    def run_now(self, id: JobId, *, connection: str | None = None) -> bool:  # noqa: A002
         """Make a delayed job due now, even if it is waiting for a retry. Returns False if it was not delayed.
 
-        `id` is the job's id, or the result of its dispatch. This does not wait for a commit.
+        This does not wait for a commit.
         """
-        return self.state.dispatcher.run_now(id, Options(connection=connection))
+        target_id, connection = self._locate(id, connection)
+        return self.state.dispatcher.run_now(target_id, Options(connection=connection))
 
     def chain(
         self,
@@ -520,16 +525,24 @@ class Jobs:
         tag: str | None = None,
         of: JobOf[Any] | None = None,
         state: str | None = None,
+        outcome: JobOutcome | None = None,
+        scope: Mapping[str, str | int | None] | Literal["all"] | None = None,
         connection: str | None = None,
     ) -> Iterator[JobInfo[Any]]:
         """Iterate over the jobs that were given this row or have this tag, newest first, including ended ones.
 
-        `row` is a model instance, or text such as ``"order:1234"``. `of` selects a task or class, and `state` a
-        `JobState`. If values are carried with `scope=True`, only jobs with the caller's values are found.
+        `row` is a model instance, or text such as ``"order:1234"``. `of` selects a task or class, `state` a
+        `JobState`, and `outcome` how the jobs ended. The result is false if there are no such jobs, and never includes
+        jobs that are dispatched after the call.
+
+        If values are carried with `scope=True`, only jobs with the caller's values are found. `scope` selects other
+        values by name, or every tenant with ``"all"``.
         """
         from .operations.jobs.queries import JobQuery
 
-        return JobQuery(self.state.records, of).find_all(row, tag=tag, state=state, connection=connection)
+        return JobQuery(self.state.records, of).find_all(
+            row, tag=tag, state=state, outcome=outcome, scope=scope, connection=connection
+        )
 
     @overload
     def results(
@@ -677,15 +690,30 @@ class Jobs:
         """The current app's state: its settings, connections, serializer and dispatcher."""
         return _state_of()(self.registry)
 
-    def _bind(self, job: str | UUID | Dispatched, connection: str | None) -> tuple[BoundConnection, str]:
+    def _bind(self, job: JobId, connection: str | None) -> tuple[BoundConnection, str]:
         """Return the connection and the id for an action that writes to the store immediately."""
         from .app_state import BoundConnection
 
-        target_id, dispatched_on = (job.id, job.connection) if isinstance(job, Dispatched) else (job_id(job), None)
-        dispatcher, options = self.state.dispatcher, Options(connection=connection or dispatched_on)
+        target_id, connection = self._locate(job, connection)
+        dispatcher, options = self.state.dispatcher, Options(connection=connection)
         named = dispatcher.builder.connection_for(None, options, target_id)
         dispatcher.require_free_lock(named, dispatcher.session_for(options))
         return BoundConnection(self.state, named.settings, named.driver), target_id
+
+    def _locate(self, job: JobId, connection: str | None) -> tuple[str, str | None]:
+        """Return the id of a job and the name of its connection, which is None for the default connection."""
+        if isinstance(job, Dispatched):
+            return job.id, connection or job.connection
+        if isinstance(job, JobInfo):
+            connection = connection or connection_of(job)
+            job = job.id
+        target_id, state = job_id(job), self.state
+        candidates = list(dict.fromkeys([state.config.default, *state.job_connections()]))
+        if connection is not None or len(candidates) == 1:
+            return target_id, connection
+        from .operations.jobs.queries import JobQuery
+
+        return target_id, JobQuery(state.records, None).locate(target_id, candidates)
 
     def _state_if_any(self, app: Flask | None) -> AppState | None:
         from .app_state import state_if_any

@@ -28,7 +28,6 @@ from ..config import ConnectionSettings, OnMissingCommit
 from ..driver import CancelsWithin, Driver, HoldsKeys, KeepsLocks, Transactional
 from ..driver.operator_capabilities import Promotable
 from ..driver.pushes import Package, pushes_in
-from ..driver.validation import job_id as checked_id
 from ..drivers.connections import Connections
 from ..drivers.fake import replaces_store
 from ..errors import CapabilityMissing, InvalidArgument, StoreError, StoreRefused
@@ -143,9 +142,9 @@ class Dispatcher:
         if session is not None:
             watch_deletions(session, pending, self._serializer)
 
-    def cancel(self, job: object, options: Options) -> Cancellation:
+    def cancel(self, job_id: str, options: Options) -> Cancellation:
         """Cancel a waiting job, immediately or when the current transaction commits."""
-        job_id, connection = self._locate(job, options)
+        connection = self.builder.connection_for(None, options, job_id)
         result = Cancellation(job_id, CancelStatus.DEFERRED)
         cancel = PendingCancel(connection, result)
         session = self.session_for(options)
@@ -160,9 +159,9 @@ class Dispatcher:
             self._defer(session, [cancel], options)
         return result
 
-    def run_now(self, job: object, options: Options) -> bool:
+    def run_now(self, job_id: str, options: Options) -> bool:
         """Make a delayed job due immediately. Return False if the job was not delayed."""
-        job_id, connection = self._locate(job, options)
+        connection = self.builder.connection_for(None, options, job_id)
         if connection.driver.runs_inline:
             return False
         if not isinstance(connection.driver, Promotable):
@@ -307,10 +306,9 @@ class Dispatcher:
         if discarded:
             explanation = missing_commit.explain(replace(uncommitted, jobs=discarded), has_orphans=bool(orphans))
             items = [cast("Pending", job.item) for job in discarded]
-            self._discard(items, Reason.CLOSED, explanation)
             if not uncommitted.is_released:
-                for group in _by_connection(separate(items)[0]):
-                    missing_commit.record_discarded(group, self._connections, orphans)
+                missing_commit.mark_lost(replace(uncommitted, jobs=discarded))
+            self._discard(items, Reason.CLOSED, explanation)
         if stored:
             missing_commit.log_stored(uncommitted, logger)
             self.store_after_commit(stored)
@@ -342,14 +340,7 @@ class Dispatcher:
             envelopes = [each.envelope for push in group for each in pushes_in(push.package)]
             events = self._events(group[0].connection.settings.name)
             events.discarded(envelopes, reason=reason.text, mistake=mistake)
-
-    def _locate(self, job: object, options: Options) -> tuple[str, NamedConnection]:
-        """Return the id and connection of a job that is given by its id or its dispatch result."""
-        if isinstance(job, Dispatched):
-            options = replace(options, connection=options.connection or job.connection)
-            job = job.id
-        job_id = checked_id(job)
-        return job_id, self.builder.connection_for(None, options, job_id)
+            missing_commit.record_lost(group, self._connections, self._serializer)
 
     def _must_wait(self, push: PendingPush, session: Session | None, options: Options) -> bool:
         """Whether the job must wait for the commit. Raises if the job can neither be deferred nor stored now."""

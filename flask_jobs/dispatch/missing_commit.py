@@ -9,7 +9,7 @@ import logging
 from collections.abc import Callable, Container, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from flask import Flask, has_request_context, request
 
@@ -23,6 +23,7 @@ from ..errors import JobsError, MissingCommit
 from ..serializer.serializer import Serializer
 from ..sessions import transactions
 from ..sessions.commit_queue import QueuedItem, Uncommitted
+from .cancellation import Pending, find_withdrawn
 from .pusher import PendingPush
 
 if TYPE_CHECKING:
@@ -118,11 +119,24 @@ def new_error(uncommitted: Uncommitted) -> MissingCommit:
     return MissingCommit(f"Deferred jobs were not stored. {explain(uncommitted)}")
 
 
-def record_discarded(pending: Sequence[PendingPush], connections: Connections, orphans: Container[PendingPush]) -> None:
-    """Store in a connection's history that these jobs were lost for lack of a commit."""
-    driver = pending[0].connection.driver
-    if not isinstance(driver, KeepsHistory) or (driver.durable and not connections.is_open(driver)):
+def mark_lost(uncommitted: Uncommitted) -> None:
+    """Mark the jobs that the app wanted, so that they are recorded as lost if they are discarded."""
+    items = [cast("Pending", job.item) for job in uncommitted.jobs]
+    withdrawn = set(map(id, find_withdrawn(items)))
+    for item in items:
+        if isinstance(item, PendingPush) and id(item) not in withdrawn:
+            item.lost_in = uncommitted
+
+
+def record_lost(
+    discarded: Sequence[PendingPush], connections: Connections, serializer: Callable[[Driver], Serializer]
+) -> None:
+    """Store in a connection's history which of these jobs were lost for lack of a commit."""
+    driver, pending = discarded[0].connection.driver, [each for each in discarded if each.lost_in is not None]
+    if not pending or not isinstance(driver, KeepsHistory) or (driver.durable and not connections.is_open(driver)):
         return
+    assert pending[0].lost_in is not None
+    orphans = find_orphans(pending[0].lost_in, serializer)
     with suppress(JobsError):  # the loss has been logged
         new = [
             # Without a body, a job is not indexed, so the next row with that id does not inherit it.
@@ -148,14 +162,16 @@ def check_response(setting: OnMissingCommit, app: Flask, response: Response, **_
     status.
     """
     sessions = dict.fromkeys(request.environ.pop(_SESSIONS, ()))
-    has_failed, uncommitted = response.status_code >= 400, None
+    has_failed, missing = response.status_code >= 400, []
     if setting == "raise" and not has_failed:
-        uncommitted = next(filter(None, map(transactions.find_missing_commit, sessions)), None)
-    if has_failed or uncommitted is not None:
+        missing = list(filter(None, map(transactions.find_missing_commit, sessions)))
+    if has_failed or missing:
         for session in sessions:
             transactions.mark_failed(session)
-    if uncommitted is not None:
-        raise new_error(uncommitted)
+    for uncommitted in missing:
+        mark_lost(uncommitted)
+    if missing:
+        raise new_error(missing[0])
 
 
 def _list(changes: Sequence[str]) -> str:

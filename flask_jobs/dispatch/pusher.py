@@ -16,6 +16,7 @@ from ..errors import CapabilityMissing, JobsError
 from ..events import JobEvents, has_dispatch_listeners
 from ..serializer.serializer import Serializer
 from ..sessions import transactions
+from ..sessions.commit_queue import Uncommitted
 from ..sessions.write_tracker import current_tracker
 from .builder import NamedConnection
 from .duplicates import Duplicate, DuplicateWarnings
@@ -202,7 +203,8 @@ class PendingPush:
 
     `connection` keeps the driver it had at dispatch time, even if a fake replaces that driver before the commit.
     `after_commit` is the job class's setting. `stored` lists the jobs that the driver has added, and `duplicates`
-    those that it has dropped. `app_connection` is set if they were pushed in the app's transaction.
+    those that it has dropped. `app_connection` is set if they were pushed in the app's transaction. `lost_in` is set
+    if that transaction lacks its commit.
     """
 
     connection: NamedConnection
@@ -213,6 +215,7 @@ class PendingPush:
     stored: Sequence[Push] = ()
     duplicates: Sequence[Duplicate] = ()
     app_connection: sa.Connection | None = None
+    lost_in: Uncommitted | None = None
 
 
 def run_if_inline(pending: Sequence[PendingPush]) -> None:

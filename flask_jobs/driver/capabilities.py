@@ -211,7 +211,8 @@ class KeepsHistory(Inspectable):
     """Stores the outcome of each job that leaves the store, and indexes jobs by the digests in their bodies.
 
     An outcome is written atomically with its transition. A link, callback or batch member that is dropped as a
-    duplicate is "skipped", with no attempts. Links and callbacks are indexed from their dispatch.
+    duplicate is "skipped", with no attempts, and so is the unused `catch` job of a completed chain. Links and
+    callbacks are indexed from their dispatch.
     """
 
     keep_history: float = 604_800.0

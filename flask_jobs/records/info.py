@@ -70,17 +70,23 @@ class JobInfo(Generic[R_co]):
     started_at: datetime | None = None
     ended_at: datetime | None = None
     reason: EndReason | None = None
-    # The decoders are not fields, because `jsonify` serializes every field. `dataclasses.replace` still copies them.
+    # An `InitVar` is not a field, so `jsonify` leaves it out. `dataclasses.replace` still copies it.
     _decode_value: InitVar[Callable[[], R_co] | None] = None
     _decode_meta: InitVar[Callable[[], Mapping[str, Any]] | None] = None
     outcome: JobOutcome | None = None
     chain: str | None = None
     batch: str | None = None
     blocked_by: str | None = None
+    _connection: InitVar[str | None] = None
 
     def __post_init__(
-        self, _decode_value: Callable[[], R_co] | None, _decode_meta: Callable[[], Mapping[str, Any]] | None
+        self,
+        _decode_value: Callable[[], R_co] | None,
+        _decode_meta: Callable[[], Mapping[str, Any]] | None,
+        _connection: str | None,
     ) -> None:
+        if _connection is not None:
+            object.__setattr__(self, "_connection", _connection)
         if _decode_value is not None:
             object.__setattr__(self, "_decode_value", _decode_value)
         if _decode_meta is not None:
@@ -105,6 +111,11 @@ class JobInfo(Generic[R_co]):
             advice = "See .error for the cause." if self.state is JobState.FAILED else "Check for 'done' first."
             raise NoResult(f"Job {self.id} has no result: its state is '{self.state}'. {advice}")
         return decode()
+
+
+def connection_of(info: JobInfo[Any]) -> str | None:
+    """Return the name of the connection on which the job was found."""
+    return vars(info).get("_connection")
 
 
 @dataclass(frozen=True)

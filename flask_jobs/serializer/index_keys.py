@@ -48,9 +48,14 @@ def digest_in_scope(key: str, scope: Mapping[str, str]) -> str:
     return digest_of(key, json.dumps(scope, sort_keys=True) if scope else "")
 
 
+def digest_of_tenants(key: str) -> str:
+    """Return the digest that finds the jobs of every tenant."""
+    return digest_of(key, _ANY_TENANT)
+
+
 def digests_in_any_scope(key: str) -> list[str]:
     """Return the digests that together find the jobs of every tenant, and those without one."""
-    return [digest_of(key), digest_of(key, _ANY_TENANT)]
+    return [digest_of(key), digest_of_tenants(key)]
 
 
 def start_body(name: str, keys: Sequence[str], scope: Mapping[str, str] | None) -> str:
@@ -62,7 +67,7 @@ def start_body(name: str, keys: Sequence[str], scope: Mapping[str, str] | None) 
             del keys[MAX_KEYS:]
     if not scope:
         return f'{REFS}{",".join(map(digest_of, keys))}",'
-    digests = [digest for key in keys for digest in (digest_in_scope(key, scope), digest_of(key, _ANY_TENANT))]
+    digests = [digest for key in keys for digest in (digest_in_scope(key, scope), digest_of_tenants(key))]
     return f'{REFS}{",".join(digests)}",'
 
 

@@ -77,9 +77,11 @@ class Chains:
                 return self._planned.push_planned(transaction, chain_id, Role.CATCH)
             case End.DONE | End.SKIPPED if link < total:
                 return self._push_link(transaction, chain_id, link + 1)
-            case _:
-                self._end_chain(transaction, chain_id)
-                return None
+            case End.DONE | End.SKIPPED:
+                if unused := list(self._planned.callbacks(transaction, chain_id).values()):
+                    self._inserter.history.record_unqueued(transaction, unused, "skipped")
+        self._end_chain(transaction, chain_id)
+        return None
 
     def remove_planned(self, transaction: Transaction, job_id: str) -> Envelope | None:
         """Remove and return a catch job or a link that is not queued yet. Later links are removed with it."""

@@ -207,6 +207,8 @@ class Workflows(MemoryBase, HoldsKeys, RunsChains, RunsBatches):
                 if catch is not None:
                     yield self._push_planned(catch)
             case End.DONE | End.SKIPPED if link == len(chain.plan.links):
+                if chain.catch is not None:
+                    self.record_outcome(chain.catch.envelope, "skipped")
                 del self._chains[chain_id]
             case End.DONE | End.SKIPPED:
                 following = self._push_planned(chain.plan.links[link])

@@ -187,8 +187,10 @@ class RedisDriver(
         return Sizes(*self._scripts.run("size", queue_name(queue)))
 
     def prepare(self) -> None:
-        """Check the server's version, and warn of an eviction policy that may delete jobs."""
+        """Check the server's version and eviction policy, and delete the history if it has been turned off."""
         check_server(self._server)
+        if not self.keep_history:
+            self._delete_history()
 
     def problems(self) -> list[str]:
         """Report a server that rejects writes, is too old, or may evict jobs."""

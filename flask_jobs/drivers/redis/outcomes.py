@@ -10,6 +10,7 @@ from ..._internal.ids import split_part_id
 from ...driver import PORTION, KeepsHistory
 from ...driver.envelope import Ending, Envelope
 from ...driver.stored import OutcomeSummary, StoredOutcome
+from ...errors import StoreRefused
 from ..transitions import chunked
 from .client import Server
 from .outcome_lines import entry_text, parse_outcome, summary_text
@@ -96,6 +97,10 @@ class RedisHistory(KeepsHistory):
     def cancel_planned(self, job_id: str) -> bool:
         """Cancel a link or callback that is not queued yet, in one script."""
         return bool(self._scripts.run("cancel_planned", job_id, *split_part_id(job_id)))
+
+    def _delete_history(self) -> None:
+        with suppress(StoreRefused):  # the next worker to start tries again
+            self._server.run("UNLINK", *map(self._keys.key, ("refs", "history", "history:tail")))
 
     def _indexed_ids(self, digest: str) -> Iterator[str]:
         key, end = self._keys.key("refs"), f"({digest}".encode() + b"\xff"

@@ -6,6 +6,7 @@ import logging
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import cache
 from itertools import chain
 from typing import Any
@@ -27,6 +28,8 @@ from ...drivers.fake import FakeDriver
 from ...errors import (
     CapabilityMissing,
     InvalidArgument,
+    MalformedEnvelope,
+    NewerVersion,
     NotRegistered,
     UnknownJob,
     UnserializableJob,
@@ -37,10 +40,11 @@ from ...records.batches import BatchRecords, expired_results, records_in
 from ...records.info import JobInfo, JobState, WorkerInfo
 from ...records.service import AppRecords, require_records, store_of
 from ...registry.options import read_or_default
-from ...serializer.index_keys import digest_in_scope, row_key, tag_key
+from ...serializer.index_keys import digest_in_scope, digest_of_tenants, digests_in_any_scope, row_key, tag_key
 from ...sessions import transactions
 from ..notes.heartbeats import SupervisorReport, read_heartbeats
 from .browsing import find_workflow
+from .found_jobs import ALL_SCOPES, FoundJobs, StatusFilter, parse_scope, warn_of_missing_tenant
 from .lookup.finder import JobFinder
 from .lookup.infos import describe_envelope
 from .search_terms import parse_row
@@ -67,6 +71,7 @@ class JobQuery:
         if isinstance(job, Dispatched):
             connection = connection or job.connection
             job = job.holder or job.id
+        name = connection or self._connection or self._context.config.default
         try:
             job_id = validation.job_id(job)
         except InvalidArgument:
@@ -85,29 +90,37 @@ class JobQuery:
         driver = self._driver(connection, job_id)
         if not isinstance(driver, Inspectable):
             raise CapabilityMissing("find_job() requires a connection whose driver implements Inspectable.")
-        return self._poll(driver, job_id, 0 if isinstance(driver, FakeDriver) else seconds)
+        found = self._poll(driver, job_id, 0 if isinstance(driver, FakeDriver) else seconds)
+        return None if found is None else replace(found, _connection=name)
 
-    def find_all(self, row: object, *, tag: object, state: object, connection: str | None) -> Iterator[JobInfo[Any]]:
-        """Validate the arguments eagerly, and return a lazy iterator over the jobs of a row or tag, newest first."""
-        wanted = _parse_state(state)
-        digests = [digest_in_scope(key, self._current_scope()) for key in self._index_keys(row, tag)]
+    def find_all(
+        self, row: object, *, tag: object, state: object, outcome: object, scope: object, connection: str | None
+    ) -> FoundJobs:
+        """Return the jobs that a row or tag has now, newest first."""
+        wanted, keys = StatusFilter.parse(state, outcome), self._index_keys(row, tag)
         name = connection or self._connection or self._context.config.default
-        driver = self._driver(name, digests[0])
-        if not isinstance(driver, Inspectable):
-            raise CapabilityMissing("find_jobs() requires a connection whose driver implements KeepsHistory.")
-        deferred = {
-            envelope.id: describe_envelope(self._records, envelope)
-            for owner, envelope in self._deferred()
-            if owner == name and not set(digests).isdisjoint(digests_in(envelope.body))
-        }
-        needs_ended = wanted in (None, JobState.DONE, JobState.ENDED)
-        stored = JobFinder(self._records, driver).find_indexed(digests, ended=needs_ended)
-        found: Iterator[JobInfo[Any]] = chain(
-            reversed(deferred.values()), (info for info, _ in stored if info.id not in deferred)
-        )
-        if self._name is not None:
-            found = (info for info in found if info.name is not None and self._matches(info.name))
-        return (info for info in found if wanted in (None, info.state))
+        if scope == ALL_SCOPES:
+            return self._find_indexed({digest for key in keys for digest in digests_in_any_scope(key)}, wanted, name)
+        scoped_names = self._context.registry.carried.names(scope=True)
+        tenant = self._current_scope() if scope is None else parse_scope(scope, scoped_names)
+        lacks_tenant = scope is None and scoped_names and not tenant
+        if lacks_tenant and self._find_indexed(set(map(digest_of_tenants, keys)), wanted, name):
+            warn_of_missing_tenant(scoped_names[0])
+        return self._find_indexed({digest_in_scope(key, tenant) for key in keys}, wanted, name)
+
+    def locate(self, job_id: str, connections: Sequence[str]) -> str | None:
+        """Return the first of these connections that knows the job."""
+        for owner, envelope in self._deferred():
+            if envelope.id == job_id:
+                return owner
+        for name in connections:
+            if isinstance(driver := self._driver(name, job_id), Inspectable):
+                try:
+                    if JobFinder(self._records, driver, is_brief=True).find(job_id) is not None:
+                        return name
+                except (MalformedEnvelope, NewerVersion):  # the job's record is there
+                    return name
+        return None
 
     def results(self, *, within: object, connection: str | None) -> Iterator[Any]:
         """Validate the arguments eagerly, and return a lazy iterator over the results of a chain or batch."""
@@ -124,6 +137,23 @@ class JobQuery:
             driver = _swept_store(run.driver)
         name = connection or self._connection or self._context.config.default
         return self._values(require_records(driver or self._driver(connection, owner), name), owner)
+
+    def _find_indexed(self, digests: set[str], wanted: StatusFilter, connection: str) -> FoundJobs:
+        driver = self._driver(connection, min(digests))
+        if not isinstance(driver, Inspectable):
+            raise CapabilityMissing("find_jobs() requires a connection whose driver implements KeepsHistory.")
+        deferred = {
+            envelope.id: describe_envelope(self._records, envelope)
+            for owner, envelope in self._deferred()
+            if owner == connection and not digests.isdisjoint(digests_in(envelope.body))
+        }
+        stored = JobFinder(self._records, driver).find_indexed(digests, ended=wanted.needs_ended)
+        found: Iterator[JobInfo[Any]] = chain(
+            reversed(deferred.values()), (info for info, _ in stored if info.id not in deferred)
+        )
+        if self._name is not None:
+            found = (info for info in found if info.name is not None and self._matches(info.name))
+        return FoundJobs(replace(info, _connection=connection) for info in wanted.select(found))
 
     def _values(self, driver: KeepsRecords, owner: str) -> Iterator[Any]:
         assert self._name is not None
@@ -240,14 +270,6 @@ def _swept_store(driver: Driver) -> Driver:
     if not store.durable and isinstance(store, KeepsRecords):  # no worker sweeps in-memory records
         store.delete_old_records()
     return store
-
-
-def _parse_state(state: object) -> JobState | None:
-    if state is not None and state not in list(JobState):
-        raise InvalidArgument(
-            f"state must be one of {', '.join(JobState)}, not {state!r}. To select by outcome, compare job.outcome."
-        )
-    return None if state is None else JobState(str(state))
 
 
 @cache

@@ -5,15 +5,14 @@
 -- uses: common trimming(history_segments history_filters trimming) history(history)
 local id, workflow, link = next_argument(), next_argument(), next_number()
 local chain, batch = key_prefix .. 'chain:' .. workflow, key_prefix .. 'batch:' .. workflow
-local ID_QUEUE_AND_NAME = '^([^\31]*)\31([^\31]*)\31[^\31]*\31[^\31]*\31[^\31]*\31([^\31]*)\31(.*)$'
 
 local function cancel(key, field)
-  local found, queue, name, rest = string.match(call('HGET', key, field) or '', ID_QUEUE_AND_NAME)
-  if found ~= id then
+  local planned = call('HGET', key, field) or ''
+  if sub(planned, 1, #id + 1) ~= id .. SEP then
     return false
   end
   call('HDEL', key, field)
-  history().record_job(id, 'cancelled', table.concat({0, 0, 0, 0, name, queue, rest}, SEP))
+  history().record_planned(planned, 'cancelled')
   return true
 end
 

@@ -10,6 +10,7 @@ from itertools import chain, islice
 from operator import itemgetter
 from typing import Any, NamedTuple
 
+from .... import clock
 from ...._internal.ids import created_at, part_id, split_part_id
 from ....driver import (
     Inspectable,
@@ -26,6 +27,7 @@ from ....records.service import AppRecords
 from ....serializer.records import RecordData
 from ...notes.finished import ended_at
 from ...notes.heartbeats import running_since
+from ...notes.kinds import store_time
 from ..browsing import AnyJob, find_record
 from . import infos
 from .fallback import FallbackReader
@@ -106,7 +108,7 @@ class JobFinder:
     def find_indexed(self, digests: Collection[str], *, ended: bool = True) -> Iterator[FoundJob]:
         """Return the jobs under any of these digests, newest first. A retried job appears once, as its latest run.
 
-        Without `ended`, only waiting, running and failed jobs are read.
+        Jobs that are dispatched after this call are left out. Without `ended`, only live jobs are read.
         """
         if not isinstance(self._driver, KeepsHistory):
             raise CapabilityMissing("Finding jobs by row or tag requires a driver that implements KeepsHistory.")
@@ -114,7 +116,13 @@ class JobFinder:
             raise CapabilityMissing("Jobs cannot be found by row or tag, because the connection's keep_history is 0.")
         sources = [self._driver.find_by_digest(digest, ended=ended) for digest in digests]
         entries = heapq.merge(*sources, key=itemgetter(0), reverse=True)
-        return self._read_windows(entries, set(digests), ended=ended)
+        newest = list(islice(entries, _SORTED_AT_ONCE))
+        found = self._read_windows(iter(newest), set(digests), ended=ended)
+        if len(newest) < _SORTED_AT_ONCE:
+            return found
+        # The rest is read later. By then it may include new jobs whose ids do not sort by time.
+        now, rest = clock.as_datetime(store_time(self._driver)), self._read_windows(entries, set(digests), ended=ended)
+        return chain(found, (each for each in rest if (each.info.dispatched_at or now) <= now))
 
     def _read_windows(
         self, entries: Iterator[tuple[str, StoredOutcome | None]], digests: set[str], *, ended: bool

@@ -9,7 +9,7 @@ from datetime import datetime
 from typing import Any, Self, cast
 
 from .... import clock
-from ...._internal.ids import created_at
+from ...._internal.ids import MAX_PART, created_at, part_id
 from ....app_state import current_state
 from ....driver import (
     history,
@@ -98,6 +98,9 @@ def describe_ended(records: AppRecords, job_id: str, data: RecordData, traces: J
     if (stored := traces.outcomes.get(job_id)) is not None:
         data = _with_history(data, stored)
     workflow_id = traces.workflow_of(job_id)
+    is_unused_catch = (
+        was_never_queued(stored) and job_id == part_id(workflow_id, MAX_PART) and workflow_id not in traces.batches
+    )
     info: JobInfo[Any] = JobInfo(
         job_id,
         data.name,
@@ -109,7 +112,7 @@ def describe_ended(records: AppRecords, job_id: str, data: RecordData, traces: J
         started_at=as_time(data.started_at),
         ended_at=as_time(data.ended_at),
         reason=cast("EndReason | None", data.end_reason),
-        chain=workflow_id if workflow_id in traces.chains else None,
+        chain=workflow_id if workflow_id in traces.chains or is_unused_catch else None,
         batch=workflow_id if workflow_id in traces.batches else None,
         _decode_value=_Decoder(records, AppRecords.result_of, data.name, data),
         _decode_meta=_meta_decoder(records, {**data.meta, **data.meta_updates}),

@@ -76,6 +76,9 @@ def _describe_callback(records: AppRecords, driver: Inspectable, job_id: str, ba
     may_run = batch.finished_at is None or (is_then and batch.failed and not batch.cancelled_at)
     if may_run and not isinstance(driver, KeepsHistory):  # such a driver cannot list planned callbacks
         return replace(info, state=JobState.WAITING)
+    for callback in driver.planned_callbacks(batch.id) if isinstance(driver, KeepsHistory) else ():
+        if callback.id == job_id:
+            info = replace(info, name=callback.name, queue=callback.queue)
     is_skipped = batch.cancelled_at if is_then else number == BATCH_PARTS[Role.CATCH] and not batch.failed
     return replace(with_outcome(info, "skipped"), ended_at=as_time(batch.finished_at)) if is_skipped else info
 

@@ -155,7 +155,7 @@ class TestDeliveryLimit:
     def test_a_classic_queue_needs_no_policy(self, shop, declare):
         declare()
 
-        assert self.check(shop).output == "No problems found.\n"
+        assert self.check(shop).stdout == "No problems found.\n"
 
     def test_old_worker_may_create_the_queue_concurrently(self, queues, declare, monkeypatch):
         monkeypatch.setattr(AmqpConnection, "depth", lambda *_: declare(QUORUM) and None)

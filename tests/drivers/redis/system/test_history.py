@@ -135,3 +135,32 @@ def test_a_full_server_records_trims_and_finds_outcomes(own_server, open_driver)
         driver.settle([Ack(pop_one(driver))])
 
     assert (found(driver), driver.find_outcome(last.id).outcome) == ([last.id], "succeeded")
+
+
+def test_turning_the_history_off_frees_it(open_driver, client, prefix):
+    driver = open_driver()
+    driver.max_history = 10
+    end(driver, [job() for _ in range(20)])
+    driver.push([Push(job())])
+    keys = [f"{{{prefix}:redis}}:{name}" for name in ("history", "history:tail", "refs")]
+    driver.prepare()
+    assert client.exists(*keys)
+
+    driver.keep_history = 0
+    driver.prepare()
+
+    assert (client.exists(*keys), driver.size("default").ready) == (0, 1)
+
+
+@pytest.mark.parametrize("has_filters", [True, False], ids=["current", "written by 0.4"])
+def test_every_job_is_found_among_many_segments(open_driver, client, prefix, has_filters):
+    driver, key = open_driver(), f"{{{prefix}:redis}}:history"
+    driver.max_history = 40
+    jobs = {digest: job(digest) for digest in (digest_of(f"row:order:{number}") for number in range(990, 1_090))}
+    for one in jobs.values():
+        end(driver, [one], "discard")
+    if not has_filters:
+        assert client.hdel(key, *(f"{kind}:{number}" for kind in ("ids", "digests") for number in range(100))) > 20
+
+    assert {digest: found(driver, digest) for digest in jobs} == {digest: [one.id] for digest, one in jobs.items()}
+    assert len(driver.find_traces([one.id for one in jobs.values()], {}).outcomes) == 100

@@ -78,3 +78,12 @@ function history.record_job(id, outcome, value, retried_as)
   local summary = table.concat({outcome, attempts or '0', name or '', queue or '', retried_as or ''}, SEP)
   history.record((string.gsub(summary, '[\t\n]', ' ')), history.entry(id, value or ''))
 end
+
+-- Records the outcome of a link or callback that was never queued, given its planned push, which may be missing.
+function history.record_planned(planned, outcome)
+  local pattern = '^([^\31]*)\31([^\31]*)\31[^\31]*\31[^\31]*\31[^\31]*\31([^\31]*)\31(.*)$'
+  local id, queue, name, rest = string.match(planned or '', pattern)
+  if id then
+    history.record_job(id, outcome, table.concat({0, 0, 0, 0, name, queue, rest}, SEP))
+  end
+end

@@ -66,7 +66,10 @@ local function advance_chain(chain, link, queue, ending)
       call('HDEL', key, 'catch')
       push_planned(catch, chain, queue)
     end
-  elseif ending == 'removed' or ending == 'forgotten' or link == state[2] then
+  elseif ending == 'removed' or ending == 'forgotten' then
+    call('DEL', key)
+  elseif link == state[2] then
+    history().record_planned(call('HGET', key, 'catch'), 'skipped')
     call('DEL', key)
   else
     local following = to_text(link + 1)
