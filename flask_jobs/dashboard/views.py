@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import asdict
-from functools import partial
 from itertools import groupby
 from typing import Any
 
@@ -15,12 +14,10 @@ from .. import clock
 from ..driver import Inspectable, KeepsNotes, Pausable, StoresFailedJobs, validation
 from ..driver.stored import State, StoredJob
 from ..operations import documents
-from ..operations.advice import qualify_findings
-from ..operations.findings import worst_first
 from ..operations.health.checks import check_server
 from ..operations.health.metrics import metrics_of_all_hosts
-from ..operations.health.partitions import check_queue_partitions
-from ..operations.health.status import STATUS_NOTES, check_progress, read_status
+from ..operations.health.snapshot import Snapshot
+from ..operations.health.status import STATUS_NOTES, read_queue_findings, read_status
 from ..operations.jobs.browsing import listed_jobs
 from ..operations.jobs.scheduled_runs import read_outcomes
 from ..operations.jobs.selection import Selection
@@ -133,16 +130,13 @@ def queue(current: DashboardRequest, queue: str) -> Response:
         if job.queue == name and not supervisor.is_silent
     ]
     rates = read_rates(driver, now=upto, supervisors=supervisors, backlogs={name: (status.size.ready, status.waiting)})
-    check = partial(check_progress, supervisors=supervisors, minutes=minutes, notes=notes, rates=rates)
-    findings = [
-        *check(current.bound, [status], now=upto),
-        *check_queue_partitions(driver, status, now=upto),
-    ]
+    late_after = current.state.config.queue_is_late_after
+    snapshot = Snapshot(current.settings, late_after, upto, now, supervisors, [status], minutes, rates)
     return current.show(
         "queue.html",
         {**documents.queue(status), "next": [{**row["document"], "state_text": row["state_text"]} for row in ready]},
         queue=status,
-        findings=qualify_findings(current.state, worst_first(findings), current.connection),
+        findings=read_queue_findings(current.bound, snapshot, notes),
         counts=format_state_counts(driver, [status.size], queue=name),
         is_late=bool(_late_queues(current, [status])),
         rate=rates.get(name),

@@ -6,18 +6,15 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from ...driver import Driver
 from ...driver.causes import place_of
 from ...driver.stored import FailureCause
 from ...execution.attempt_log import DONE
 from ..findings import Finding
 from ..formatting import duration
-from ..jobs.browsing import read_causes
-from ..notes.deploys import read_deploys
 from ..notes.heartbeats import LONG_RUN, SupervisorReport
-from ..notes.kinds import NoteStore
-from ..notes.stats import HOUR, MINUTE, Stats, read_stats, sum_stats
+from ..notes.stats import HOUR, MINUTE, Stats, sum_stats
 from ..queues import DATABASE_LOCK_ADVICE
+from .snapshot import RECENT, Snapshot
 
 MANY_FAILURES, TIMES_USUAL = 10, 5
 """A spike needs at least `MANY_FAILURES` failures in ten minutes, and `TIMES_USUAL` times the usual number."""
@@ -30,9 +27,6 @@ PROGRESS_WITHIN = 5 * MINUTE
 
 # The minimum sample size for a job's p95.
 _MIN_RUNS = 20
-
-RECENT = 10 * MINUTE
-"""The window that is compared with the last day, in seconds."""
 
 _DAY = 24 * HOUR
 
@@ -50,31 +44,17 @@ class Baseline:
     known_before: frozenset[str] = frozenset()
 
 
-def read_anomalies(
-    driver: Driver,
-    supervisors: Sequence[SupervisorReport],
-    minutes: Mapping[float, Stats],
-    notes: NoteStore,
-    *,
-    overruns: Mapping[str, float],
-    now: float,
-) -> list[Finding]:
-    """Compare the `RECENT` window, whose statistics are in `minutes`, with the last day. `now` is the store's time."""
-    recent = sum_stats(minutes.values())
-    jobs = [job.seconds + report.seconds_ago for report in supervisors for job in report.jobs]
-    if not recent.causes and max(jobs, default=0.0) < LONG_RUN:
-        return []
-    hours = read_stats(notes, since=now - _DAY, span=HOUR)
-    deployed = deployed_ago(supervisors, notes, now=now)
-    baseline = compute_baseline(hours, recent, deployed_at=None if deployed is None else now - deployed)
-    # The leader groups failed jobs just before it checks for findings.
-    causes = read_causes(driver, with_latest=False) if recent.causes else []
+def check_anomalies(snapshot: Snapshot) -> list[Finding]:
+    """Compare the `RECENT` window with the last day."""
+    now, deployed, minutes, causes = snapshot.now, snapshot.deployed_ago, snapshot.recent, snapshot.causes
+    deployed_at = None if deployed is None else now - deployed
+    baseline = compute_baseline(snapshot.hours, sum_stats(minutes.values()), deployed_at=deployed_at)
     recovered = {cause.key for cause in causes if _has_succeeded_since(cause, minutes)}
     failures = [
         replace(finding, has_recovered=finding.subject in recovered)
         for finding in check_failures(causes, baseline, deployed=deployed, now=now)
     ]
-    return [*failures, *check_runs(supervisors, baseline, overruns)]
+    return [*failures, *check_runs(snapshot.supervisors, baseline, snapshot.overruns)]
 
 
 def _has_succeeded_since(cause: FailureCause, minutes: Mapping[float, Stats]) -> bool:
@@ -94,17 +74,6 @@ def compute_baseline(hours: Mapping[float, Stats], recent: Stats, *, deployed_at
         if runs.total >= _MIN_RUNS and (p95 := runs.quantile(0.95)) is not None:
             runs_p95[name] = p95
     return Baseline(day.causes, recent.causes, runs_p95, frozenset(before))
-
-
-def deployed_ago(supervisors: Sequence[SupervisorReport], notes: NoteStore, *, now: float) -> float | None:
-    """Return the seconds since the last deploy, or None without `JOBS_VERSION`."""
-    live = [report for report in supervisors if report.version is not None and not report.is_silent]
-    if not live:
-        return None
-    newest = min(live, key=lambda report: report.started_ago).version
-    # A restart is not a deploy. The uptimes cover a deploy that the leader has not recorded yet.
-    recorded = [now - deploy.at for deploy in read_deploys(notes, limit=1) if deploy.version == newest]
-    return max([*recorded, *(report.started_ago for report in live if report.version == newest)])
 
 
 def check_failures(

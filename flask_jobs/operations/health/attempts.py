@@ -11,8 +11,7 @@ from ...driver import history
 from ...execution.attempt_log import DONE, RETRIED
 from ..findings import Finding
 from ..notes.stats import MINUTE, OTHERS, Stats
-from ..queues import QueueStatus
-from .stalls import JobSample
+from .snapshot import Snapshot
 
 MIN_ATTEMPTS = 10
 """The minimum number of failed or successful attempts needed to evaluate a job."""
@@ -37,22 +36,24 @@ class _LatestAttempts:
         return has_recovered or max(self.errors, self.done) >= MIN_ATTEMPTS
 
 
-def check_attempts(
-    sample: JobSample, queues: Sequence[QueueStatus], minutes: Mapping[float, Stats], *, now: float
-) -> Iterator[Finding]:
+def check_attempts(snapshot: Snapshot) -> Iterator[Finding]:
     """Yield an alert for each job name whose recent attempts mostly failed and that may have retries pending."""
-    failing = {
-        name: latest
-        for name, latest in _count_latest(minutes).items()
-        if latest.errors >= MIN_ATTEMPTS and latest.errors > latest.done and name != OTHERS
-    }
-    jobs = sample.jobs(lambda job: job.is_retry and job.name in failing) if failing else []
-    for name, latest in failing.items():
-        sizes = [queue.size for queue in queues if queue.name in latest.queues]
+    jobs, now = snapshot.sampled_jobs, snapshot.now
+    for name, latest in find_failing_names(snapshot).items():
+        sizes = [queue.size for queue in snapshot.queues if queue.name in latest.queues]
         errors = [error for job in jobs if job.name == name and (error := history.latest_failure(job.history))]
         may_be_due = now - latest.last_retry < 2 * MINUTE and any(size.ready or size.reserved for size in sizes)
         if errors or may_be_due:
             yield _describe(name, latest, errors)
+
+
+def find_failing_names(snapshot: Snapshot) -> Mapping[str, _LatestAttempts]:
+    """Return the job names whose latest attempts have mostly failed."""
+    return {
+        name: latest
+        for name, latest in _count_latest(snapshot.minutes).items()
+        if latest.errors >= MIN_ATTEMPTS and latest.errors > latest.done and name != OTHERS
+    }
 
 
 def _count_latest(minutes: Mapping[float, Stats]) -> Mapping[str, _LatestAttempts]:

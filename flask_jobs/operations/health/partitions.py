@@ -5,17 +5,17 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from itertools import groupby
 from operator import attrgetter
 
-from ...driver import Driver, Inspectable, StoresFailedJobs
+from ...driver import Driver
 from ...driver.operator_capabilities import FindsStoppedPartitions
 from ...driver.stored import StoppedPartition
 from ..findings import Finding
 from ..formatting import relative
 from ..notes.kinds import STOPPED_PARTITIONS, NoteStore
-from ..queues import QueueStatus, read_queues
+from .snapshot import Snapshot
 
 SCANNED = 1_000
 """Above this many jobs waiting in partitions, the dashboard and CLI reuse the leader's latest scan."""
@@ -24,37 +24,34 @@ SCANNED = 1_000
 _MAX_FINDINGS = 50
 
 
-def check_partitions(
-    driver: Driver, queues: Sequence[QueueStatus], notes: NoteStore, *, now: float, is_leader: bool
-) -> list[Finding]:
-    """Return one alert for each queue and job name that blocks partitions. Its subject is the job that failed first."""
-    waiting = sum(queue.size.waiting for queue in queues)
-    if not waiting or not isinstance(driver, FindsStoppedPartitions):
-        return []
-    if waiting > SCANNED and not is_leader:
+def add_stopped_partitions(snapshot: Snapshot, driver: Driver, notes: NoteStore, *, is_leader: bool) -> Snapshot:
+    """Read the stopped partitions, or the leader's findings about them."""
+    if not _count_waiting(snapshot) or not isinstance(driver, FindsStoppedPartitions):
+        return snapshot
+    if _count_waiting(snapshot) > SCANNED and not is_leader:
         for note in notes.newest(STOPPED_PARTITIONS, limit=1):
             with suppress(ValueError, TypeError):  # written by a different release
-                return [Finding(**fields) for fields in json.loads(note.text)]
-    stopped = sorted(driver.stopped_partitions(), key=attrgetter("queue", "name", "failed_at", "job_id"))
-    findings = [_describe([*group], now) for _, group in groupby(stopped, attrgetter("queue", "name"))][:_MAX_FINDINGS]
-    if waiting > SCANNED and is_leader:
+                return replace(snapshot, noted_partitions=[Finding(**fields) for fields in json.loads(note.text)])
+    return replace(snapshot, stopped_partitions=driver.stopped_partitions())
+
+
+def check_partitions(snapshot: Snapshot) -> list[Finding]:
+    """Return one alert for each queue and job name that blocks partitions. Its subject is the job that failed first."""
+    stopped = sorted(snapshot.stopped_partitions, key=attrgetter("queue", "name", "failed_at", "job_id"))
+    findings = [_describe([*group], snapshot.now) for _, group in groupby(stopped, attrgetter("queue", "name"))]
+    return [*snapshot.noted_partitions, *findings[:_MAX_FINDINGS]]
+
+
+def save_partitions(snapshot: Snapshot, notes: NoteStore) -> None:
+    """Store the leader's findings, if the scan is too expensive for other processes."""
+    if _count_waiting(snapshot) > SCANNED:
         # Defaults are omitted, because earlier releases reject fields that they do not know.
-        rows = [{field: value for field, value in asdict(finding).items() if value} for finding in findings]
+        rows = [{field: value for field, value in asdict(one).items() if value} for one in check_partitions(snapshot)]
         notes.write_if_possible(STOPPED_PARTITIONS, {"latest": json.dumps(rows)})
-    return findings
 
 
-def check_queue_partitions(driver: Inspectable, queue: QueueStatus, *, now: float) -> list[Finding]:
-    """Return the alerts for one queue, if it has blocked partitions."""
-    if not queue.size.waiting or not isinstance(driver, StoresFailedJobs):
-        return []
-    # A scan covers the whole store, so whether to reuse the leader's result depends on the sizes of all queues.
-    findings = check_partitions(driver, read_queues(driver), NoteStore(driver), now=now, is_leader=False)
-    return [
-        finding
-        for finding in findings
-        if finding.subject and (job := driver.find_failed(finding.subject)) and job.envelope.queue == queue.name
-    ]
+def _count_waiting(snapshot: Snapshot) -> int:
+    return sum(queue.size.waiting for queue in snapshot.queues)
 
 
 def _describe(stopped: Sequence[StoppedPartition], now: float) -> Finding:

@@ -3,28 +3,20 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from functools import cached_property
+from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from ...driver import Inspectable, history
+from ...driver import history
 from ...driver.envelope import Entry
 from ...driver.holds import HoldCause, circuit_closes_at, held_entries, hold_of, lock_holder
-from ...driver.operator_capabilities import FindsStoppedPartitions
 from ...driver.stored import State, StoredJob
 from ...scheduling.state import TickResult
 from ...serializer.metadata import tick_of
 from ..findings import Finding
 from ..formatting import duration, format_job_count
-from ..jobs.browsing import PAGE, listed_jobs
 from ..notes.heartbeats import SupervisorReport
-from ..notes.kinds import NoteStore
-from ..notes.postponed import PostponedJob, read_postponed
-from ..queues import QueueStatus
 from ..schedules import ScheduleStatus
-
-# The maximum number of sampled jobs, and of partitions, that one check looks up.
-_MAX_LOOKUPS, _MAX_PARTITIONS = 20, 5
+from .snapshot import Snapshot
 
 # A job that is put back without a delay is reserved much of the time. It counts as running after this many seconds.
 _STARTED_AFTER = 2.0
@@ -43,42 +35,6 @@ _ADVICE = {
 }
 
 
-class JobSample:
-    """A bounded sample of a connection's delayed jobs: those that are due first, and those that supervisors noted."""
-
-    def __init__(self, driver: Inspectable, queues: Sequence[QueueStatus], notes: NoteStore, *, now: float) -> None:
-        self.driver = driver
-        self._queues = queues
-        has_jobs = any(queue.size.delayed or queue.size.ready or queue.size.reserved for queue in queues)
-        self._postponed = sorted(read_postponed(notes, now=now), key=lambda job: job.since) if has_jobs else []
-
-    def jobs(self, is_wanted: Callable[[PostponedJob], bool]) -> list[StoredJob]:
-        """Return the first delayed jobs, and the noted jobs that `is_wanted` selects and that are still stored."""
-        first = {job.envelope.id: job for job in self._first_delayed}
-        ids = dict.fromkeys(job.id for job in self._postponed if job.id not in first and is_wanted(job))
-        noted, names = map(self.driver.find, [*ids][:_MAX_LOOKUPS]), {queue.name for queue in self._queues}
-        return [*first.values(), *(job for job in noted if job is not None and job.envelope.queue in names)]
-
-    def first_in(self, state: State, queues: Sequence[str]) -> list[StoredJob]:
-        """Return one page of the jobs in this state."""
-        if not queues:
-            return []
-        rows = listed_jobs(
-            self.driver,
-            queue=queues[0] if len(queues) == 1 else None,
-            state=state,
-            after=None,
-            limit=PAGE,
-            convert=lambda job: {"id": job.envelope.id, "job": job},
-            names=queues,
-        )
-        return [row["job"] for row in rows]
-
-    @cached_property
-    def _first_delayed(self) -> list[StoredJob]:
-        return self.first_in(State.DELAYED, [queue.name for queue in self._queues if queue.size.delayed])
-
-
 class _Stall(NamedTuple):
     """A job that has been held since `since`, or the first job of a partition in which `behind` jobs are waiting."""
 
@@ -94,32 +50,18 @@ class _Stall(NamedTuple):
         return hold if self.hold in _DEPLOY_FAULTS else f"{hold} {self.job.name}"
 
 
-def check_stalls(
-    sample: JobSample,
-    queues: Sequence[QueueStatus],
-    *,
-    running: Mapping[str, float],
-    late_after: Callable[[str], float],
-    now: float,
-) -> Iterator[Finding]:
-    """Yield an alert for each queue and cause of stalled jobs. The alert describes the job that has waited longest.
-
-    `running` has the start times of running jobs, by id.
-    """
-    active = {queue.name: queue for queue in queues if not queue.is_paused}
-    threshold = min(map(late_after, active), default=0.0)
-    jobs = sample.jobs(lambda job: now - job.since > threshold)
-    with_partitions = [name for name, queue in active.items() if queue.size.waiting]
-    followers = [job for job in sample.first_in(State.WAITING, with_partitions) if now - job.pushed_at > threshold]
-    stalls = [*filter(None, (_find_hold(job, now) for job in jobs))]
-    stalls += _blocked_partitions(sample.driver, jobs, followers, running=running, now=now)
+def check_stalls(snapshot: Snapshot) -> Iterator[Finding]:
+    """Yield an alert for each queue and cause of stalled jobs. The alert describes the job that has waited longest."""
+    now, late_after = snapshot.now, snapshot.late_after
+    active = {queue.name: queue for queue in snapshot.diagnosed_queues if not queue.is_paused}
+    stalls = [*filter(None, (_find_hold(job, now) for job in snapshot.sampled_jobs)), *_blocked_partitions(snapshot)]
     groups: defaultdict[tuple[str, str], list[_Stall]] = defaultdict(list)
     for stall in sorted(stalls, key=lambda stall: stall.since):
         queue = active.get(stall.job.envelope.queue)
         if queue is None or now - stall.since <= late_after(queue.name):
             continue
         has_tried = not stall.hold or now - stall.job.history[-1].at <= late_after(queue.name)
-        if not has_tried and _has_cause_ended(sample.driver, stall.job.history[-1], now):
+        if not has_tried and _has_cause_ended(snapshot, stall.job.history[-1]):
             continue
         has_late_line = queue.line is not None and queue.waiting > late_after(queue.name)
         if not (has_late_line and stall.job.envelope.line):  # the queue's own alert names that lock
@@ -127,18 +69,21 @@ def check_stalls(
     return (_describe(group[0], len(group), now) for group in groups.values())
 
 
-def check_dropped_runs(
-    sample: JobSample, schedules: Sequence[ScheduleStatus], *, late_after: Callable[[str], float], now: float
-) -> Iterator[Finding]:
+def check_dropped_runs(snapshot: Snapshot) -> Iterator[Finding]:
     """Yield an alert for each schedule whose runs are dropped as duplicates of an earlier run that keeps failing."""
-    dropped = {one.name: one.last[0].at for one in schedules if one.last and _may_have_dropped_run(one)}
-    for job in sample.jobs(lambda job: job.is_retry) if dropped else ():
+    dropped, now = find_dropped_ticks(snapshot.schedules), snapshot.now
+    for job in snapshot.sampled_jobs if dropped else ():
         tick, since = tick_of(job.envelope), history.failing_since(job.history) or now
-        if tick is not None and dropped.get(tick.schedule, 0) - since > late_after(job.envelope.queue):
+        if tick is not None and dropped.get(tick.schedule, 0) - since > snapshot.late_after(job.envelope.queue):
             title = f"Schedule {tick.schedule} did not run"
             problem = f"{title}: job {job.envelope.id} has been failing for {duration(now - since)}, and is unique."
             advice = f"New runs are dropped until that job ends. Fix the error, {_RUN_NOW}"
             yield Finding("schedule", problem, advice, tick.schedule, title=title, job_name=job.name)
+
+
+def find_dropped_ticks(schedules: Sequence[ScheduleStatus]) -> dict[str, int]:
+    """Return the time of the latest tick of each schedule that may have dropped it."""
+    return {one.name: one.last[0].at for one in schedules if one.last and _may_have_dropped_run(one)}
 
 
 def _may_have_dropped_run(status: ScheduleStatus) -> bool:
@@ -148,18 +93,18 @@ def _may_have_dropped_run(status: ScheduleStatus) -> bool:
     return status.last[0].result is TickResult.DROPPED
 
 
-def has_stranded_jobs(driver: Inspectable, late_after: Callable[[str], float], report: SupervisorReport) -> bool:
+def has_stranded_jobs(snapshot: Snapshot, report: SupervisorReport) -> bool:
     """Whether a job is late because it is still reserved for the attempt that this silent supervisor last reported."""
-    late = [job for job in report.jobs if report.seconds_ago > late_after(job.queue)][:_MAX_LOOKUPS]
-    found = ((job.attempt, driver.find(job.id)) for job in late)
+    late = [job for job in report.jobs if report.seconds_ago > snapshot.late_after(job.queue)]
+    found = ((job.attempt, snapshot.related_jobs.get(job.id)) for job in late)
     return any(job and job.state is State.RESERVED and job.counters.attempts == attempt for attempt, job in found)
 
 
-def _has_cause_ended(driver: Inspectable, release: Entry, now: float) -> bool:
+def _has_cause_ended(snapshot: Snapshot, release: Entry) -> bool:
     """Whether the lock holder or the open circuit that caused this release is gone, which leaves only its delay."""
     if (holder_id := lock_holder(release)) is None:
-        return (circuit_closes_at(release) or now) < now
-    if (holder := driver.find(holder_id)) is None:
+        return (circuit_closes_at(release) or snapshot.now) < snapshot.now
+    if (holder := snapshot.related_jobs.get(holder_id)) is None:
         return True
     keeps_lock = bool(holder.history) and holder.history[-1].reason == history.YIELDED
     return holder.state is not State.RESERVED and not keeps_lock
@@ -172,29 +117,17 @@ def _find_hold(job: StoredJob, now: float) -> _Stall | None:
     return None if is_running else _Stall(job, held[0].at, hold_of(held[-1]))
 
 
-def _blocked_partitions(
-    driver: Inspectable,
-    jobs: Sequence[StoredJob],
-    followers: Sequence[StoredJob],
-    *,
-    running: Mapping[str, float],
-    now: float,
-) -> Iterator[_Stall]:
+def _blocked_partitions(snapshot: Snapshot) -> Iterator[_Stall]:
     """Yield the failing or running first jobs of partitions whose other jobs wait."""
-    if not isinstance(driver, FindsStoppedPartitions):
-        return
-    heads = {job.envelope.id: (job, since) for job in jobs if (since := history.failing_since(job.history))}
-    oldest = {job.envelope.partition.number: job for job in reversed(followers) if job.envelope.partition}
-    for follower in sorted(oldest.values(), key=lambda job: job.pushed_at)[:_MAX_PARTITIONS]:
-        place = (driver.find(follower.envelope.id) or follower).line
-        if place is not None and (head := driver.find(place.first)) is not None and not _find_hold(head, now):
+    now = snapshot.now
+    running = {job.id: now - job.quiet_seconds - one.seconds_ago for one in snapshot.supervisors for job in one.jobs}
+    for head, behind, followed_since in snapshot.partition_heads:
+        since = history.failing_since(head.history)
+        if followed_since is not None and not _find_hold(head, now):
             # A heartbeat may still describe an attempt that has ended.
-            started = running.get(place.first, now) if head.state is State.RESERVED else now
-            started = max([started, *(entry.at for entry in head.history)])
-            heads[place.first] = head, max(follower.pushed_at, history.failing_since(head.history) or started)
-    for head, since in heads.values():
-        is_queued = head.state is State.READY  # the latency of its queue covers that
-        if head.envelope.partition and not is_queued and (behind := driver.waiting_behind(head.envelope)):
+            started = running.get(head.envelope.id, now) if head.state is State.RESERVED else now
+            since = max(followed_since, since or max([started, *(entry.at for entry in head.history)]))
+        if since is not None and behind:
             yield _Stall(head, since, behind=behind)
 
 

@@ -1,23 +1,22 @@
-"""A snapshot of a connection: alerts, queues and failure counts."""
+"""The status of a connection: alerts, queues and failure counts."""
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from functools import partial
 from typing import Any
 
-from ... import clock
 from ...app_state import BoundConnection
 from ...config import ConnectionSettings
 from ...driver import Inspectable, KeepsNotes, StoresFailedJobs
 from ...driver.stored import Sizes
+from ...driver.traces import read_traces
 from ...execution.attempt_log import FAILED
 from .. import documents
 from ..advice import qualify_findings
 from ..findings import UNSUCCESSFUL, Finding, worst_first
-from ..notes.heartbeats import READ_REPORTS, SupervisorReport, check_heartbeats, read_heartbeats
+from ..notes.heartbeats import READ_REPORTS, SupervisorReport
 from ..notes.kinds import (
     HEARTBEATS,
     LAST_OUTCOMES,
@@ -29,17 +28,13 @@ from ..notes.kinds import (
 )
 from ..notes.last_outcomes import LastOutcomes
 from ..notes.postponed import READ_SAMPLES
-from ..notes.queue_sizes import QueueRates, count_failed, read_rates, recent_queue_sizes
-from ..notes.stats import HOUR, MINUTE, JobStats, Stats, prefetch_limits, read_stats, sum_stats
-from ..queues import QueueStatus, active_queues, check_queues, read_queues
-from ..schedules import ScheduleStatus, check_schedules, read_schedules
-from .anomalies import RECENT, read_anomalies
-from .attempts import check_attempts
-from .checks import compare_clocks
-from .latency import diagnose_queues
-from .partitions import check_partitions
-from .stalls import JobSample, check_dropped_runs, check_stalls, has_stranded_jobs
-from .successes import check_successes
+from ..notes.queue_sizes import QueueRates, count_failed
+from ..notes.stats import MINUTE, JobStats, Stats, prefetch_limits, sum_stats
+from ..queues import QueueStatus, read_queues
+from .partitions import add_stopped_partitions, check_partitions, save_partitions
+from .reading import add_progress, read_snapshot
+from .rules import assess, check_progress
+from .snapshot import Snapshot
 
 # The notes that `read_findings` and `read_status` prefetch.
 FINDING_NOTES = {
@@ -53,7 +48,7 @@ STATUS_NOTES = {**FINDING_NOTES, QUEUE_SIZES: 10, STOPPED_PARTITIONS: 1, **prefe
 
 @dataclass(frozen=True, slots=True, eq=False, repr=False)
 class StoreStatus:
-    """A snapshot of a connection. `failed` and `last_hour` are None if the driver does not track them.
+    """The status of a connection. `failed` and `last_hour` are None if the driver does not track them.
 
     `rates` covers recently active queues. `minutes` and `levels` are the underlying statistics and queue sizes.
     `discarded` counts the jobs that were lost in the last hour for lack of a commit.
@@ -82,7 +77,7 @@ class StoreStatus:
         return {name: count for name, count in counts.most_common() if count and name not in alerted}
 
     def document(self, settings: ConnectionSettings) -> dict[str, Any]:
-        """Return the snapshot as JSON."""
+        """Return the status as JSON."""
         return {
             "connection": settings.name,
             "driver": settings.driver,
@@ -123,83 +118,33 @@ def read_findings(
     """
     driver = bound.require(Inspectable)
     notes = notes or NoteStore(driver, FINDING_NOTES)
-    now, host_time = notes.store_now or store_time(driver), clock.now()
-    supervisors = read_heartbeats(notes)
-    levels = recent_queue_sizes(notes, now=now) if last_hour else None
-    minutes = read_stats(notes, since=now - (HOUR if last_hour else RECENT))
-    also = {bound.settings.queue, *active_queues(minutes)}
-    queues = read_queues(driver, also=also, supervisors=supervisors, levels=levels)
-    if not last_hour and any(queue.size.delayed for queue in queues):  # a backoff may outlast the recent minutes
-        minutes = read_stats(notes, since=now - HOUR)
-    recent = {begins: stats for begins, stats in minutes.items() if begins > now - RECENT - MINUTE}
-    late_after = bound.state.config.queue_is_late_after
-    # The leader calls this every few seconds, and only the high-latency alert needs the rates.
-    needs_rates = last_hour or any(queue.waiting > late_after(queue.name) for queue in queues)
-    read = partial(read_rates, driver, now=now, supervisors=supervisors, minutes=recent, snapshots=levels)
-    rates = read(backlogs={queue.name: (queue.size.ready, queue.waiting) for queue in queues}) if needs_rates else {}
-    schedules = read_schedules(bound, now=now) if bound.state.schedules(bound.name) else []
-    overruns = {
-        bound.state.registry.name_of(one.schedule.kind): now - one.last[0].at + late_after(bound.settings.queue)
-        for one in schedules
-        if one.schedule is not None and one.last and not one.is_paused
-    }
-    sample = JobSample(driver, queues, notes, now=now)
-    check = partial(check_progress, bound, queues, sample=sample)
-    has_late_jobs = partial(has_stranded_jobs, driver, late_after)
-    findings = worst_first(
-        [
-            *check(supervisors=supervisors, minutes=minutes, notes=notes, rates=rates, now=now, schedules=schedules),
-            *check_heartbeats(supervisors, retry_after=bound.settings.retry_after, has_late_jobs=has_late_jobs),
-            *check_schedules(schedules, has_workers=any(not report.is_silent for report in supervisors)),
-            *read_anomalies(driver, supervisors, recent, notes, overruns=overruns, now=now),
-            *check_partitions(driver, queues, notes, now=now, is_leader=is_leader),
-            *store_findings,
-            *compare_clocks(bound.name, store=now, host=host_time),
-        ]
-    )
-    outcomes = LastOutcomes(notes, now=now)
-    is_idle = not (recent or (is_leader and outcomes.is_stale) or any(queue.size.delayed for queue in queues))
-    if last_hour or not is_idle or any(last.is_suspect for last in outcomes.by_name.values()):
-        outcomes.catch_up(driver, minutes, is_leader=is_leader)
-        unsuccessful = check_successes(
-            bound, outcomes, sample=sample, queues=queues, others=findings, now=now, is_leader=is_leader
-        )
-        findings = worst_first([*findings, *unsuccessful])
-        if is_leader:
-            outcomes.save()
-    findings = qualify_findings(bound.state, findings, bound.name)
+    outcomes = LastOutcomes(notes, now=notes.store_now or store_time(driver))
+    snapshot = read_snapshot(bound, notes, outcomes, last_hour=last_hour, is_leader=is_leader)
+    findings, remembered = assess(replace(snapshot, store_findings=store_findings))
+    if is_leader:
+        save_partitions(snapshot, notes)
+        if snapshot.outcomes is not None:
+            outcomes.save(remembered)
     return StoreStatus(
-        findings,
-        queues,
+        qualify_findings(bound.state, findings, bound.name),
+        snapshot.queues,
         failed=None,
-        rates=rates,
-        supervisors=supervisors,
-        minutes=minutes,
-        levels=levels or {},
+        rates=snapshot.rates,
+        supervisors=snapshot.supervisors,
+        minutes=snapshot.minutes,
+        levels=snapshot.levels,
         discarded=outcomes.count_discarded(driver) if last_hour else 0,
     )
 
 
-def check_progress(
-    bound: BoundConnection,
-    queues: Sequence[QueueStatus],
-    *,
-    supervisors: Sequence[SupervisorReport],
-    minutes: Mapping[float, Stats],
-    notes: NoteStore,
-    rates: Mapping[str, QueueRates],
-    now: float,
-    schedules: Sequence[ScheduleStatus] = (),
-    sample: JobSample | None = None,
-) -> list[Finding]:
-    """Return the alerts for the jobs of these queues that are late, stalled or failing."""
-    late_after = bound.state.config.queue_is_late_after
-    queues = diagnose_queues(bound, queues, supervisors=supervisors, minutes=minutes, notes=notes, now=now)
-    running = {job.id: now - job.quiet_seconds - report.seconds_ago for report in supervisors for job in report.jobs}
-    sample = sample or JobSample(bound.require(Inspectable), queues, notes, now=now)
-    return [
-        *check_queues(queues, late_after=late_after, rates=rates),
-        *check_stalls(sample, queues, running=running, late_after=late_after, now=now),
-        *check_dropped_runs(sample, schedules, late_after=late_after, now=now),
-        *check_attempts(sample, queues, minutes, now=now),
-    ]
+def read_queue_findings(bound: BoundConnection, snapshot: Snapshot, notes: NoteStore) -> list[Finding]:
+    """Return the alerts of the snapshot's only queue."""
+    driver, (queue,) = bound.require(Inspectable), snapshot.queues
+    findings = check_progress(add_progress(snapshot, bound, notes))
+    if queue.size.waiting:
+        # A scan covers the whole store, so whether to reuse the leader's result depends on the sizes of all queues.
+        whole = add_stopped_partitions(replace(snapshot, queues=read_queues(driver)), driver, notes, is_leader=False)
+        stopped = {finding.subject: finding for finding in check_partitions(whole) if finding.subject}
+        heads = read_traces(driver, stopped).jobs
+        findings += [stopped[job_id] for job_id, job in heads.items() if job.envelope.queue == queue.name]
+    return qualify_findings(bound.state, worst_first(findings), bound.name)

@@ -2,24 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 from itertools import takewhile
 from typing import NamedTuple
 
-from ...app_state import BoundConnection
-from ...driver import Driver, StoresFailedJobs, history
+from ...driver import history
 from ...driver.envelope import Event
 from ...driver.holds import hold_of
 from ...driver.stored import State, StoredJob
 from ..findings import UNSUCCESSFUL, Finding
 from ..formatting import duration
-from ..notes.last_outcomes import LastOutcomes, NameOutcomes
+from ..notes.last_outcomes import NameOutcomes
 from ..notes.stats import HOUR
-from ..queues import QueueStatus
-from .stalls import JobSample
+from .snapshot import Snapshot
 
 # This many jobs in a row must fail or expire to be reported without the grace period, which is in seconds.
-_IN_A_ROW, _GRACE = 3, HOUR
+_IN_A_ROW, GRACE = 3, HOUR
 
 # Expired jobs leave nothing for an operator to delete. Unless they are scheduled, they count for this many seconds.
 _REPORT_EXPIRED_FOR = 48 * HOUR
@@ -40,55 +39,49 @@ class _Setback(NamedTuple):
     is_truncated: bool = False
 
 
-def check_successes(
-    bound: BoundConnection,
-    outcomes: LastOutcomes,
-    *,
-    sample: JobSample,
-    queues: Sequence[QueueStatus],
-    others: Sequence[Finding],
-    now: float,
-    is_leader: bool,
-) -> list[Finding]:
-    """Return an alert for each registered job name that is overdue for a success, and mark it in `outcomes`.
+def check_successes(snapshot: Snapshot, others: Sequence[Finding]) -> tuple[list[Finding], dict[str, NameOutcomes]]:
+    """Return an alert for each registered job name that is overdue for a success, and the outcomes to remember.
 
     A name is omitted while one of the `others` explains its problem.
     """
-    registry, late_after = bound.state.registry, bound.state.config.queue_is_late_after
-    scheduled = {registry.name_of(schedule.job_class) for schedule in bound.state.schedules(bound.name)}
-    pending = _find_pending(sample, outcomes, paused={queue.name for queue in queues if queue.is_paused}, now=now)
-    suspects = {name for name, last in outcomes.by_name.items() if last.is_suspect}
+    if snapshot.outcomes is None:
+        return [], {}
+    outcomes, now, findings = dict(snapshot.outcomes), snapshot.now, []
+    pending = _find_pending(snapshot, outcomes)
     failing = {one.job_name for one in others if one.kind in ("failing-attempts", "new-failure", "rising-failure")}
-    registered, findings = registry.jobs(), []
     explained = {one.job_name for one in others}
-    for name in sorted({*suspects, *pending}):
-        if name in explained and not is_leader:  # only the leader has to remember it
-            continue
-        last = outcomes.by_name[name]
-        after = max(last.succeeded_at, outcomes.known_since)
-        setbacks = [*_find_failed(bound.driver, name, after)] if last.failed_at > after else []
-        if last.expired and (name in scheduled or now - last.last_expired_at < _REPORT_EXPIRED_FOR):
-            advice = "Add workers to its queue, or increase its `expires`."
-            cause = "its jobs expire before they run"
-            setbacks.append(_Setback(last.first_expired_at, last.expired_queue, cause, advice, last.expired))
+    for name in sorted({*pending, *(name for name, last in outcomes.items() if last.is_suspect)}):
+        last = outcomes[name] = replace(outcomes.get(name, NameOutcomes()))
+        after = max(last.succeeded_at, snapshot.outcomes_since)
+        setbacks = [*_find_failed(snapshot, name, after), *_find_expired(snapshot, name, last)]
         if name in pending:
             setbacks.append(pending[name])
-        if not setbacks or name not in registered:
-            outcomes.by_name[name] = NameOutcomes(last.succeeded_at)
+        if not setbacks or name not in snapshot.registered_names:
+            outcomes[name] = NameOutcomes(last.succeeded_at)
             continue
-        first, lost = setbacks[0], sum(setback.lost for setback in setbacks)
-        waited, threshold = now - max(after, min(setback.since for setback in setbacks)), late_after(first.queue)
-        is_overdue = waited > _GRACE + threshold or (lost >= _IN_A_ROW and now - after > threshold)
-        last.is_reported = last.is_reported or is_overdue or name in failing
+        last.is_reported = last.is_reported or name in failing or _is_overdue(snapshot, setbacks, after)
         if last.is_reported or setbacks[-1].is_truncated:
             last.pending_id, last.pending_since = setbacks[-1].pending_id, setbacks[-1].since
         if last.is_reported and name not in explained:
-            findings.append(_describe(name, first, last, now=now))
-    return findings
+            findings.append(_describe(name, setbacks[0], last, now=now))
+    return findings, outcomes
 
 
-def _find_failed(driver: Driver, name: str, after: float) -> Iterator[_Setback]:
-    for job in driver.failed(name=name, limit=_IN_A_ROW) if isinstance(driver, StoresFailedJobs) else ():
+def _is_overdue(snapshot: Snapshot, setbacks: Sequence[_Setback], after: float) -> bool:
+    now, threshold = snapshot.now, snapshot.late_after(setbacks[0].queue)
+    if sum(setback.lost for setback in setbacks) >= _IN_A_ROW and now - after > threshold:
+        return True
+    return any(now - max(after, setback.since) > GRACE + threshold for setback in setbacks)
+
+
+def _find_expired(snapshot: Snapshot, name: str, last: NameOutcomes) -> Iterator[_Setback]:
+    if last.expired and (name in snapshot.scheduled_names or snapshot.now - last.last_expired_at < _REPORT_EXPIRED_FOR):
+        cause, advice = "its jobs expire before they run", "Add workers to its queue, or increase its `expires`."
+        yield _Setback(last.first_expired_at, last.expired_queue, cause, advice, last.expired)
+
+
+def _find_failed(snapshot: Snapshot, name: str, after: float) -> Iterator[_Setback]:
+    for job in snapshot.latest_failures.get(name, ()):
         if job.failed_at > after:
             # Use only the error type, because the message may contain a job's arguments.
             cause = f"it failed permanently with {job.error.type.rpartition('.')[2]}"
@@ -96,15 +89,17 @@ def _find_failed(driver: Driver, name: str, after: float) -> Iterator[_Setback]:
             yield _Setback(job.failed_at, job.envelope.queue, cause, advice, lost=1)
 
 
-def _find_pending(
-    sample: JobSample, outcomes: LastOutcomes, *, paused: Collection[str], now: float
-) -> dict[str, _Setback]:
+def _find_pending(snapshot: Snapshot, outcomes: Mapping[str, NameOutcomes]) -> dict[str, _Setback]:
     """Return the oldest setback of a queued job, by name. A running job counts only if it was noted before."""
-    sampled = [job for job in sample.jobs(lambda job: now - job.since > _GRACE) if job.state is not State.RESERVED]
-    noted = [sample.driver.find(last.pending_id) for last in outcomes.by_name.values() if last.pending_id]
-    jobs = [job for job in (*sampled, *noted) if job is not None and job.envelope.queue not in paused]
-    setbacks = [(setback, job.name) for job in jobs if (setback := _find_setback(job, outcomes.by_name[job.name]))]
-    return {name: setback for setback, name in sorted(setbacks, reverse=True)}
+    paused = {queue.name for queue in snapshot.queues if queue.is_paused}
+    sampled = [job for job in snapshot.sampled_jobs if job.state is not State.RESERVED]
+    noted = [snapshot.related_jobs.get(last.pending_id) for last in outcomes.values()]
+    oldest: dict[str, _Setback] = {}
+    for job in filter(None, (*sampled, *noted)):
+        setback = _find_setback(job, outcomes.get(job.name, NameOutcomes()))
+        if setback is not None and job.envelope.queue not in paused:
+            oldest[job.name] = min(setback, oldest.get(job.name, setback))
+    return oldest
 
 
 def _find_setback(job: StoredJob, last: NameOutcomes) -> _Setback | None:

@@ -125,6 +125,21 @@ def failed_jobs(
     return _read_growing(read, before, limit, lambda position, job: convert(job))
 
 
+def read_failures_by_name(driver: Driver, names: Sequence[str], *, limit: int) -> dict[str, list[FailedJob]]:
+    """Return up to `limit` failed jobs of each name, newest first. One read is enough unless many have failed."""
+    if not names or not isinstance(driver, StoresFailedJobs):
+        return {}
+    if len(names) == 1:
+        return {names[0]: driver.failed(name=names[0], limit=limit)}
+    page_size = min(limit * len(names), PORTION)
+    newest, found = driver.failed(limit=page_size), {}
+    for name in names:
+        own = [job for job in newest if job.name == name][:limit]
+        is_complete = len(newest) < page_size or len(own) == limit
+        found[name] = own if is_complete else driver.failed(name=name, limit=limit)
+    return found
+
+
 def _read_growing(
     read: Callable[[P, int], list[tuple[P, J]]], after: P, limit: int, convert: Callable[[P, J], T | None]
 ) -> Iterator[T]:

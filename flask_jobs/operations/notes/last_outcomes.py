@@ -81,7 +81,7 @@ class LastOutcomes:
         self.by_name: defaultdict[str, NameOutcomes] = defaultdict(NameOutcomes)
         self.known_since = self._read_until = now - _FIRST_READ
         self._notes = notes
-        self._now = now
+        self.now = now
         self._discarded_at = 0.0
         for note in notes.newest(LAST_OUTCOMES, limit=1):
             with suppress(ValueError, KeyError, TypeError, AttributeError):  # written by a different release
@@ -94,13 +94,18 @@ class LastOutcomes:
     @property
     def is_stale(self) -> bool:
         """Whether jobs may have ended since the note was written, too long ago to be in the recent statistics."""
-        return self._now - self._read_until > _MINUTES_COVER
+        return self.now - self._read_until > _MINUTES_COVER
+
+    @property
+    def has_suspects(self) -> bool:
+        """Whether something has gone wrong with any job name since its last success."""
+        return any(last.is_suspect for last in self.by_name.values())
 
     def catch_up(self, driver: Driver, minutes: Mapping[float, Stats], *, is_leader: bool) -> None:
         """Add what has happened since the note was written. `minutes` are the recent statistics."""
-        if not is_leader and self._now - self._read_until < _CURRENT_FOR:
+        if not is_leader and self.now - self._read_until < _CURRENT_FOR:
             return
-        since = max(self._read_until - _OVERLAP, self._now - HOUR_STATS.retention)
+        since = max(self._read_until - _OVERLAP, self.now - HOUR_STATS.retention)
         for job in driver.failed(limit=20) if isinstance(driver, StoresFailedJobs) else ():
             if job.failed_at >= since:
                 self._add_failure(job.name, job.failed_at)
@@ -113,23 +118,23 @@ class LastOutcomes:
             elif summary.outcome == "discarded":
                 self._discarded_at = summary.last_at
         self._add_stats(minutes, MINUTE)
-        if since < self._now - _MINUTES_COVER:
+        if since < self.now - _MINUTES_COVER:
             self._add_stats(read_stats(self._notes, since=since, span=HOUR), HOUR)
 
     def count_discarded(self, driver: Driver) -> int:
         """Count the jobs that were discarded in the last hour. This reads the history only if there are any."""
-        since = self._now - HOUR
+        since = self.now - HOUR
         if self._discarded_at < since or not isinstance(driver, KeepsHistory):
             return 0
         return sum(jobs.count for jobs in driver.summarize_outcomes(since) if jobs.outcome == "discarded")
 
-    def save(self) -> None:
+    def save(self, by_name: Mapping[str, NameOutcomes]) -> None:
         """Write the note after `catch_up`. If it is too long, the healthiest and least active names are left out."""
-        if self.by_name == self._stored and self._now - self._read_until < _MINUTES_COVER / 2:
+        if by_name == self._stored and self.now - self._read_until < _MINUTES_COVER / 2:
             return
-        names = sorted(self.by_name.items(), key=lambda item: (not item[1].is_suspect, -item[1].succeeded_at))
+        names = sorted(by_name.items(), key=lambda item: (not item[1].is_suspect, -item[1].succeeded_at))
         rows = [(name, astuple(last) if last.is_suspect else (last.succeeded_at,)) for name, last in names]
-        times = {"since": self.known_since, "until": self._now, "discarded": self._discarded_at}
+        times = {"since": self.known_since, "until": self.now, "discarded": self._discarded_at}
         while len(text := json.dumps({**times, "names": dict(rows)})) > LONGEST_NOTE:
             del rows[len(rows) * 9 // 10 :]
         self._notes.write_if_possible(LAST_OUTCOMES, {"names": text})

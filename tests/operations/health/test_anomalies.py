@@ -12,7 +12,8 @@ from flask_jobs.drivers.memory.driver import MemoryDriver
 from flask_jobs.events import ConnectionEvents, finding_closed, finding_opened
 from flask_jobs.execution.attempt_log import EndedAttempt
 from flask_jobs.operations.findings import Finding
-from flask_jobs.operations.health.anomalies import Baseline, check_failures, check_runs, compute_baseline, deployed_ago
+from flask_jobs.operations.health.anomalies import Baseline, check_failures, check_runs, compute_baseline
+from flask_jobs.operations.health.reading import deployed_ago
 from flask_jobs.operations.notes.heartbeats import RunningJob, SupervisorReport, WorkerReport
 from flask_jobs.operations.notes.kinds import NoteStore
 from flask_jobs.operations.notes.stats import HOUR, Stats
