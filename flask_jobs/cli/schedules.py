@@ -11,7 +11,7 @@ from ..operations import documents
 from ..operations import schedules as operations
 from ..operations.checks.jobs import check_declared_schedules
 from ..operations.health.checks import check_store
-from ..operations.jobs.scheduled_runs import RunOutcome, read_outcomes
+from ..operations.jobs.scheduled_runs import RunOutcome, read_outcomes, summarize_row_jobs
 from ..operations.schedules import ScheduleStatus, check_schedules, read_schedules
 from ..scheduling.state import KEPT_TICKS, Tick
 from .group import jobs_cli, without_command
@@ -42,8 +42,11 @@ def schedules(*, target: CommandTarget, as_json: bool) -> None:
         show_json({**document, "schedules": [documents.schedule(status, outcomes) for status in found]})
         return
     show_lines(f"! {finding}" for finding in findings)
+    row_jobs = summarize_row_jobs(target, found)
     for status in found:
         show_lines(_lines(status, outcomes))
+        if status.name in row_jobs:
+            say(f"  jobs: {row_jobs[status.name]}")
     if not found:
         say(f"There are no schedules on connection {target.name}.")
 
@@ -102,7 +105,7 @@ def explain_schedule(target: CommandTarget, name: str, *, as_json: bool) -> bool
     show_lines(f"! {finding}" for finding in check_schedules([found]))
     show_lines(_lines(found, outcomes, last=0))
     for tick in found.last:
-        show_lines([f"- {found.local(tick.at)}: {outcomes[tick].label} {tick.job_id or ''}".rstrip()])
+        show_lines([f"- {found.local(tick.at)}: {outcomes[tick]} {tick.job_id or ''}".rstrip()])
     return True
 
 
@@ -118,5 +121,5 @@ def _lines(status: ScheduleStatus, outcomes: Mapping[Tick, RunOutcome], *, last:
             yield f"  due since {status.local(status.due_since)}"
         upcoming = "as each row says" if status.follows_rows else ", ".join(map(status.local, status.upcoming))
         yield f"  next: {upcoming}"
-    if ticks := [f"{status.local(tick.at)} {outcomes[tick].label}" for tick in status.last[:last]]:
+    if ticks := [f"{status.local(tick.at)} {outcomes[tick]}" for tick in status.last[:last]]:
         yield f"  {'last checks' if status.follows_rows else 'last'}: {', '.join(ticks)}"

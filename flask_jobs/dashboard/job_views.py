@@ -126,7 +126,8 @@ def _finished(current: DashboardRequest, text: str) -> Response:
         search = replace(search, problem=_NEEDS_KEEP_FIELDS)
     after = normalized_id(request.args.get("after", ""))
     last = None if after is None else find_finished(driver, after)
-    found = first_matches(finished_rows(current, search, after=last), limit=PAGE_ROWS)
+    outcome = request.args.get("outcome") or None
+    found = first_matches(finished_rows(current, search, after=last, outcome=outcome), limit=PAGE_ROWS)
     search = search if found.rows else current.with_hint(search)
     document = {
         "jobs": [row["document"] for row in found.rows],
@@ -134,7 +135,9 @@ def _finished(current: DashboardRequest, text: str) -> Response:
         "problem": search.problem or None,
     }
     is_kept = bool(current.settings.keep_finished)
-    return current.show("finished.html", document, text=text, search=search, found=found, is_kept=is_kept)
+    return current.show(
+        "finished.html", document, text=text, search=search, found=found, is_kept=is_kept, outcome=outcome
+    )
 
 
 def queued_rows(
@@ -189,7 +192,7 @@ def describe_state(job: AnyJob, now: float, stop: StopRequest | None = None) -> 
 
 
 def finished_rows(
-    current: DashboardRequest, search: Search, *, after: EndedJob | None = None
+    current: DashboardRequest, search: Search, *, after: EndedJob | None = None, outcome: str | None = None
 ) -> Iterator[dict[str, Any]]:
     """Like `queued_rows`, for finished jobs, newest first."""
     # Without a search filter, every job that is read is displayed, so its body is needed.
@@ -197,6 +200,8 @@ def finished_rows(
     bodies = FinishedBodies(current.driver)
 
     def row(job: EndedJob) -> dict[str, Any]:
+        if outcome not in (None, job.label):
+            return {"id": job.id, "is_match": False}
         envelope = Envelope(job.id, job.name, job.queue, bodies.of(job) if reads_bodies else "")
         if not search.matches(envelope, at=job.ended_at, read_fields=current.state.serializer.open_fields):
             return {"id": job.id, "is_match": False}

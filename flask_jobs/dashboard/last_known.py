@@ -42,7 +42,7 @@ class LastKnown:
         if clock.monotonic() >= self._findings_due:
             # Set first, so that concurrent requests do not all wait for a slow store.
             self._findings_due = clock.monotonic() + _FINDINGS_MAX_AGE
-            self._finding_count = len(read())
+            self._finding_count = sum(not finding.is_repeat for finding in read())
         return self._finding_count
 
     def keep(self, queues: Sequence[QueueStatus]) -> None:

@@ -19,6 +19,7 @@ from markupsafe import Markup, escape
 from .. import clock
 from ..operations.findings import Finding
 from ..operations.formatting import duration, format_job_count, iso, plain, relative, short
+from ..serializer.index_keys import DISCARDED_TAG
 from .advice import present_advice
 from .fields import as_text
 
@@ -97,6 +98,8 @@ def next_step(finding: Finding) -> tuple[str, str] | None:
             return "View retries", link("retries", q=subject and f"name:{subject}")
         case "unsuccessful-job" if subject:
             return "View jobs", link("search", q=f"name:{subject}")
+        case "discarded-jobs":
+            return "View jobs", link("search", q=f"tag:{DISCARDED_TAG} name:{subject}")
         case "stalled-jobs":
             return "View retries", link("retries", q=subject and f"queue:{subject}")
         case "long-job" | "stopped-partition" | "stalled-partition" if subject:

@@ -109,17 +109,17 @@ class DashboardRequest:
         """The connection, using `driver`. Requiring a capability that the driver lacks results in a 404 response."""
         return _PageConnection(self.state, self.settings, self.driver)
 
-    def read_connection_badges(self) -> dict[str, str]:
-        """Return the header's badge for each connection that has findings, if the app uses several connections."""
+    def count_alerts(self, *, besides: str | None = None) -> dict[str, str]:
+        """Return a phrase such as "2 alerts" for each connection that has findings, if the app uses several."""
         names = self.state.stored_connections()
         if len(names) < 2:
             return {}
-        badges = {}
+        alerts = {}
         for name in names:
             known = self.known_by_connection.setdefault(name, LastKnown())
-            if count := known.count_findings(partial(check_connection, self.state, name)):
-                badges[f"connection:{name}"] = "1 alert" if count == 1 else f"{count:,} alerts"
-        return badges
+            if name != besides and (count := known.count_findings(partial(check_connection, self.state, name))):
+                alerts[name] = "1 alert" if count == 1 else f"{count:,} alerts"
+        return alerts
 
     def qualify(self, command: str) -> str:
         """Return a `flask jobs` command that applies to this connection."""

@@ -77,7 +77,7 @@ def counts(current: DashboardRequest) -> Response:
         numbers["retries"], is_capped = scanned[True], scanned.total() == PORTION
     suffixes = {"retries": "+"} if is_capped else {}
     badges = {page: f"{number:,}{suffixes.get(page, '')}" for page, number in numbers.items() if number}
-    return json_response(badges | current.read_connection_badges())
+    return json_response(badges | {f"connection:{name}": text for name, text in current.count_alerts().items()})
 
 
 def _queues_with_retries(driver: Inspectable) -> list[str]:

@@ -19,7 +19,7 @@ from ..operations.health.metrics import metrics_of_all_hosts
 from ..operations.health.snapshot import Snapshot
 from ..operations.health.status import STATUS_NOTES, read_queue_findings, read_status
 from ..operations.jobs.browsing import listed_jobs
-from ..operations.jobs.scheduled_runs import read_outcomes
+from ..operations.jobs.scheduled_runs import read_outcomes, summarize_row_jobs
 from ..operations.jobs.selection import Selection
 from ..operations.locks import read_lock_overview
 from ..operations.notes.audit_log import read_actions
@@ -30,10 +30,11 @@ from ..operations.notes.queue_sizes import last_counted, read_rates
 from ..operations.notes.stats import HOUR, read_stats, sum_stats
 from ..operations.queues import QueueStatus, active_queues, read_queue, read_queues
 from ..operations.schedules import read_schedules
+from ..serializer.index_keys import DISCARDED_TAG
 from .charts import Hour
 from .job_views import describe_state
 from .redaction import redact_action
-from .responses import DashboardRequest
+from .responses import DashboardRequest, wants_json
 from .waiting import format_state_counts
 
 _TICKS = 3
@@ -77,6 +78,8 @@ def overview(current: DashboardRequest) -> Response:
         rates=status.rates,
         workers=_workers(supervisors),
         is_empty=is_empty,
+        elsewhere={} if status.findings or wants_json() else current.count_alerts(besides=current.connection),
+        discarded_tag=DISCARDED_TAG,
     )
 
 
@@ -166,8 +169,8 @@ def schedules(current: DashboardRequest) -> Response:
     found = read_schedules(current.bound, now=store_time(driver))
     outcomes = read_outcomes(current.bound, found, last=_TICKS)
     document = {"schedules": [documents.schedule(status, outcomes) for status in found]}
-    rows = [(status, [(tick, outcomes[tick].label) for tick in status.last[:_TICKS]]) for status in found]
-    return current.show("schedules.html", document, schedules=rows)
+    rows = [(status, [(tick, outcomes[tick]) for tick in status.last[:_TICKS]]) for status in found]
+    return current.show("schedules.html", document, schedules=rows, row_jobs=summarize_row_jobs(current.bound, found))
 
 
 def locks(current: DashboardRequest) -> Response:

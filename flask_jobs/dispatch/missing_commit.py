@@ -17,9 +17,12 @@ from .._internal import log
 from ..config import OnMissingCommit
 from ..control import running
 from ..driver import Driver, KeepsHistory
+from ..driver.digests import MAX_DIGESTS, REFS, digest_of, digests_in
+from ..driver.envelope import Envelope
 from ..driver.pushes import pushes_in
 from ..drivers.connections import Connections
 from ..errors import JobsError, MissingCommit
+from ..serializer.index_keys import DISCARDED_TAG, tag_key
 from ..serializer.serializer import Serializer
 from ..sessions import transactions
 from ..sessions.commit_queue import QueuedItem, Uncommitted
@@ -139,14 +142,21 @@ def record_lost(
     orphans = find_orphans(pending[0].lost_in, serializer)
     with suppress(JobsError):  # the loss has been logged
         new = [
-            # Without a body, a job is not indexed, so the next row with that id does not inherit it.
-            replace(push.envelope, body="") if each in orphans else push.envelope
+            _tag_as_discarded(push.envelope, is_orphan=each in orphans)
             for each in pending
             for push in pushes_in(each.package)
             # An id that the app has chosen may be that of an earlier job, which keeps its outcome.
             if push.has_new_id or driver.find_outcome(push.envelope.id) is None
         ]
         driver.record_discarded(new)
+
+
+def _tag_as_discarded(envelope: Envelope, *, is_orphan: bool) -> Envelope:
+    """Reduce the body to the digests under which the history indexes the job."""
+    # The next row with an orphan's id must not inherit the job.
+    own = [] if is_orphan else digests_in(envelope.body)
+    digests = list(dict.fromkeys([digest_of(tag_key(DISCARDED_TAG)), *own]))[:MAX_DIGESTS]
+    return replace(envelope, body=f'{REFS}{",".join(digests)}"}}')
 
 
 def check_before_response(session: Session) -> None:

@@ -15,6 +15,9 @@ _FOREIGN = re.compile(r"^<|/lib/python3|/site-packages/|/dist-packages/|/flask_j
 # The separator between the tracebacks of chained exceptions.
 _NEXT_ERROR = re.compile(r"^(?:The above exception was the direct cause|During handling of the above)", re.MULTILINE)
 
+# The last line of a traceback, which follows its indented frames.
+_ERROR_LINE = re.compile(r"^ .*\n(?P<type>[A-Za-z_][\w.<>]*)(?:: (?P<message>.*))?$", re.MULTILINE)
+
 
 def cause_of(name: str, error: ErrorRecord) -> str:
     """Return a 16-character fingerprint of the job name, the error type and the location in the code.
@@ -32,3 +35,11 @@ def place_of(error: ErrorRecord) -> str:
     last = _NEXT_ERROR.split(error.traceback)[-1]
     app_frames = [frame for frame in _FRAME.finditer(last) if not _FOREIGN.search(frame["file"])]
     return f"{app_frames[-1]['file'].rpartition('/')[2]}, {app_frames[-1]['function']}" if app_frames else ""
+
+
+def innermost_of(error: ErrorRecord) -> ErrorRecord:
+    """Return the error that began this chain of exceptions, with the first line of its message."""
+    first, *later = _NEXT_ERROR.split(error.traceback)
+    if later and (line := _ERROR_LINE.search(first)) is not None:
+        return ErrorRecord(line["type"], line["message"] or "", first)
+    return ErrorRecord(error.type, error.message.partition("\n")[0], error.traceback)

@@ -13,6 +13,7 @@ _URGENT = {
     "store": "The store needs attention",
     "unserved-queue": "A queue has no workers",
     "stalled-jobs": "Jobs are not running",
+    "discarded-jobs": "Jobs are lost for lack of a commit",
     "failing-attempts": "Many attempts are failing",
     "stopped-partition": "A partition is stopped",
     "stalled-partition": "A partition is held up",
@@ -48,6 +49,8 @@ class Finding:
     `title` is a short headline that defaults to the title for `kind`. `affected` counts the jobs or attempts, if known.
     `job_name` is set if the finding explains why jobs of that name do not succeed. `cause` tells unrelated findings
     of one kind and subject apart. `has_recovered` means that the job has succeeded since the reported failures.
+    `error_key` is shared by findings with the same innermost error, and `is_repeat` marks those that another of them
+    already mentions. `may_be_intended` makes a finding of an urgent kind a warning.
     """
 
     kind: str
@@ -60,6 +63,9 @@ class Finding:
     job_name: str | None = None
     cause: str = ""
     has_recovered: bool = False
+    error_key: str = ""
+    is_repeat: bool = False
+    may_be_intended: bool = False
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "title", self.title or _TITLES.get(self.kind, "Configuration problem"))
@@ -77,7 +83,7 @@ class Finding:
     @property
     def is_urgent(self) -> bool:
         """Whether jobs will fail, or not run, until an operator intervenes."""
-        return self.kind not in _LESS_URGENT
+        return self.kind not in _LESS_URGENT and not self.may_be_intended
 
 
 def worst_first(findings: Iterable[Finding]) -> list[Finding]:

@@ -62,7 +62,8 @@ class QueueStatus:
     suggests a similarly named queue that does. `line` is the queue's oldest line, if it determines the latency,
     and `holders` are the jobs that hold its lock. `is_in_maintenance` and `is_unresponsive` refer to all workers.
     `ready_waiting` is the latency without `line`. `has_exiting_workers` is true during a brief shutdown.
-    `blocked_jobs` occupy the queue's workers while they wait for a database lock.
+    `blocked_jobs` occupy the queue's workers while they wait for a database lock. `busiest` is the queue and name of
+    the jobs that take most of their time.
     """
 
     name: str
@@ -83,6 +84,7 @@ class QueueStatus:
     has_exiting_workers: bool = False
     blocked_jobs: Sequence[RunningJob] = ()
     load_error: LoadError | None = None
+    busiest: tuple[str, str] | None = None
 
     def is_overdue(self, late_after: float) -> bool:
         """Whether the oldest job is late, or has waited for longer than workers take to restart."""
@@ -237,7 +239,13 @@ def _check_queue(queue: QueueStatus, late_after: float, rates: QueueRates | None
         return replace(finding("late-queue", late, advice, in_line, count), job_name=job_name, cause=job_name)
     if queue.waiting > late_after:
         advice = f"Start more workers, or look for slow jobs with `flask jobs list --queue {name} --state running`."
-        return finding("late-queue", late, advice, _outlook(queue, rates))
+        cause = ""
+        if queue.busiest is not None:
+            busy_queue, job_name = queue.busiest
+            cause = f" Its workers are mostly busy with {job_name} in queue {busy_queue}."
+            if busy_queue != name:
+                advice = f"Give it a worker of its own with `flask jobs work --queue {name}`."
+        return finding("late-queue", late, advice, cause + _outlook(queue, rates))
     return None
 
 

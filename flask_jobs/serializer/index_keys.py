@@ -15,6 +15,9 @@ from .codec import Reference
 
 logger = logging.getLogger(__name__)
 
+DISCARDED_TAG = "flask_jobs:discarded"
+"""The tag that finds the jobs which were lost for lack of a commit."""
+
 _ANY_TENANT = "*"
 
 

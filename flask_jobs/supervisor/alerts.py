@@ -70,7 +70,7 @@ class FindingWatch:
 class _OpenAlert(NamedTuple):
     """A finding that has been signalled. `missing_since` is set while the checks no longer find it.
 
-    `is_follow_up` means that its job already had an alert.
+    `is_follow_up` means that its job or its error already had an alert.
     """
 
     kind: str
@@ -79,16 +79,21 @@ class _OpenAlert(NamedTuple):
     job_name: str | None = None
     missing_since: float | None = None
     is_follow_up: bool = False
+    error_key: str = ""
 
     def continues_as(self, finding: Finding) -> bool:
         """Whether the two are symptoms of the same job's problem."""
         return self.job_name == finding.job_name is not None
 
+    def is_related_to(self, finding: Finding) -> bool:
+        """Whether the two have the same job, or the same error."""
+        return self.continues_as(finding) or self.error_key == finding.error_key != ""
+
 
 def _read_alert(name: str, row: Sequence[Any], found: Mapping[str, Finding]) -> tuple[str, _OpenAlert]:
     """Parse a stored alert. Versions up to 0.3 stored neither its job nor its cause, so its finding supplies them."""
     alert = _OpenAlert(*row[: len(_OpenAlert._fields)])
-    if len(row) < len(_OpenAlert._fields):
+    if len(row) <= _OpenAlert._fields.index("job_name"):
         for current_name, finding in found.items():
             if (finding.kind, finding.subject) == (alert.kind, alert.subject):
                 return current_name, alert._replace(job_name=finding.job_name)
@@ -100,12 +105,15 @@ def _keep_unresolved(
 ) -> dict[str, _OpenAlert]:
     kept = {}
     for name, alert in alerts.items():
-        kinds = {finding.kind for finding in found.values() if alert.continues_as(finding)}
+        kinds = {finding.kind for finding in found.values() if alert.is_related_to(finding)}
         # Follow-ups about single jobs would otherwise accumulate during a long outage.
         is_replaced = alert.is_follow_up and alert.kind in kinds
         if name in found and found[name].has_recovered:  # the job's next problem deserves its own alert
-            kept[name] = alert._replace(job_name=None, missing_since=None)
-        elif name in found or (kinds and not is_replaced):
+            kept[name] = alert._replace(job_name=None, error_key="", missing_since=None)
+        elif name in found:
+            # The first sample may have had no job with the error.
+            kept[name] = alert._replace(missing_since=None, error_key=found[name].error_key or alert.error_key)
+        elif kinds and not is_replaced:
             kept[name] = alert._replace(missing_since=None)
         elif now - (since := min(now, alert.missing_since or now)) < CLOSE_AFTER:
             kept[name] = alert._replace(missing_since=since)
@@ -116,12 +124,19 @@ def _add_alerts(alerts: dict[str, _OpenAlert], found: Mapping[str, Finding]) -> 
     """Add the new findings for which there is room, and return their names. None displaces an open alert."""
     opened = []
     for name, finding in found.items():
-        is_follow_up = any(alert.continues_as(finding) and not alert.is_follow_up for alert in alerts.values())
-        # Receivers may filter by kind, so only the general finding is omitted.
-        if name in alerts or (is_follow_up and finding.kind == UNSUCCESSFUL):
+        leading = [alert for alert in alerts.values() if alert.is_related_to(finding) and not alert.is_follow_up]
+        # Receivers may filter by kind, so only the general finding about the same job is omitted.
+        if name in alerts or (finding.kind == UNSUCCESSFUL and any(alert.continues_as(finding) for alert in leading)):
             continue
         problem = finding.problem[:200]
-        alert = _OpenAlert(finding.kind, finding.subject, problem, finding.job_name, is_follow_up=is_follow_up)
+        alert = _OpenAlert(
+            finding.kind,
+            finding.subject,
+            problem,
+            finding.job_name,
+            is_follow_up=bool(leading),
+            error_key=finding.error_key,
+        )
         if len(alerts) >= _MAX_FINDINGS or len(json.dumps({**alerts, name: alert})) > _MAX_NOTE:
             break
         alerts[name] = alert

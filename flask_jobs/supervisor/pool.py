@@ -21,8 +21,8 @@ class Pool:
         self.settings = settings
         self.position = position
         self.slots = [ProcessSlot(first_slot + offset, settings=settings) for offset in range(settings.processes)]
-        self.deaths: deque[tuple[float, str]] = deque(maxlen=10)
-        """The time and cause of the most recent unexpected worker deaths."""
+        self.deaths: deque[tuple[float, str, tuple[str, ...]]] = deque(maxlen=10)
+        """The time, cause and job names of the most recent unexpected worker deaths."""
         self.last_load: tuple[float, str] | None = None
         """When a worker last tried to load the app, and its error, which is empty if it succeeded."""
         self.may_have_jobs = False

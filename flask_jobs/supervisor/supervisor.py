@@ -202,7 +202,7 @@ class Supervisor:
             version=version,
             is_paused=self._remote_control.is_pool_paused(settings),
             workers=tuple(workers),
-            deaths=tuple(WorkerDeath(cause, now - died_at) for died_at, cause in list(pool.deaths)),
+            deaths=tuple(WorkerDeath(cause, now - died_at, names) for died_at, cause, names in list(pool.deaths)),
             most_workers=None if settings.pool is None else settings.pool.max_processes,
             min_workers=None if settings.pool is None else settings.pool.min_processes,
             threads=settings.threads,
@@ -319,7 +319,8 @@ class Supervisor:
         # A stop signal may arrive before the process installs its handlers, or after it removes them.
         is_stopped = exited.code in _STOPPED_BY_SIGNAL and (not process.has_been_ready or dead_worker.held_nothing)
         if (has_died and not is_stopped) or process.kill_reason not in _EXPECTED_KILL_REASONS:
-            pool.deaths.append((dead_worker.died_at, dead_worker.cause))
+            job_names = tuple(sorted({job.name for job in process.running_jobs}))
+            pool.deaths.append((dead_worker.died_at, dead_worker.cause, job_names))
         if has_died and not is_stopped:
             cause = exited if process.scoreboard.load_error() else dead_worker.cause  # the worker has logged that error
             _warn("Worker %d (pid %d) %s%s.", slot.number, process.pid, cause, process.running_jobs_text)

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import html
 import json
+import re
 from typing import Any
+from urllib.parse import urljoin
 
 import pytest
 
 from benchmarks.dashboard import count_queries
-from flask_jobs import clock
+from flask_jobs import Access, clock, current_job
 from flask_jobs._internal.ids import new_id
 from flask_jobs.app_state import BoundConnection
 from flask_jobs.cli import jobs_cli
@@ -21,6 +24,7 @@ from flask_jobs.operations.notes.kinds import DEPLOYS, HOUR_STATS
 from flask_jobs.operations.notes.stats import HOUR, MINUTE, Stats, raw_note, roll_up
 from flask_jobs.scheduling.state import StoredSchedule, Tick, TickResult
 from tests.support.apps import InProcessShop, Note
+from tests.support.stores import add, command
 
 from .conftest import Browser
 
@@ -227,3 +231,43 @@ def test_metrics_page_has_sorting_axis_labels_and_deploy_markers(ops: InProcessS
     assert page.text.index("video") < page.text.rindex("mail")
     assert "Throughput (jobs/min) 80 40 0" in page.text
     assert page.text.count("Deploy of <v2>") == 4
+
+
+def test_the_overview_is_not_healthy_while_another_connection_has_a_finding(open_shop, tmp_path, travel) -> None:
+    reports = {"driver": "database", "url": f"sqlite:///{tmp_path}/reports.db", "clock": "local"}
+    shop = open_shop(JOBS_CONNECTIONS={"database": {"clock": "local"}, "reports": reports})
+    build = shop.jobs.task("build", connection="reports")(lambda: None)
+    shop.app.register_blueprint(shop.jobs.dashboard(authorize=lambda: Access("ada", "act")), url_prefix="/ops")
+    with shop.context():
+        shop.jobs.dispatch(build())
+        shop.jobs.dispatch(Note("later"), delay=9_000)
+    travel(600)
+    page = Browser(shop.app, "/ops/").open("")
+
+    assert "reports has 1 alert" in page.text
+    assert "healthy" not in page.text.lower()
+
+
+def test_the_counts_on_the_overview_lead_to_their_jobs(shop, jobs, travel) -> None:
+    shop.app.register_blueprint(jobs.dashboard(authorize=lambda: Access("ada", "act")), url_prefix="/ops")
+    ids = {
+        "Succeeded": jobs.dispatch(Note("fine")).id,
+        "Expired": jobs.dispatch(Note("late"), expires=1).id,
+        "Skipped": jobs.dispatch(jobs.task("skip")(lambda: current_job.delete())()).id,
+        "due later": jobs.dispatch(Note("later"), delay=600).id,
+    }
+    travel(5)
+    command(shop, "work", "--in-process", "--stop-when-empty")
+    ids["ready"] = jobs.dispatch(Note("ready")).id
+    add(shop, "new")
+    shop.session.flush()
+    ids["Discarded"] = jobs.dispatch(Note("lost")).id
+    shop.session.close()
+    travel(20)
+    client = shop.app.test_client()
+    overview = client.get("/ops/").text
+
+    for label, job_id in ids.items():
+        address = re.search(f'{label}(?:</dt><dd>|">)<a href="(.+?)"', overview)[1]
+        page = client.get(urljoin("/ops/", html.unescape(address))).text
+        assert [each for each in ids.values() if each in page] == [job_id], label

@@ -435,6 +435,64 @@ FROM flask_jobs_planned
 WHERE flask_jobs_planned.owner = :owner
     AND flask_jobs_planned.`role` = :role LOCK IN SHARE MODE;
 
+-- find_traces: reads stored jobs by id.
+-- [_TraceStatements.jobs]
+--   :wanted0  id of a job, chain or batch that is looked up
+--   :wanted1  id of a job, chain or batch that is looked up
+SELECT (TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6), flask_jobs.seq, flask_jobs.state,
+    flask_jobs.at, flask_jobs.alone, flask_jobs.progress, flask_jobs.id, flask_jobs.name, flask_jobs.queue,
+    flask_jobs.attempts, flask_jobs.errors, flask_jobs.releases, flask_jobs.interruptions, flask_jobs.pushed_at,
+    flask_jobs.retry_until, flask_jobs.retried_from, flask_jobs.history, flask_jobs.ties, flask_jobs.body
+FROM flask_jobs
+WHERE flask_jobs.id IN (:wanted0, :wanted1);
+
+-- find_traces: reads failed jobs by id.
+-- [_TraceStatements.failed]
+--   :wanted0  id of a job, chain or batch that is looked up
+--   :wanted1  id of a job, chain or batch that is looked up
+SELECT flask_jobs_failed.seq, flask_jobs_failed.failed_at, flask_jobs_failed.hook, flask_jobs_failed.error_type,
+    flask_jobs_failed.error_message, flask_jobs_failed.error_traceback, flask_jobs_failed.error_causes,
+    flask_jobs_failed.id, flask_jobs_failed.name, flask_jobs_failed.queue, flask_jobs_failed.attempts,
+    flask_jobs_failed.errors, flask_jobs_failed.releases, flask_jobs_failed.interruptions,
+    flask_jobs_failed.pushed_at, flask_jobs_failed.history, flask_jobs_failed.retried_from, flask_jobs_failed.ties,
+    flask_jobs_failed.body
+FROM flask_jobs_failed
+WHERE flask_jobs_failed.id IN (:wanted0, :wanted1);
+
+-- find_traces: reads the outcomes of jobs.
+-- [_TraceStatements.outcomes]
+--   :wanted0  id of a job, chain or batch that is looked up
+--   :wanted1  id of a job, chain or batch that is looked up
+SELECT flask_jobs_outcomes.seq, flask_jobs_outcomes.id, flask_jobs_outcomes.outcome, flask_jobs_outcomes.at,
+    flask_jobs_outcomes.name, flask_jobs_outcomes.queue, flask_jobs_outcomes.attempts, flask_jobs_outcomes.retried_as
+FROM flask_jobs_outcomes
+WHERE flask_jobs_outcomes.id IN (:wanted0, :wanted1);
+
+-- find_traces: reads the records of jobs.
+-- [_TraceStatements.records]
+--   :wanted0  id of a job, chain or batch that is looked up
+--   :wanted1  id of a job, chain or batch that is looked up
+SELECT flask_jobs_records.job_id, flask_jobs_records.first_id, flask_jobs_records.owner, flask_jobs_records.stamp,
+    flask_jobs_records.text
+FROM flask_jobs_records
+WHERE flask_jobs_records.job_id IN (:wanted0, :wanted1);
+
+-- find_traces: asks which chains exist.
+-- [_TraceStatements.chains]
+--   :wanted0  id of a job, chain or batch that is looked up
+--   :wanted1  id of a job, chain or batch that is looked up
+SELECT flask_jobs_chains.id
+FROM flask_jobs_chains
+WHERE flask_jobs_chains.id IN (:wanted0, :wanted1);
+
+-- find_traces: asks which batches exist.
+-- [_TraceStatements.batches]
+--   :wanted0  id of a job, chain or batch that is looked up
+--   :wanted1  id of a job, chain or batch that is looked up
+SELECT flask_jobs_batches.id
+FROM flask_jobs_batches
+WHERE flask_jobs_batches.id IN (:wanted0, :wanted1);
+
 -- claim_record: creates an empty record unless the job has one.
 -- [_RecordStatements.insert]
 --   :record_id  id of the record's job

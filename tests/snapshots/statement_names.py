@@ -309,6 +309,7 @@ NOT_SENT: Mapping[str, set[str]] = {
 """Statements of shared classes that a dialect never sends, because it has a better alternative."""
 
 ARGUMENTS: Mapping[str, str] = {
+    "wanted": "id of a job, chain or batch that is looked up",
     "after": "the last id or name of the page before, '' for the first page",
     "retried_as": "id of the job that retries this one",
     "first_id": "id of the job's workflow",

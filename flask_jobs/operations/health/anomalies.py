@@ -14,6 +14,7 @@ from ..formatting import duration
 from ..notes.heartbeats import LONG_RUN, SupervisorReport
 from ..notes.stats import HOUR, MINUTE, Stats, sum_stats
 from ..queues import DATABASE_LOCK_ADVICE
+from .failures import IN_A_ROW, is_deliberate, key_of_error, name_error, was_stopped
 from .snapshot import RECENT, Snapshot
 
 MANY_FAILURES, TIMES_USUAL = 10, 5
@@ -81,6 +82,8 @@ def check_failures(
 ) -> Iterator[Finding]:
     """Yield alerts for failure spikes and new failures, most frequent first. `deployed` is the last deploy's age."""
     for cause in sorted(causes, key=lambda cause: -baseline.recent.get(cause.key, 0)):
+        if was_stopped(cause.error) or (is_deliberate(cause.error) and cause.count < IN_A_ROW):
+            continue
         recent = baseline.recent.get(cause.key, 0)
         # Exclude the recent window, which the day's count includes.
         usual = max(0, baseline.failures.get(cause.key, 0) - recent) * RECENT / (_DAY - RECENT)
@@ -123,11 +126,20 @@ def check_runs(
 
 def _failure(kind: str, cause: FailureCause, frequency: str) -> Finding:
     place = place_of(cause.error)
-    error = f"{cause.error.type.rpartition('.')[2]}{f' in {place}' if place else ''}"
+    error = f"{name_error(cause.error)}{f' in {place}' if place else ''}"
     advice = (
         f"List the jobs with `flask jobs failed --cause {cause.key}`, and retry them with `flask jobs retry --cause "
         f"{cause.key}` once the cause is fixed."
     )
     title = f"New failure in {cause.name}" if kind == "new-failure" else f"Failure spike in {cause.name}"
     problem = f"{title}: it has failed {frequency} with {error}."
-    return Finding(kind, problem, advice, cause.key, title=title, affected=cause.count, job_name=cause.name)
+    return Finding(
+        kind,
+        problem,
+        advice,
+        cause.key,
+        title=title,
+        affected=cause.count,
+        job_name=cause.name,
+        error_key=key_of_error(cause.error),
+    )

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-import re
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from ...driver import history
+from ...driver.envelope import ErrorRecord
 from ...execution.attempt_log import DONE, RETRIED
 from ..findings import Finding
-from ..notes.stats import MINUTE, OTHERS, Stats
+from ..notes.stats import MINUTE, OTHERS
+from .failures import key_of_error, latest_error, name_error, was_stopped
 from .snapshot import Snapshot
 
 MIN_ATTEMPTS = 10
@@ -18,8 +18,6 @@ MIN_ATTEMPTS = 10
 
 # The minimum number of successes that end an outage.
 _RECOVERED_AFTER = 3
-
-_ERROR_TYPE = re.compile(r"(?:\S+\.)?(\w+)(?::|$)")
 
 
 @dataclass(slots=True, eq=False, repr=False)
@@ -41,7 +39,7 @@ def check_attempts(snapshot: Snapshot) -> Iterator[Finding]:
     jobs, now = snapshot.sampled_jobs, snapshot.now
     for name, latest in find_failing_names(snapshot).items():
         sizes = [queue.size for queue in snapshot.queues if queue.name in latest.queues]
-        errors = [error for job in jobs if job.name == name and (error := history.latest_failure(job.history))]
+        errors = [error for job in jobs if job.name == name and (error := latest_error(job))]
         may_be_due = now - latest.last_retry < 2 * MINUTE and any(size.ready or size.reserved for size in sizes)
         if errors or may_be_due:
             yield _describe(name, latest, errors)
@@ -51,14 +49,15 @@ def find_failing_names(snapshot: Snapshot) -> Mapping[str, _LatestAttempts]:
     """Return the job names whose latest attempts have mostly failed."""
     return {
         name: latest
-        for name, latest in _count_latest(snapshot.minutes).items()
+        for name, latest in _count_latest(snapshot).items()
         if latest.errors >= MIN_ATTEMPTS and latest.errors > latest.done and name != OTHERS
     }
 
 
-def _count_latest(minutes: Mapping[float, Stats]) -> Mapping[str, _LatestAttempts]:
+def _count_latest(snapshot: Snapshot) -> Mapping[str, _LatestAttempts]:
     """Count attempts per job name over as few recent minutes as possible, to detect outages and recoveries quickly."""
     counts: defaultdict[str, _LatestAttempts] = defaultdict(_LatestAttempts)
+    minutes, stops = snapshot.minutes, [cause for cause in snapshot.causes if was_stopped(cause.error)]
     for minute in sorted(minutes, reverse=True):
         judged = {name for name, latest in counts.items() if latest.is_conclusive}
         for queue, name, stats in minutes[minute]:
@@ -70,14 +69,26 @@ def _count_latest(minutes: Mapping[float, Stats]) -> Mapping[str, _LatestAttempt
             if stats.outcomes[RETRIED]:
                 latest.last_retry = max(latest.last_retry, minute)
                 latest.queues.add(queue)
+        for cause in stops:
+            if cause.name not in judged:
+                counts[cause.name].errors -= minutes[minute].causes[cause.key]
     return counts
 
 
-def _describe(name: str, latest: _LatestAttempts, errors: Sequence[str]) -> Finding:
-    # Use only the error type, because the message may contain a job's arguments.
-    types = Counter(match[1] for error in errors if (match := _ERROR_TYPE.match(error)))
-    cause = f", most often with {types.most_common(1)[0][0]}" if types else ""
+def _describe(name: str, latest: _LatestAttempts, errors: Sequence[ErrorRecord]) -> Finding:
+    counts = Counter(map(name_error, errors))
+    usual = max(errors, key=lambda error: counts[name_error(error)], default=None)
+    cause = "" if usual is None else f", most often with {name_error(usual)}"
     title = f"{name} keeps failing"
     problem = f"{title}: {latest.errors:,} of its last {latest.errors + latest.done:,} attempts failed{cause}."
     advice = "Check the services it depends on. `flask jobs retries` lists the jobs that are waiting to retry."
-    return Finding("failing-attempts", problem, advice, name, title=title, affected=latest.errors, job_name=name)
+    return Finding(
+        "failing-attempts",
+        problem,
+        advice,
+        name,
+        title=title,
+        affected=latest.errors,
+        job_name=name,
+        error_key="" if usual is None else key_of_error(usual),
+    )

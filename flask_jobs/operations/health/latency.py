@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -49,9 +50,10 @@ def diagnose_queues(
         if queue.is_served and queue.name not in served_queues(supervisors):  # standalone workers send no heartbeats
             with suppress(Exception):  # the app's callback may work only in a worker
                 queue = replace(queue, is_in_maintenance=bool(bound.state.config.maintenance()))
+        recent = sum_stats(stats for begins, stats in minutes.items() if begins + MINUTE > now - threshold)
+        queue = replace(queue, busiest=_find_busiest(queue.name, supervisors, recent))
         if queue.line is None:
             return [queue]
-        recent = sum_stats(stats for begins, stats in minutes.items() if begins + MINUTE > now - threshold)
         late = [line for line in lines if line.line.queue == queue.name and now - line.since > threshold]
         stalled: dict[str, QueueStatus] = {}
         for line in sorted(late, key=lambda line: line.since):
@@ -90,3 +92,18 @@ def _find_holders(bound: BoundConnection, line: StoredLine) -> list[str]:
         return [lock.slot.job_id for lock in find_locks(bound, line.line.key)]
     except CapabilityMissing:
         return []
+
+
+def _find_busiest(queue: str, supervisors: Sequence[SupervisorReport], recent: Stats) -> tuple[str, str] | None:
+    """Return the queue and name of the jobs that take more than half of the time of this queue's workers."""
+    serving = [report for report in supervisors if queue in report.queues and not report.is_silent]
+    shared_queues = served_queues(serving)
+    seconds: defaultdict[tuple[str, str], float] = defaultdict(float)
+    for its_queue, name, stats in recent:
+        if its_queue in shared_queues:
+            seconds[its_queue, name] += stats.runs.seconds
+    for report in serving:
+        for job in report.jobs:
+            seconds[job.queue, job.name] += job.seconds
+    total = sum(seconds.values())
+    return next((jobs for jobs, taken in seconds.items() if 2 * taken > total), None)

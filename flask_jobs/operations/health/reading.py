@@ -22,6 +22,7 @@ from ..schedules import read_schedules
 from .latency import diagnose_queues
 from .partitions import add_stopped_partitions
 from .sampling import add_jobs
+from .schedule_rows import read_row_runs
 from .snapshot import RECENT, Snapshot, select_recent
 
 _FAILURES_PER_NAME = 10
@@ -99,6 +100,7 @@ def _add_schedules(snapshot: Snapshot, bound: BoundConnection) -> Snapshot:
         snapshot,
         schedules=schedules,
         overruns=overruns,
+        row_runs=list(read_row_runs(bound, schedules)),
         registered_names=set(registry.jobs()),
         scheduled_names={registry.name_of(schedule.job_class) for schedule in declared},
     )
@@ -122,4 +124,10 @@ def _add_outcomes(snapshot: Snapshot, driver: Driver, outcomes: LastOutcomes) ->
     since = outcomes.known_since
     names = [name for name, last in outcomes.by_name.items() if last.failed_at > max(last.succeeded_at, since)]
     failures = read_failures_by_name(driver, names, limit=_FAILURES_PER_NAME)
-    return replace(snapshot, outcomes=dict(outcomes.by_name), outcomes_since=since, latest_failures=failures)
+    return replace(
+        snapshot,
+        outcomes=dict(outcomes.by_name),
+        outcomes_since=since,
+        latest_failures=failures,
+        discarded=outcomes.discarded,
+    )

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from functools import partial
 
 from ..findings import Finding, worst_first
+from ..formatting import duration
 from ..notes.heartbeats import check_heartbeats
 from ..notes.last_outcomes import NameOutcomes
 from ..queues import check_queues
@@ -13,7 +14,9 @@ from ..schedules import check_schedules
 from .anomalies import check_anomalies
 from .attempts import check_attempts
 from .checks import compare_clocks
+from .failures import join_by_error
 from .partitions import check_partitions
+from .schedule_rows import check_rows
 from .snapshot import Snapshot
 from .stalls import check_dropped_runs, check_stalls, has_stranded_jobs
 from .successes import check_successes
@@ -28,11 +31,14 @@ def assess(snapshot: Snapshot) -> tuple[list[Finding], Mapping[str, NameOutcomes
         *check_schedules(snapshot.schedules, has_workers=any(not report.is_silent for report in supervisors)),
         *check_anomalies(snapshot),
         *check_partitions(snapshot),
+        *_check_discarded(snapshot),
         *snapshot.store_findings,
         *compare_clocks(snapshot.connection.name, store=snapshot.now, host=snapshot.host_time),
     ]
     unsuccessful, outcomes = check_successes(snapshot, findings)
-    return worst_first([*findings, *unsuccessful]), outcomes
+    findings += unsuccessful
+    findings += check_rows(snapshot, findings)
+    return join_by_error(worst_first(findings)), outcomes
 
 
 def check_progress(snapshot: Snapshot) -> list[Finding]:
@@ -43,3 +49,13 @@ def check_progress(snapshot: Snapshot) -> list[Finding]:
         *check_dropped_runs(snapshot),
         *check_attempts(snapshot),
     ]
+
+
+def _check_discarded(snapshot: Snapshot) -> Iterator[Finding]:
+    for name, at in snapshot.discarded.items():
+        title, ago = f"{name} jobs are being lost", duration(max(snapshot.now - at, 1.0))
+        problem = f"{title}: the transaction that dispatched them was not committed. The latest was {ago} ago."
+        advice = (
+            "Add the missing commit(), or call rollback() to drop the jobs. The app's log names the endpoint or job."
+        )
+        yield Finding("discarded-jobs", problem, advice, name, title=title)

@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from ...config import ConnectionSettings
 from ...driver.stored import FailedJob, FailureCause, Sizes, StoppedPartition, StoredJob
+from ...serializer.codec import Reference
 from ..findings import Finding
 from ..notes.heartbeats import SupervisorReport
 from ..notes.last_outcomes import NameOutcomes
@@ -26,6 +27,16 @@ class PartitionHead(NamedTuple):
     job: StoredJob
     behind: int
     followed_since: float | None
+
+
+class RowRuns(NamedTuple):
+    """A row of a schedule that has failed jobs, newest first, and the ids of its latest jobs that have ended."""
+
+    schedule: ScheduleStatus
+    row: Reference
+    failures: Sequence[FailedJob]
+    latest_ids: Sequence[str]
+    history_start: float
 
 
 @dataclass(frozen=True, slots=True, eq=False, repr=False)
@@ -69,6 +80,9 @@ class Snapshot:
     outcomes_since: float = 0.0
     latest_failures: Mapping[str, Sequence[FailedJob]] = field(default_factory=dict)
     """The newest failed jobs of each name that has failed since its last success."""
+    discarded: Mapping[str, float] = field(default_factory=dict)
+    """When each name last lost a job for lack of a commit, within the last hour."""
+    row_runs: Sequence[RowRuns] = ()
 
     @property
     def recent(self) -> Mapping[float, Stats]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from itertools import takewhile
 from typing import NamedTuple
 
@@ -15,10 +16,14 @@ from ..findings import UNSUCCESSFUL, Finding
 from ..formatting import duration
 from ..notes.last_outcomes import NameOutcomes
 from ..notes.stats import HOUR
+from .failures import IN_A_ROW, is_deliberate, key_of_error, latest_error, name_error, was_stopped
 from .snapshot import Snapshot
 
-# This many jobs in a row must fail or expire to be reported without the grace period, which is in seconds.
-_IN_A_ROW, GRACE = 3, HOUR
+GRACE = HOUR
+"""The seconds for which a job may be unsuccessful, unless several in a row fail or expire."""
+
+# A job may wait for a daily quota, and a day can have 25 hours.
+_QUOTA_GRACE = 25 * HOUR
 
 # Expired jobs leave nothing for an operator to delete. Unless they are scheduled, they count for this many seconds.
 _REPORT_EXPIRED_FOR = 48 * HOUR
@@ -27,7 +32,8 @@ _REPORT_EXPIRED_FOR = 48 * HOUR
 class _Setback(NamedTuple):
     """Evidence that a job was due at `since` and did not succeed. `lost` counts the jobs that will not run again.
 
-    `is_truncated` means that the pending job's history is full, so that `since` must be remembered.
+    `is_truncated` means that the pending job's history is full, so that `since` must be remembered. The setback
+    is reported after `grace` seconds.
     """
 
     since: float
@@ -37,6 +43,9 @@ class _Setback(NamedTuple):
     lost: int = 0
     pending_id: str = ""
     is_truncated: bool = False
+    grace: float = GRACE
+    may_be_intended: bool = False
+    error_key: str = ""
 
 
 def check_successes(snapshot: Snapshot, others: Sequence[Finding]) -> tuple[list[Finding], dict[str, NameOutcomes]]:
@@ -63,15 +72,16 @@ def check_successes(snapshot: Snapshot, others: Sequence[Finding]) -> tuple[list
         if last.is_reported or setbacks[-1].is_truncated:
             last.pending_id, last.pending_since = setbacks[-1].pending_id, setbacks[-1].since
         if last.is_reported and name not in explained:
-            findings.append(_describe(name, setbacks[0], last, now=now))
+            worst = min(setbacks, key=lambda setback: setback.may_be_intended)
+            findings.append(_describe(name, worst, last, now=now))
     return findings, outcomes
 
 
 def _is_overdue(snapshot: Snapshot, setbacks: Sequence[_Setback], after: float) -> bool:
     now, threshold = snapshot.now, snapshot.late_after(setbacks[0].queue)
-    if sum(setback.lost for setback in setbacks) >= _IN_A_ROW and now - after > threshold:
+    if sum(setback.lost for setback in setbacks) >= IN_A_ROW and now - after > threshold:
         return True
-    return any(now - max(after, setback.since) > GRACE + threshold for setback in setbacks)
+    return any(now - max(after, setback.since) > setback.grace + threshold for setback in setbacks)
 
 
 def _find_expired(snapshot: Snapshot, name: str, last: NameOutcomes) -> Iterator[_Setback]:
@@ -81,12 +91,16 @@ def _find_expired(snapshot: Snapshot, name: str, last: NameOutcomes) -> Iterator
 
 
 def _find_failed(snapshot: Snapshot, name: str, after: float) -> Iterator[_Setback]:
-    for job in snapshot.latest_failures.get(name, ()):
-        if job.failed_at > after:
-            # Use only the error type, because the message may contain a job's arguments.
-            cause = f"it failed permanently with {job.error.type.rpartition('.')[2]}"
-            advice = "`flask jobs failed` lists its jobs. Retry them once the cause is fixed, or forget them."
-            yield _Setback(job.failed_at, job.envelope.queue, cause, advice, lost=1)
+    failures = snapshot.latest_failures.get(name, ())
+    jobs = [job for job in failures if job.failed_at > after and not was_stopped(job.error)]
+    advice = "`flask jobs failed` lists its jobs. Retry them once the cause is fixed, or forget them."
+    for job in jobs:
+        may_be_intended = is_deliberate(job.error) and len(jobs) < IN_A_ROW
+        # A scheduled job has no user who could see its failure.
+        if not may_be_intended or name in snapshot.scheduled_names:
+            cause = f"it failed permanently with {name_error(job.error)}"
+            setback = _Setback(job.failed_at, job.envelope.queue, cause, advice, lost=1)
+            yield setback._replace(may_be_intended=may_be_intended, error_key=key_of_error(job.error))
 
 
 def _find_pending(snapshot: Snapshot, outcomes: Mapping[str, NameOutcomes]) -> dict[str, _Setback]:
@@ -98,7 +112,7 @@ def _find_pending(snapshot: Snapshot, outcomes: Mapping[str, NameOutcomes]) -> d
     for job in filter(None, (*sampled, *noted)):
         setback = _find_setback(job, outcomes.get(job.name, NameOutcomes()))
         if setback is not None and job.envelope.queue not in paused:
-            oldest[job.name] = min(setback, oldest.get(job.name, setback))
+            oldest[job.name] = min(setback, oldest.get(job.name, setback), key=lambda each: each.since + each.grace)
     return oldest
 
 
@@ -108,19 +122,21 @@ def _find_setback(job: StoredJob, last: NameOutcomes) -> _Setback | None:
     entries = [*takewhile(lambda one: one.event is not Event.RETRIED and not history.has_paused([one]), newest_first)]
     if not entries:
         return None
-    latest, hold = entries[0], hold_of(entries[0])
-    if history.failing_since(job.history):
-        cause = "its attempts fail, and it is waiting to retry"
-    elif latest.event is Event.RELEASED and latest.seconds is None and hold is None:
-        cause = "it is waiting for a rate limit"
-    elif len(entries) >= _IN_A_ROW:  # fewer releases are a deliberate delay
-        cause = "its attempts keep being released" if hold is None else hold.value
-    else:
-        return None
     advice = f"`flask jobs explain {job.envelope.id}` shows the history of one of its jobs."
     is_truncated = len(entries) >= history.ENTRIES
     since = last.pending_since if is_truncated and last.pending_id == job.envelope.id else entries[-1].at
-    return _Setback(since, job.envelope.queue, cause, advice, pending_id=job.envelope.id, is_truncated=is_truncated)
+    setback = partial(
+        _Setback, since, job.envelope.queue, advice=advice, pending_id=job.envelope.id, is_truncated=is_truncated
+    )
+    latest, hold = entries[0], hold_of(entries[0])
+    if history.failing_since(job.history) and (error := latest_error(job)) is not None:
+        cause = f"its attempts fail with {name_error(error)}, and it is waiting to retry"
+        return setback(cause, error_key=key_of_error(error))
+    if latest.event is Event.RELEASED and latest.seconds is None and hold is None:
+        return setback("it is waiting for a rate limit", grace=_QUOTA_GRACE, may_be_intended=True)
+    if len(entries) >= IN_A_ROW:  # fewer releases are a deliberate delay
+        return setback("its attempts keep being released" if hold is None else hold.value)
+    return None
 
 
 def _describe(name: str, setback: _Setback, last: NameOutcomes, *, now: float) -> Finding:
@@ -128,4 +144,13 @@ def _describe(name: str, setback: _Setback, last: NameOutcomes, *, now: float) -
     problem = f"{title}: {setback.cause}."
     if last.succeeded_at:
         problem += f" It last succeeded {duration(now - last.succeeded_at)} ago."
-    return Finding(UNSUCCESSFUL, problem, setback.advice, name, title=title, job_name=name)
+    return Finding(
+        UNSUCCESSFUL,
+        problem,
+        setback.advice,
+        name,
+        title=title,
+        job_name=name,
+        error_key=setback.error_key,
+        may_be_intended=setback.may_be_intended,
+    )

@@ -6,10 +6,15 @@ from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple
 
 from ...app_state import BoundConnection
-from ...driver import Inspectable
+from ...driver import PORTION, Inspectable
+from ...driver.stored import FailedJob
+from ...execution.attempt_log import DONE, FAILED
 from ...scheduling.state import Tick, TickResult
+from ...serializer.metadata import tick_of
 from ..notes.kinds import FAILED_RUNS, NoteStore
+from ..notes.stats import HOUR, read_stats, sum_stats
 from ..schedules import ScheduleStatus
+from .browsing import read_failures_by_name
 from .lookup.finder import JobFinder
 from .lookup.infos import name_status
 
@@ -23,10 +28,17 @@ _LABELS = {"waiting": "queued", "forgotten": "deleted"}
 
 
 class RunOutcome(NamedTuple):
-    """What became of a run. `state` is for JSON, where any job that has left the store has "ended"."""
+    """What became of a run. `state` is for JSON, where any job that has left the store has "ended".
+
+    `rows` says how many rows of a `for_each` schedule have failed.
+    """
 
     state: str
     label: str
+    rows: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.label} {self.rows}".rstrip()
 
 
 def read_outcomes(
@@ -40,7 +52,54 @@ def read_outcomes(
         default = _WITHOUT_JOB.get(tick.result, "ended")
         known = None if tick.result in _WITHOUT_JOB else by_id.get(tick.job_id or "")
         outcomes[tick] = known or RunOutcome(default, default)
+    failures = read_row_failures(bound, statuses, limit=PORTION)
+    for status in statuses:
+        if status.name in failures:
+            ticks = [tick for tick in status.last[:last] if outcomes[tick].state == "ended"]
+            outcomes |= {tick: _with_rows(outcomes[tick], tick, failures[status.name]) for tick in ticks}
     return outcomes
+
+
+def read_row_failures(
+    bound: BoundConnection, statuses: Sequence[ScheduleStatus], *, limit: int
+) -> dict[str, list[FailedJob]]:
+    """Return the newest failed jobs of each `for_each` schedule, by the schedule's name."""
+    names = _name_row_jobs(bound, statuses)
+    failures = read_failures_by_name(bound.driver, sorted(set(names.values())), limit=limit)
+    return {
+        schedule: [
+            job for job in failures.get(name, ()) if (tick := tick_of(job.envelope)) and tick.schedule == schedule
+        ]
+        for schedule, name in names.items()
+    }
+
+
+def summarize_row_jobs(bound: BoundConnection, statuses: Sequence[ScheduleStatus]) -> dict[str, str]:
+    """Describe how the jobs of each `for_each` schedule have ended in the last day. They are counted by job name."""
+    if not (names := _name_row_jobs(bound, statuses)):
+        return {}
+    day = sum_stats(read_stats(bound.driver, since=statuses[0].now - 24 * HOUR, span=HOUR).values())
+    totals = {schedule: day.total(name=name).outcomes for schedule, name in names.items()}
+    return {
+        schedule: f"{counts[DONE]:,} succeeded and {counts[FAILED]:,} failed in the last day"
+        for schedule, counts in totals.items()
+        if counts[DONE] or counts[FAILED]
+    }
+
+
+def _name_row_jobs(bound: BoundConnection, statuses: Sequence[ScheduleStatus]) -> dict[str, str]:
+    schedules = [status.schedule for status in statuses if status.schedule is not None and status.last]
+    return {schedule.name: bound.state.registry.name_of(schedule.job_class) for schedule in schedules if schedule.rows}
+
+
+def _with_rows(outcome: RunOutcome, tick: Tick, failures: Sequence[FailedJob]) -> RunOutcome:
+    """Describe a run by its rows. The run's own job only dispatches theirs."""
+    if count := sum(1 for job in failures if (own := tick_of(job.envelope)) and own.at == tick.at):
+        rows = "1 row" if count == 1 else f"{count:,} rows"
+        return outcome._replace(
+            label="failed", rows=f"for at least {rows}" if len(failures) == PORTION else f"for {rows}"
+        )
+    return outcome._replace(label="dispatched") if outcome.label == "succeeded" else outcome
 
 
 def _read_jobs(bound: BoundConnection, job_ids: Collection[str]) -> Mapping[str, RunOutcome]:

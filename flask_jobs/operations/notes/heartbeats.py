@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import asdict, dataclass, replace
 from itertools import takewhile
@@ -92,10 +93,11 @@ class WorkerReport:
 
 @dataclass(frozen=True, slots=True)
 class WorkerDeath:
-    """An unexpected exit of a worker process."""
+    """An unexpected exit of a worker process, and the names of the jobs that it was running."""
 
     cause: str
     seconds_ago: float
+    job_names: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -257,17 +259,25 @@ def check_heartbeats(
             yield replace(_silence(report, retry_after), advice=advice)
     for host in dict.fromkeys(report.host for report in reports):
         deaths = [
-            (death.seconds_ago + report.seconds_ago, death.cause)
+            replace(death, seconds_ago=death.seconds_ago + report.seconds_ago)
             for report in reports
             for death in report.deaths
             if report.host == host and death.seconds_ago + report.seconds_ago <= DEATHS_WITHIN
         ]
         if len(deaths) >= MANY_DEATHS:
-            title = f"Workers on {host} keep crashing"
-            problem = f"{title}: {len(deaths)} have died in ten minutes. The last one {min(deaths)[1]}."
-            advice = "Check the log of `flask jobs work` for the jobs they were running."
-            yield Finding("dying-workers", problem, advice, host, title=title)
+            yield _describe_deaths(host, deaths)
     yield from _old_code(live)
+
+
+def _describe_deaths(host: str, deaths: Sequence[WorkerDeath]) -> Finding:
+    title, last = f"Workers on {host} keep crashing", min(deaths, key=lambda death: death.seconds_ago)
+    problem = f"{title}: {len(deaths)} have died in ten minutes. The last one {last.cause}."
+    advice = "Check the log of `flask jobs work` for the jobs they were running."
+    for name, count in Counter(name for death in deaths for name in death.job_names).most_common(1):
+        if 2 * count > len(deaths):
+            problem += f" {count} of them were running {name}."
+            return Finding("dying-workers", problem, advice, host, title=title, job_name=name)
+    return Finding("dying-workers", problem, advice, host, title=title)
 
 
 def _replaces(new: SupervisorReport, old: SupervisorReport) -> bool:
@@ -337,7 +347,8 @@ def _parse(note: StoredNote) -> SupervisorReport | None:
             is_paused=bool(values.get("is_paused")),
             workers=tuple(map(_worker, values.get("workers", ()))),
             deaths=tuple(
-                WorkerDeath(death["cause"], float(death["seconds_ago"])) for death in values.get("deaths", ())
+                WorkerDeath(death["cause"], float(death["seconds_ago"]), tuple(death.get("job_names", ())))
+                for death in values.get("deaths", ())
             ),
             most_workers=None if (most := values.get("most_workers")) is None else int(most),
             min_workers=None if (fewest := values.get("min_workers")) is None else int(fewest),

@@ -11,6 +11,7 @@ from collections import defaultdict
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import astuple, dataclass, replace
+from itertools import islice
 
 from ...driver import Driver, KeepsHistory, StoresFailedJobs
 from ...driver.notes import LONGEST_NOTE
@@ -30,6 +31,8 @@ _MINUTES_COVER = 10 * MINUTE
 
 # How far back to read if there is no note, in seconds.
 _FIRST_READ = 25 * HOUR
+
+_MAX_DISCARDED_NAMES = 20
 
 
 @dataclass(slots=True)
@@ -75,7 +78,10 @@ class NameOutcomes:
 
 
 class LastOutcomes:
-    """The latest outcomes of a connection's jobs. Successes before `known_since` may be missing."""
+    """The latest outcomes of a connection's jobs. Successes before `known_since` may be missing.
+
+    `discarded` has the time at which each name last lost a job for lack of a commit, if that was within an hour.
+    """
 
     def __init__(self, notes: NoteStore, *, now: float) -> None:
         self.by_name: defaultdict[str, NameOutcomes] = defaultdict(NameOutcomes)
@@ -83,13 +89,15 @@ class LastOutcomes:
         self._notes = notes
         self.now = now
         self._discarded_at = 0.0
+        self.discarded: dict[str, float] = {}
         for note in notes.newest(LAST_OUTCOMES, limit=1):
             with suppress(ValueError, KeyError, TypeError, AttributeError):  # written by a different release
                 document = json.loads(note.text)
                 self.by_name.update({name: NameOutcomes(*row[:9]) for name, row in document["names"].items()})
                 self.known_since, self._read_until = float(document["since"]), min(now, document["until"])
                 self._discarded_at = float(document.get("discarded", 0))
-        self._stored = {name: replace(last) for name, last in self.by_name.items()}
+                self.discarded = {name: at for name, at in document.get("lost", {}).items() if now - at < HOUR}
+        self._stored = {name: replace(last) for name, last in self.by_name.items()}, dict(self.discarded)
 
     @property
     def is_stale(self) -> bool:
@@ -98,8 +106,8 @@ class LastOutcomes:
 
     @property
     def has_suspects(self) -> bool:
-        """Whether something has gone wrong with any job name since its last success."""
-        return any(last.is_suspect for last in self.by_name.values())
+        """Whether something has gone wrong with any job name."""
+        return bool(self.discarded) or any(last.is_suspect for last in self.by_name.values())
 
     def catch_up(self, driver: Driver, minutes: Mapping[float, Stats], *, is_leader: bool) -> None:
         """Add what has happened since the note was written. `minutes` are the recent statistics."""
@@ -115,8 +123,8 @@ class LastOutcomes:
                 self.by_name[summary.name].add_success(summary.last_at)
             elif summary.outcome == "expired":
                 self.by_name[summary.name].add_expired(summary)
-            elif summary.outcome == "discarded":
-                self._discarded_at = summary.last_at
+            elif summary.outcome == "discarded" and self.now - summary.last_at < HOUR:
+                self._discarded_at = self.discarded[summary.name] = summary.last_at
         self._add_stats(minutes, MINUTE)
         if since < self.now - _MINUTES_COVER:
             self._add_stats(read_stats(self._notes, since=since, span=HOUR), HOUR)
@@ -130,11 +138,12 @@ class LastOutcomes:
 
     def save(self, by_name: Mapping[str, NameOutcomes]) -> None:
         """Write the note after `catch_up`. If it is too long, the healthiest and least active names are left out."""
-        if by_name == self._stored and self.now - self._read_until < _MINUTES_COVER / 2:
+        if (by_name, self.discarded) == self._stored and self.now - self._read_until < _MINUTES_COVER / 2:
             return
         names = sorted(by_name.items(), key=lambda item: (not item[1].is_suspect, -item[1].succeeded_at))
         rows = [(name, astuple(last) if last.is_suspect else (last.succeeded_at,)) for name, last in names]
-        times = {"since": self.known_since, "until": self.now, "discarded": self._discarded_at}
+        lost = dict(islice(self.discarded.items(), _MAX_DISCARDED_NAMES))
+        times = {"since": self.known_since, "until": self.now, "discarded": self._discarded_at, "lost": lost}
         while len(text := json.dumps({**times, "names": dict(rows)})) > LONGEST_NOTE:
             del rows[len(rows) * 9 // 10 :]
         self._notes.write_if_possible(LAST_OUTCOMES, {"names": text})

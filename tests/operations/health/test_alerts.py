@@ -9,7 +9,17 @@ from dataclasses import asdict, replace
 
 import pytest
 
-from flask_jobs import ConcurrencyLimit, ReleaseJob, ThrottlesExceptions, finding_closed, finding_opened
+from flask_jobs import (
+    ConcurrencyLimit,
+    JobStopped,
+    Limit,
+    RateLimited,
+    ReleaseJob,
+    ThrottlesExceptions,
+    current_job,
+    finding_closed,
+    finding_opened,
+)
 from flask_jobs._internal.ids import new_id
 from flask_jobs.app_state import BoundConnection
 from flask_jobs.cli import jobs_cli
@@ -18,12 +28,13 @@ from flask_jobs.drivers.memory.driver import MemoryDriver
 from flask_jobs.execution.attempt_log import EndedAttempt
 from flask_jobs.operations.findings import Finding
 from flask_jobs.operations.health.status import read_findings
-from flask_jobs.operations.notes.heartbeats import SupervisorReport
+from flask_jobs.operations.notes.heartbeats import RunningJob, SupervisorReport, WorkerDeath, WorkerReport
 from flask_jobs.operations.notes.kinds import HEARTBEATS, OPEN_FINDINGS
 from flask_jobs.operations.notes.queue_marks import Marks
 from flask_jobs.operations.notes.stats import HOUR, MINUTE, Stats, raw_note
 from flask_jobs.supervisor import alerts
-from tests.support.stores import command
+from tests.support.apps import Order
+from tests.support.stores import add, command
 
 STEP = 10 * MINUTE
 
@@ -34,6 +45,10 @@ class ReleaseOnError:
             call_next()
         except ConnectionError as error:
             raise ReleaseJob(delay=900) from error
+
+
+def press_cancel() -> None:
+    raise JobStopped("The job was stopped.")  # as its supervisor does after `jobs.stop`
 
 
 class Simulation:
@@ -51,6 +66,11 @@ class Simulation:
         self.backup = self.define("backup", 0, max_attempts=1)
         self.code = self.define("code", 0, expires=30)
         self.push = self.define("push", 0.02, max_attempts=500, middleware=[ReleaseOnError()])
+        self.export = shop.jobs.task("export", max_attempts=1)(press_cancel)
+        self.decline = shop.jobs.task("decline")(lambda: current_job.fail("The card was declined."))
+        shop.jobs.limiter("quota")(lambda job: Limit.per_day(2))
+        self.geocode = self.define("geocode", 0, middleware=[RateLimited("quota")])
+        self.steps = 0
 
     def define(self, name, error_rate, **options):
         @self.shop.jobs.task(name, **options)
@@ -76,9 +96,20 @@ class Simulation:
             self.bound.driver.cancel(jobs.dispatch(self.backup()).id)
             if step * STEP % (24 * HOUR) == 0:
                 jobs.dispatch(self.backup())
-            self.work()
+            self.work_with_intended_setbacks()
             self.watch(self.findings)
             self.now += STEP
+
+    def work_with_intended_setbacks(self) -> None:
+        """Users cancel every export, a daily quota runs out every other day, and one card is declined."""
+        jobs = self.shop.jobs
+        if self.steps == 0:
+            jobs.dispatch(self.decline())
+        if self.steps * STEP % (48 * HOUR) == 0:
+            jobs.dispatch_many(self.geocode() for _ in range(3))
+        self.steps += 1
+        jobs.dispatch_many(self.export() for _ in range(4))
+        self.work()
 
     def work(self) -> None:
         """Run the due jobs with the real command, which also records statistics."""
@@ -129,6 +160,8 @@ def assert_one_alert(simulation, fault, *, hours, load) -> None:
     simulation.fault = fault
     simulation.run(hours[1], load=load)
     assert [event for event, _ in simulation.signals] == ["opened"]
+    assert {"code": "expire", "push": "released"}.get(fault, "ConnectionError") in simulation.problems[0]
+    assert "secret" not in simulation.problems[0]
 
     simulation.fault = None
     simulation.run(hours[2], load=load)
@@ -356,3 +389,118 @@ def test_schedules_lists_the_stored_outcome_of_a_run(jobs_shop) -> None:
     jobs_shop.work()
 
     assert " succeeded" in runner.invoke(jobs_cli, ["schedules"]).stdout
+
+
+class UndefinedColumn(Exception):
+    pass
+
+
+def select(column):
+    try:
+        raise UndefinedColumn(f"column {column} does not exist")
+    except UndefinedColumn as error:
+        raise RuntimeError("The query failed.") from error
+
+
+@pytest.mark.parametrize(("attempts", "count"), [(9, 10), (1, 10), (1, 3), (9, 1)])
+@pytest.mark.system
+def test_one_error_in_several_jobs_raises_one_alert_that_names_it(simulation, attempts, count) -> None:
+    jobs = simulation.shop.jobs
+    for name, column in {"bill": "note", "index": "note", "notify": "note", "other": "rank"}.items():
+        task = jobs.task(name, max_attempts=attempts, backoff=9 * HOUR)(select)
+        jobs.dispatch_many(task(column) for _ in range(count))
+    simulation.work()
+    for _ in range(2):
+        simulation.watch(simulation.findings)
+        simulation.now += 2 * HOUR
+
+    unrelated, shared = sorted(simulation.problems, key=lambda problem: "bill" in problem)
+    assert all(word in shared for word in ("bill", "index", "notify", "caused by UndefinedColumn"))
+    assert "other" in unrelated
+
+
+def test_the_same_built_in_error_in_unrelated_code_raises_two_alerts(simulation) -> None:
+    def average():
+        return 1 / 0
+
+    def ratio():
+        return 1 / 0
+
+    for function in (average, ratio):
+        task = simulation.shop.jobs.task(function.__name__, max_attempts=1)(function)
+        simulation.shop.jobs.dispatch_many(task() for _ in range(10))
+    simulation.work()
+    simulation.watch(simulation.findings)
+
+    assert len(simulation.signals) == 2
+
+
+def test_deliberate_failures_are_urgent_once_they_repeat(simulation) -> None:
+    urgency = []
+    for _ in range(3):
+        simulation.shop.jobs.dispatch(simulation.decline())
+        simulation.work()
+        simulation.now += 2 * HOUR
+        urgency.append([finding.is_urgent for finding in simulation.findings()])
+
+    assert urgency == [[], [], [True]]
+
+
+def test_a_missing_commit_raises_an_alert_for_an_hour_and_a_rollback_none(simulation) -> None:
+    shop = simulation.shop
+    for task, end in ((simulation.mail, shop.session.close), (simulation.charge, shop.session.rollback)):
+        add(shop, "new")
+        shop.session.flush()
+        shop.jobs.dispatch(task())
+        end()
+    for _ in range(9):
+        simulation.watch(simulation.findings)
+        simulation.now += STEP
+
+    assert simulation.signals == [("opened", "mail"), ("closed", "mail")]
+    assert [job.name for job in shop.jobs.find_jobs(tag="flask_jobs:discarded")] == ["mail"]
+
+
+def test_a_row_is_named_while_it_has_failed_three_times_in_a_row(simulation) -> None:
+    shop = simulation.shop
+    add(shop, "fine")
+    add(shop, "revoked")
+    shop.session.commit()
+
+    @shop.jobs.schedule("@yearly", for_each=Order)
+    @shop.jobs.task("crm", max_attempts=1)
+    def crm(order) -> None:
+        if simulation.fault and order.state == "revoked":
+            raise PermissionError
+
+    named, listings = [], []
+    for fault in (True, True, False, True, True, True, False):
+        simulation.fault = fault
+        command(shop, "schedules", "run", "crm")
+        simulation.work()
+        simulation.watch(simulation.findings)
+        named.append(bool(simulation.findings()))
+        listings.append(command(shop, "schedules"))
+        simulation.now += STEP
+
+    assert named == [False, False, False, False, False, True, False]
+    assert "for order#2 have failed, most recently with PermissionError" in simulation.problems[0]
+    assert "failed for 1 row\n  jobs: 1 succeeded and 1 failed" in listings[0]
+
+
+@pytest.mark.parametrize(
+    ("details", "expected"),
+    [
+        ({"workers": (WorkerReport(1, 8, jobs=(RunningJob("id", "poll", "urgent", 1, 9),)),)}, "poll in queue urgent"),
+        ({"deaths": (WorkerDeath("was killed", 1, ("resize",)),) * 3}, "3 of them were running resize"),
+    ],
+    ids=["starvation", "crashes"],
+)
+def test_the_first_alert_names_the_job_that_holds_up_a_queue(simulation, details, expected) -> None:
+    simulation.shop.jobs.dispatch(simulation.mail())
+    simulation.now += STEP
+    report = SupervisorReport("web-1", 7, ("urgent", "default"), 600, **details)
+    simulation.bound.driver.write_notes([HEARTBEATS.note("web-1:7", json.dumps(asdict(report)))])
+    simulation.watch(simulation.findings)
+
+    assert expected in simulation.problems[0]
