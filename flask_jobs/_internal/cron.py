@@ -31,7 +31,7 @@ _FIRST_MONDAY = 4 * _DAY
 
 _EVERY = "every "
 
-# One letter turns a shorter name into another place, as with Rome and Nome.
+# One letter turns a shorter name into another place, as with Rome and Nome.  # codespell:ignore
 _SHORTEST_TYPO = 5
 
 _MACROS = {

@@ -19,6 +19,7 @@ from ..operations.jobs.lookup.finder import FoundJob, JobFinder
 from ..operations.jobs.lookup.infos import name_status
 from ..operations.jobs.queries import keys_of_row
 from ..operations.jobs.reports import describe_reach, find_stop_request
+from ..operations.jobs.search_terms import strip_log_label
 from ..records.info import JobInfo
 from ..serializer.index_keys import digest_in_scope, digests_in_any_scope, tag_key
 from .output import say, show_json_with, show_page
@@ -29,6 +30,8 @@ def select_digests(target: CommandTarget, *, row: str | None, tag: str | None, s
     """Return the digests that the options select. Without `scope`, they cover all tenants."""
     if (row is None) == (tag is None):
         raise click.UsageError("Pass either --row or --tag.")
+    if row is not None and strip_log_label(row) != row:
+        row = strip_log_label(row).removeprefix("row:")
     try:
         keys = keys_of_row(target.state.records, row) if tag is None else [tag_key(tag)]
     except InvalidArgument as error:

@@ -14,6 +14,7 @@ from ..driver.stored import State, StoredBatch, StoredChain
 from ..driver.validation import did_you_mean, normalized_id, split_short_id
 from ..operations.jobs.browsing import AnyJob, failed_jobs, find_stored_job, find_workflow, first_newer, stored_jobs
 from ..operations.jobs.reports import UnstoredJob, describe_reach, id_of, look_up_job
+from ..operations.jobs.search_terms import strip_log_label
 from ..operations.notes.finished import finished_jobs
 from ..operations.schedules import read_schedules
 from . import output
@@ -75,7 +76,7 @@ def expand_ids(target: CommandTarget, raw_id: Sequence[str], *sources: IdSource)
     A prefix that matches no id in the given sources is returned unchanged. An ambiguous prefix is a usage error.
     """
     texts = [word for text in raw_id for word in (sys.stdin.read().lstrip("\ufeff").split() if text == "-" else [text])]
-    return [_expand_id(target, text, sources) for text in texts]
+    return [_expand_id(target, strip_log_label(text), sources) for text in texts]
 
 
 def expand_one_id(target: CommandTarget, raw_id: str, *sources: IdSource) -> str:
@@ -127,9 +128,11 @@ def _exit_with_unknown(target: CommandTarget, raw_id: str, id_: str | None) -> N
         near = did_you_mean(raw_id, [schedule.name for schedule in read_schedules(target)], kind="the schedule ")
         print_error(f"{raw_id!r} is neither an id nor a schedule on connection {target.name!r}.{near}")
     else:
+        others = [f"--connection {name}" for name in target.state.job_connections() if name != target.name]
+        elsewhere = f" To look elsewhere, add {' or '.join(others)}." if others else ""
         print_error(
             f"There is no job {raw_id!r} on connection {target.name!r}: it has ended, or never existed. "
-            f"{describe_reach(target)}{_DROPPED_HINT.format(id_)}"
+            f"{describe_reach(target)}{elsewhere}{_DROPPED_HINT.format(id_)}"
         )
     raise click.exceptions.Exit(output.ERROR)
 

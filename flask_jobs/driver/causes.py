@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import re
+from itertools import takewhile
 
 from .envelope import ErrorRecord
 
@@ -11,6 +12,8 @@ _FRAME = re.compile(r'^[ |]*File "(?P<file>[^"\n]*)", line \d+, in (?P<function>
 
 # Files outside the application: the standard library, installed packages and flask_jobs.
 _FOREIGN = re.compile(r"^<|/lib/python3|/site-packages/|/dist-packages/|/flask_jobs/")
+
+_PACKAGE = re.compile(r".*(?:-packages|/lib/python3[^/]*)/(\w+)")
 
 # The separator between the tracebacks of chained exceptions.
 _NEXT_ERROR = re.compile(r"^(?:The above exception was the direct cause|During handling of the above)", re.MULTILINE)
@@ -43,3 +46,11 @@ def innermost_of(error: ErrorRecord) -> ErrorRecord:
     if later and (line := _ERROR_LINE.search(first)) is not None:
         return ErrorRecord(line["type"], line["message"] or "", first)
     return ErrorRecord(error.type, error.message.partition("\n")[0], error.traceback)
+
+
+def library_of(error: ErrorRecord) -> str:
+    """Return the package that application code was calling, such as ``smtplib``, or an empty string."""
+    frames = list(_FRAME.finditer(_NEXT_ERROR.split(error.traceback)[-1]))
+    called = list(takewhile(lambda frame: _FOREIGN.search(frame["file"]), reversed(frames)))
+    package = _PACKAGE.match(called[-1]["file"]) if called else None
+    return "" if package is None else package[1]

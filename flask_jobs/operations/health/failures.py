@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from ...driver import history
-from ...driver.causes import innermost_of, place_of
+from ...driver.causes import innermost_of, library_of, place_of
 from ...driver.envelope import ErrorRecord, Event
 from ...driver.stored import StoredJob
 from ..findings import Finding
@@ -19,6 +19,10 @@ IN_A_ROW = 3
 _LIBRARY = "flask_jobs."
 _WITHOUT_EXCEPTION = {Event.TIMED_OUT: "a timeout", Event.WORKER_DIED: "a worker crash"}
 _LISTED_NAMES = 5
+
+# These do not say which service is down. The client library does, and some clients also name the address.
+_NETWORK_ERRORS = {"ConnectionRefusedError", "ConnectionResetError", "TimeoutError", "socket.gaierror"}
+_ADDRESS = re.compile(r"host='[^']+', port=\d+")
 
 
 def latest_error(job: StoredJob) -> ErrorRecord | None:
@@ -43,9 +47,11 @@ def key_of_error(error: ErrorRecord) -> str:
     inner = innermost_of(error)
     if inner.type.startswith(_LIBRARY) or not inner.traceback:
         return ""
-    # Unrelated code raises the same built-in errors, such as "division by zero".
-    is_generic = "." not in inner.type or not inner.message
-    parts = [inner.type, re.sub(r"\b\d+\b", "", inner.message), place_of(error) if is_generic else ""]
+    parts = [inner.type, re.sub(r"\b\d+\b", "", inner.message)]
+    if inner.type in _NETWORK_ERRORS and (client := library_of(error)):
+        parts += [client, *_ADDRESS.findall(error.message)[:1]]
+    elif "." not in inner.type or not inner.message:  # unrelated code raises the same built-in errors
+        parts.append(place_of(error))
     return hashlib.sha256("\0".join(parts).encode("utf-8", "replace")).hexdigest()[:16]
 
 

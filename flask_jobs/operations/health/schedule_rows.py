@@ -71,14 +71,14 @@ def _has_failed_in_a_row(runs: RowRuns) -> bool:
 
 
 def _describe(name: str, rows: Sequence[RowRuns], others: Sequence[Finding]) -> Finding:
-    title, latest = f"Schedule {name} keeps failing for some rows", rows[0].failures[0]
-    listed = ", ".join(str(runs.row)[:200] for runs in rows)
+    title, latest = f"Schedule {name} has rows that keep failing", rows[0].failures[0]
+    listed = ", ".join(str(runs.row)[:200] for runs in rows) + (
+        " and possibly others" if len(rows) == _MAX_ROWS else ""
+    )
     problem = (
         f"{title}: the last {IN_A_ROW} runs for {listed} have failed, most recently with {name_error(latest.error)}."
     )
-    advice = (
-        f"`flask jobs explain {latest.envelope.id}` shows the error. Correct the row, or leave it out of the query."
-    )
+    advice = f"`flask jobs explain {latest.envelope.id}` shows the error. If the row is at fault, correct it."
     # A row that has been failing for weeks must not turn a later outage of the whole job into a follow-up.
     job_name = latest.name if any(other.job_name == latest.name for other in others) else None
     return Finding("schedule-row", problem, advice, name, title=title, job_name=job_name, cause="failing")

@@ -99,7 +99,7 @@ def warn_of_missing_tenant(name: str) -> None:
 @cache
 def _warn_of_success_without_result(name: str | None) -> None:
     message = (
-        'find_jobs(state="done") has left out a %s job that succeeded, because "done" requires a stored result. Pass '
+        'find_jobs(state="done") has left out a successful job of %s, because "done" requires a stored result. Pass '
         'outcome="succeeded" to find every success.'
     )
     log.write(logger, logging.WARNING, message, name)

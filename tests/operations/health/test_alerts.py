@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import random
+import socket
 import time
 from dataclasses import asdict, replace
 
@@ -504,3 +506,40 @@ def test_the_first_alert_names_the_job_that_holds_up_a_queue(simulation, details
     simulation.watch(simulation.findings)
 
     assert expected in simulation.problems[0]
+
+
+def test_each_unavailable_service_raises_one_alert(simulation) -> None:
+    requests, jobs = pytest.importorskip("requests"), simulation.shop.jobs
+    with socket.socket() as crm, socket.socket() as bank, requests.Session() as http:
+        http.trust_env = False
+        for server in (crm, bank):
+            server.bind(("127.0.0.1", 0))  # not listening, so connections are refused
+
+        def read(port):
+            http.get(f"http://127.0.0.1:{port}/read")
+
+        def write(port):
+            http.post(f"http://127.0.0.1:{port}/write")
+
+        for name, function, server in (("crm.read", read, crm), ("crm.write", write, crm), ("bank.read", read, bank)):
+            task = jobs.task(name, max_attempts=1 if function is read else 9, backoff=HOUR)(function)
+            jobs.dispatch_many(task(server.getsockname()[1]) for _ in range(10))
+        simulation.work()
+    simulation.watch(simulation.findings)
+
+    assert sorted(problem.count("crm.") for problem in simulation.problems) == [0, 2]
+    assert all("ConnectionRefusedError" in problem for problem in simulation.problems)
+
+
+def test_the_first_alert_names_the_job_that_times_out(simulation) -> None:
+    @simulation.shop.jobs.task("render", timeout=0.01, backoff=HOUR)
+    async def render() -> None:
+        await asyncio.Event().wait()
+
+    simulation.shop.jobs.dispatch_many(render() for _ in range(10))
+    simulation.work()
+    simulation.watch(simulation.findings)
+
+    assert simulation.problems == [
+        "render keeps failing: 10 of its last 10 attempts failed, most often with a timeout."
+    ]

@@ -208,4 +208,6 @@ def test_a_base_model_finds_the_rows_of_its_subclasses_but_not_the_reverse(shop,
     (found,) = jobs.find_jobs("link:aB3")
 
     assert found.id in command(shop, "list", "--row", "link#aB3")
+    assert found.id in command(shop, "list", "--row", "[row:link:aB3]")
+    assert "link:expire" in command(shop, "show", f"[job:{found.id}]")
     assert not jobs.find_jobs("invitation:ab3")
