@@ -29,6 +29,7 @@ myst_heading_anchors = 4
 
 html_theme = "furo"
 html_title = "flask_jobs"
+html_search_scorer = "search_scorer.js"
 pygments_style = "default"
 
 

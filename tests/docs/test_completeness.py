@@ -13,6 +13,7 @@ from flask_jobs import config, driver, errors, events
 from flask_jobs.cli import jobs_cli
 from flask_jobs.driver import operator_capabilities
 from flask_jobs.drivers import BUILT_IN
+from flask_jobs.operations.findings import KINDS
 from flask_jobs.registry.registry import OPTIONS
 from flask_jobs.testing import FakeQueue, Result, contract
 
@@ -84,3 +85,27 @@ def test_every_public_name_is_documented() -> None:
     in_blocks = set(re.findall(r"\w+", (DOCS / "reference/api.md").read_text("utf-8")))
 
     assert set(flask_jobs.__all__) <= everything | in_blocks
+
+
+def first_cells(page: str, heading: str) -> list[str]:
+    """Return the first cell of each table row in this section."""
+    section = (DOCS / page).read_text("utf-8").split(f"# {heading}\n")[1]
+    return re.findall(r"^\| (`.+?`) \|", section if heading == "API" else section.split("\n#")[0], re.MULTILINE)
+
+
+def test_the_tables_list_exactly_the_findings_and_the_options_of_work_and_dispatch() -> None:
+    work_options = {max(parameter.opts, key=len) for parameter in jobs_cli.commands["work"].params}
+    _, _, *dispatch_options = inspect.signature(flask_jobs.Jobs.dispatch).parameters
+
+    assert {cell.strip("`") for cell in first_cells("guides/monitoring.md", "Findings")} == set(KINDS)
+    assert {re.match(r"`([a-z-]+)", cell)[1] for cell in first_cells("reference/cli.md", "work")} == work_options
+    assert {cell.strip("`") for cell in first_cells("reference/jobs.md", "Dispatch options")} == set(dispatch_options)
+
+
+def test_the_api_page_has_the_signature_of_every_method_of_the_extension() -> None:
+    calls = {re.match(r"`(\w+)", cell)[1]: cell for cell in first_cells("reference/api.md", "API")}
+    for name, method in inspect.getmembers(flask_jobs.Jobs, inspect.isfunction):
+        if not name.startswith("_"):
+            shown, parameters = re.findall(r"\w+", calls[name])[1:], list(inspect.signature(method).parameters)[1:]
+
+            assert shown == (parameters[: len(shown)] if "…" in calls[name] else parameters), name
