@@ -142,6 +142,27 @@ def ship(order: Order) -> None:
         current_job.step("report", write, f"shipped {order.name} after {error}")
 
 
+@jobs.task("stored.notify")
+def notify(order: Order) -> None:
+    """Is refused by an HTTP service, waits, and calls the step again under the same name."""
+    import requests
+
+    def post() -> None:
+        write("posted")
+        if not current_app.config.get("IS_ACCEPTED"):
+            response = requests.Response()
+            response.status_code, response.headers["Retry-After"] = 429, "7"
+            response.raise_for_status()
+
+    for _ in range(2):
+        try:
+            return current_job.step("post", post)
+        except requests.HTTPError as error:
+            current_job.wait("back off", 1)
+            current_job.step("report", write, f"{error.response.status_code} {error.response.headers['Retry-After']}")
+    return None
+
+
 @jobs.register("stored.fails")
 class Fails(Job):
     """Fails until the ledger contains "mended"."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 import time_machine
@@ -19,6 +20,7 @@ from flask_jobs.drivers.brokers.driver import SENT_AND_STORED
 from flask_jobs.drivers.memory.driver import MemoryDriver
 from flask_jobs.events import ConnectionEvents
 from flask_jobs.execution.stop_requests import StopRequest
+from flask_jobs.operations.findings import Finding
 from flask_jobs.operations.jobs.lookup.fallback import id_of_retry
 from flask_jobs.operations.notes.audit_log import actions_on, read_actions
 from flask_jobs.operations.notes.control_commands import read_commands
@@ -169,3 +171,14 @@ def test_the_notes_that_version_0_4_added_are_readable() -> None:
         assert (backup.succeeded_at, backup.failed_at, backup.is_reported) == (NOW - 900, NOW - 60, True)
         assert read_load_errors(NoteStore(driver)) == [LoadError("web-1", ("default",), "ImportError", 0)]
         assert (row.model, row.identity, problem) == ("user", (7,), "Unknown time zone.")
+
+
+def test_the_fields_that_version_0_5_added_are_readable() -> None:
+    with time_machine.travel(NOW, tick=False):
+        driver, events = load_notes("notes-0.5.jsonl"), Mock()
+        related = Finding("failing-attempts", "Failing.", subject="mail", job_name="mail", error_key="0123456789abcdef")
+        FindingWatch(driver, events, lambda: [related])()
+
+        assert events.finding_opened.call_args.kwargs["is_follow_up"]
+        assert LastOutcomes(NoteStore(driver), now=NOW).discarded == {"reset": NOW - 60}
+        assert read_heartbeats(driver)[0].deaths[0].job_names == ("resize",)

@@ -38,7 +38,8 @@ def on_redis(example: Path, folder: Path) -> Iterator[Flask]:
     for key, (kind, content) in json.loads(text).items():
         match kind:
             case "hash":
-                client.hset(key, mapping=content)
+                # hiredis ignores the client's encoding, and some values are binary.
+                client.hset(key, mapping={field: value.encode("latin-1") for field, value in content.items()})
             case "string":
                 client.set(key, content)
             case "set":

@@ -3,7 +3,8 @@
 Whenever a format gets a new version, run it with the release that introduces the version, and commit the folder. It
 needs Redis on the default port. With `--lines`, it writes the example of jobs that wait in line instead, and with
 `--waits` that of durable waits, metadata and endings. `--call-sites` needs 0.3.0, whose waits have a call site.
-`--history` writes outcomes, the index of rows, and a job that has caught a step's error.
+`--history` writes outcomes, the index of rows, and a job that has caught a step's error. `--responses` adds a job
+that has caught an HTTP error before a `wait`, and one that was discarded.
 """
 
 from __future__ import annotations
@@ -45,6 +46,7 @@ from tests.stored.shop import (
     note_exclusive,
     note_later,
     note_limited,
+    notify,
     remind,
     ship,
 )
@@ -147,6 +149,18 @@ def fill_history(app: Flask) -> None:
         assert jobs.work_one() is not None
 
 
+def fill_responses(app: Flask) -> None:
+    """Add a second order to the history's example, with a job that waits after an HTTP error, and a discarded job."""
+    fill_history(app)
+    with app.app_context():
+        db.session.add(order := Order(name="books"))
+        db.session.commit()
+        jobs.dispatch(notify(order), queue="hooks")
+        assert jobs.work_one("hooks") is not None
+        order.name = "never committed"
+        jobs.dispatch(compare({}, order))
+
+
 def limit_of_one() -> Any:
     """Return a fetch limit of one job."""
     from flask_jobs.driver.envelope import Room
@@ -220,5 +234,6 @@ if __name__ == "__main__":
         "--waits": fill_waits,
         "--call-sites": fill_call_sites,
         "--history": fill_history,
+        "--responses": fill_responses,
     }
     main(Path(sys.argv[1]), examples["".join(sys.argv[2:])])
