@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from importlib.metadata import version as version_of
+from pathlib import Path
 
 from sphinx.application import Sphinx
 
@@ -29,7 +30,7 @@ myst_heading_anchors = 4
 
 html_theme = "furo"
 html_title = "flask_jobs"
-html_search_scorer = "search_scorer.js"
+html_search_scorer = str(Path(__file__).with_name("search_scorer.js"))
 pygments_style = "default"
 
 

@@ -85,5 +85,7 @@ def _name_other_jobs(finding: Finding, findings: Sequence[Finding]) -> Finding:
         return finding
     more = f" and {len(names) - _LISTED_NAMES} more" if len(names) > _LISTED_NAMES else ""
     return replace(
-        finding, problem=f"{finding.problem} The same error affects {', '.join(names[:_LISTED_NAMES])}{more}."
+        finding,
+        problem=f"{finding.problem} The same error affects {', '.join(names[:_LISTED_NAMES])}{more}.",
+        advice=f"{finding.advice} Do the same for those other jobs.",
     )
