@@ -25,6 +25,7 @@ APP_PACKAGES = ["flask-sqlalchemy", "pytest"]
 SUITE_PACKAGES = [
     "flask-sqlalchemy-lite",
     "freezegun",
+    "httpx",
     "hypothesis",
     "psutil",
     "psycopg2-binary",
@@ -32,6 +33,7 @@ SUITE_PACKAGES = [
     "pytest-timeout",
     "pytest-xdist",
     "pytz",
+    "requests",
     "time-machine",
 ]
 EXTRAS = ["metrics", "mysql", "postgresql", "rabbitmq", "redis", "sqs", "tracing"]
@@ -272,6 +274,7 @@ class Row:
         self.install(EXTRAS, *SUITE_PACKAGES, *packages)
         shutil.rmtree(self.folder / "tests", ignore_errors=True)
         shutil.copytree("tests", self.folder / "tests", ignore=shutil.ignore_patterns("__pycache__"))
+        shutil.copytree("docs/guides", self.folder / "docs/guides", dirs_exist_ok=True)  # some tests read the manual
         shutil.copy("pyproject.toml", self.folder)
         command = [self.python, "-m", "pytest", "-q", "-m", "not volume and not alone", *arguments]
         with self.session.chdir(self.folder):
