@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, TypeVar, cast
 from flask import Flask, after_this_request, got_request_exception, has_request_context
 
 from .commit_queue import QUEUE, CommitHandler, CommitQueue, QueuedItem, Uncommitted
-from .internals import intercept_request_errors, is_clean
+from .internals import has_begun_transaction_of, intercept_request_errors, is_clean
 from .transaction_state import HIDDEN_WRITE, TransactionState
 from .unflushed import count_changes, describe_changes
 from .write_tracker import rolled_back, tracker_of
@@ -117,7 +117,8 @@ def find_missing_commit(session: Session) -> Uncommitted | None:
     if queue.has_failed or not queue.has_jobs_to_lose:
         return None
     changes = describe_changes(session)
-    if queue.state.find_hidden_writes():
+    # In an outer transaction, such as that of a rollback fixture, the write may belong to another session.
+    if any(has_begun_transaction_of(session, connection) for connection in queue.state.find_hidden_writes()):
         changes.append(HIDDEN_WRITE)
     return queue.describe_uncommitted(changes) if changes or queue.is_missing_commit else None
 

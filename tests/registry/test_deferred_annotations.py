@@ -33,7 +33,7 @@ def jobs() -> Iterator[Jobs]:
         return False
 
     app = Flask(__name__)
-    app.config.update(SECRET_KEY="secret", JOBS_DEFAULT="sync", JOBS_MAINTENANCE=is_closed)
+    app.config.update(SECRET_KEY="secret", TESTING=True, JOBS_DEFAULT="sync", JOBS_MAINTENANCE=is_closed)
     jobs = Jobs(app)
     with app.app_context():
         yield jobs

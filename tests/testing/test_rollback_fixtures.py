@@ -3,6 +3,7 @@
 import logging
 import uuid
 from contextlib import ExitStack, contextmanager
+from contextvars import Context
 from unittest import mock
 
 import pytest
@@ -92,7 +93,7 @@ def url(request):
 @pytest.fixture(params=FIXTURES, ids=lambda fixture: fixture.__name__)
 def shop(request, open_shop, url, caplog):
     """A shop in a rollback fixture and an app context. Afterwards, no row, job or error may remain."""
-    shop = open_shop(FIXTURES[request.param], url=url, TESTING=True)
+    shop = open_shop(FIXTURES[request.param], url=url, TESTING=True, JOBS_ON_MISSING_COMMIT="raise")
     if shop.engine.name == "postgresql":
         shop.engine.update_execution_options(isolation_level="READ COMMITTED")
 
@@ -136,8 +137,7 @@ def count_stored(shop):
 def request(shop, view):
     """Send a request in a separate app context."""
     shop.view = view
-    with shop.context():
-        assert shop.app.test_client().post("/").status_code == 200
+    assert Context().run(shop.app.test_client().post, "/").status_code == 200
 
 
 @pytest.mark.parametrize("kind", ["plain", "step", "atomic"])
