@@ -95,6 +95,11 @@ def check_failures(
             yield _failure("rising-failure", cause, f"{recent:,} times in the last ten minutes")
 
 
+def has_long_runs(supervisors: Sequence[SupervisorReport]) -> bool:
+    """Whether any job has run for long enough that `check_runs` could report it."""
+    return any(job.seconds + report.seconds_ago >= LONG_RUN for report in supervisors for job in report.jobs)
+
+
 def check_runs(
     supervisors: Sequence[SupervisorReport], baseline: Baseline, overruns: Mapping[str, float]
 ) -> Iterator[Finding]:

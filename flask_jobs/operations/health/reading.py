@@ -10,7 +10,7 @@ from ...app_state import BoundConnection
 from ...driver import Driver, Inspectable
 from ..jobs.browsing import read_causes, read_failures_by_name
 from ..notes.deploys import read_deploys
-from ..notes.heartbeats import LONG_RUN, SupervisorReport, read_heartbeats
+from ..notes.heartbeats import SupervisorReport, read_heartbeats
 from ..notes.kinds import (
     NoteStore,
 )
@@ -19,6 +19,7 @@ from ..notes.queue_sizes import QueueRates, read_rates, recent_queue_sizes
 from ..notes.stats import HOUR, read_stats
 from ..queues import active_queues, read_queues
 from ..schedules import read_schedules
+from .anomalies import has_long_runs
 from .latency import diagnose_queues
 from .partitions import add_stopped_partitions
 from .sampling import add_jobs
@@ -108,8 +109,7 @@ def _add_schedules(snapshot: Snapshot, bound: BoundConnection) -> Snapshot:
 
 def _add_baseline(snapshot: Snapshot, driver: Driver, notes: NoteStore) -> Snapshot:
     has_failures = any(stats.causes for stats in snapshot.recent.values())
-    run_times = [job.seconds + report.seconds_ago for report in snapshot.supervisors for job in report.jobs]
-    if not has_failures and max(run_times, default=0.0) < LONG_RUN:
+    if not has_failures and not has_long_runs(snapshot.supervisors):
         return snapshot
     return replace(
         snapshot,
