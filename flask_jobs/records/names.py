@@ -90,7 +90,7 @@ class _Fingerprint:
 
 
 def _members_of(value: Any) -> Iterable[object] | None:
-    """Return the parts of a value that a loop may build anew in each turn, or None for any other object."""
+    """Return the parts of a value that a loop may rebuild in each iteration, or None for any other object."""
     cls = type(value)
     if issubclass(cls, dict):
         return chain.from_iterable(dict.items(value))

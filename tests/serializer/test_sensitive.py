@@ -369,7 +369,7 @@ def test_step_names_are_hidden_if_the_job_is_not_registered(
 @pytest.mark.parametrize(
     "misuse",
     [
-        lambda name: [current_job.step(name, int) for _ in range(2)],
+        lambda name: [current_job.step(name, int, number) for number in range(2)],
         lambda name: current_job.step(name, current_job.step, "inner", int),
         lambda name: current_job.step(name, object),
         lambda name: current_job.cursor(name, start=0).commit(object()),
