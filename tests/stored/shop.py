@@ -121,7 +121,7 @@ def export() -> None:
 def remind() -> None:
     """Sleeps between two steps."""
     current_job.step("welcome", write, "welcomed")
-    pause = getattr(current_job, "wait", current_job.sleep)  # the releases that stored this job had only `sleep`
+    pause = getattr(current_job, current_app.config.get("PAUSE_METHOD", "sleep"))
     pause("trial", current_app.config.get("DEADLINE", 0))
     current_job.step("remind", write, "reminded")
 

@@ -33,6 +33,13 @@ def stored(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Flask]:
         db.engine.dispose()
 
 
+@pytest.fixture(params=["sleep", "wait"])
+def either_method(request: pytest.FixtureRequest, stored: Flask) -> None:
+    """The job that was stored in a `sleep` resumes with the same code, or after a deploy that changed it to `wait`."""
+    stored.config["PAUSE_METHOD"] = request.param
+
+
+@pytest.mark.usefixtures("either_method")
 @pytest.mark.parametrize(
     ("job_id", "queue", "name"), [(SLEEPING, "reminders", "trial"), (AFTER_CURSOR, "exports", "approved")]
 )
@@ -45,6 +52,7 @@ def test_a_wait_keeps_its_deadline_without_a_warning(
     assert [record.message for record in caplog.records if record.levelno >= logging.WARNING] == []
 
 
+@pytest.mark.usefixtures("either_method")
 def test_a_sleep_ends_at_its_deadline(stored: Flask) -> None:
     with time_machine.travel(dt.datetime(2126, 1, 1, 13, tzinfo=dt.UTC)):
         jobs.work_one("reminders").assert_done()
