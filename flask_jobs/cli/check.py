@@ -88,9 +88,8 @@ def _plan_workers(
     @contextmanager
     def noting_refusal() -> Iterator[None]:
         try:
-            with redirect_stderr(
-                StringIO()
-            ):  # its warnings are about one command, such as the pools that it leaves out
+            # Its warnings are about one command, such as the pools that it leaves out.
+            with redirect_stderr(StringIO()):
                 yield
         except JobsError as error:
             refusals.append(str(error))
