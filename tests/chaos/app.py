@@ -245,7 +245,7 @@ class Waiting(Resumable):
             self._step(0, opened_at)
             self._fall_back(opened_at)
             self._record("sleeping")
-            current_job.sleep("nap", NAP)
+            current_job.wait("nap", NAP)
             self._record("woke")
             ready_at = self._step(1, opened_at) + NAP
             self._record("checking")
@@ -279,10 +279,11 @@ class Waiting(Resumable):
                 raise Refused
             self._record("accepted")
 
-        try:
-            current_job.step("call", call)
-        except Refused:
-            current_job.sleep("back off", NAP)
+        while True:
+            try:
+                return current_job.step("call", call)
+            except Refused:
+                current_job.wait("back off", NAP)
 
     def _step(self, page: int, opened_at: float) -> float:
         """Write the page unless an earlier attempt has, and return when it was written."""

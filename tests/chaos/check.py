@@ -146,8 +146,6 @@ class Check:
 
     def _check_warnings(self) -> None:
         for message in self._timeline.warnings:
-            if "sleep() after an error of the step 'call'" in message:  # earlier releases run the app, and lack `wait`
-                continue
             self._report(None, f"a job that follows the replay rules got a warning: {message}")
 
     def _check_duration(

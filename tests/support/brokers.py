@@ -34,8 +34,10 @@ def _version(url: str) -> str | None:
 def required_rabbitmq() -> str:
     """Return the URL of the RabbitMQ test server, from the environment or at the default port."""
     url = os.environ.get(RABBITMQ) or (_DEFAULT_URL if "port" in STEPS else "")
-    if not url or _version(url) is None:
-        missing("RabbitMQ", f"no RabbitMQ server answers at {url or _DEFAULT_URL}; set {RABBITMQ}")
+    if not url:
+        missing("RabbitMQ", f"JOBS_TEST_SERVERS excludes the standard port of RabbitMQ; set {RABBITMQ}")
+    if _version(url) is None:
+        missing("RabbitMQ", f"no RabbitMQ server answers at {url}; set {RABBITMQ}")
     record_server_used(f"RabbitMQ {_version(url)}")
     return url
 

@@ -108,7 +108,9 @@ class LinesContract(Contract):
 
         lines.settle([Ack(pop_all(lines)[0], line_limit=limit)])
 
-        assert len(pop_all(lines)) == enqueued
+        # Count before the next pop, whose periodic scan may fill the line up to its stored limit.
+        assert lines.size("default") == Sizes(ready=enqueued, reserved=2, waiting=17 - enqueued)
+        assert len(pop_ids(lines, amount=enqueued)) == enqueued
 
     def test_cancelled_jobs_leave_the_line(self, lines: Inspectable) -> None:
         skip_unless(lines, Inspectable)

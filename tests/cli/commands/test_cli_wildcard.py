@@ -60,7 +60,7 @@ def test_a_pool_skips_the_queues_of_other_pools(shop: Any) -> None:
 @pytest.mark.parametrize(
     "broker",
     [
-        {"driver": "rabbitmq", "url": "amqp://127.0.0.1"},
+        {"driver": "rabbitmq", "url": "amqp://127.0.0.1:1"},
         {"driver": "sqs", "region": "us-east-1", "endpoint": "http://127.0.0.1:1"},
     ],
 )

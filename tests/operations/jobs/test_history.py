@@ -261,7 +261,7 @@ def test_without_a_history_no_outcome_is_guessed(open_store):
 
 
 def test_a_broker_keeps_the_history_as_long_as_its_store(open_store):
-    broker = {"driver": "rabbitmq", "url": "amqp://127.0.0.1", "store": "database"}
+    broker = {"driver": "rabbitmq", "url": "amqp://127.0.0.1:1", "store": "database"}
     shop = open_store(JOBS_CONNECTIONS={"database": {"keep_history": 30 * DAY}, "broker": broker})
 
     assert shop.jobs.driver("broker").keep_history == 30 * DAY
