@@ -1,12 +1,17 @@
 PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
-READY := $(VENV)/.ready
-DEMO_READY := $(VENV)/.demo-ready
+# A target that depends on $(INSTALLED)/NAME gets the packages of the extra dev-NAME.
+INSTALLED := $(VENV)/.installed
+EXTRAS := $(addprefix $(INSTALLED)/,system coverage demo docs lint matrix test types)
+PIP_INSTALL := $(BIN)/python -m pip install --disable-pip-version-check
+LOCKED := --quiet --constraint requirements-dev.lock
 PYTEST := $(BIN)/python -m pytest
-# The tests that `test` and `test-system` divide between them.
-ROUTINE := not slow and not repeated and not alone and not volume
-QUICK := $(if $(TESTS),not slow and not alone and not volume,not (system or extended) and $(ROUTINE))
+NOT_RELEASE := not (release or alone or volume)
+# The ignored folders have no quick tests. Collecting them takes time, and needs more packages.
+QUICK := -m "not ci and $(NOT_RELEASE)" --ignore-glob="*/system" --ignore=tests/browser
+SELECTION := $(if $(TESTS),-m "$(NOT_RELEASE)" $(TESTS),$(QUICK))
+SELECTION_PACKAGES := $(INSTALLED)/$(if $(TESTS),system,test)
 # pytest exits with 5 if it selects no test, and most paths have no timing or load test.
 ALLOW_NONE := || [ $$? = 5 ]
 WORKERS ?= 3
@@ -15,82 +20,77 @@ RUNS ?= 3
 # Tests start many processes, each of which would compile the package again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: demo test test-system test-all coverage test-matrix chaos lint format types docs bench bench-quick bench-count lock clean
+.PHONY: demo test test-system test-all coverage test-matrix chaos lint format types docs bench bench-quick bench-count install lock clean
 
-demo: $(DEMO_READY)  ## Run the demo on SQLite
+demo: $(INSTALLED)/demo  ## Run the demo on SQLite
 	$(BIN)/python -m example_app.demo
 
-test: $(READY)  ## Run the fast tests, and the driver contract once per store; TESTS=path runs all but the slow tests there
-	$(PYTEST) -n $(WORKERS) -m "$(QUICK)" $(TESTS)
+test: $(SELECTION_PACKAGES)  ## Run the quick tier; TESTS=path runs the quick and CI tiers there
+	$(PYTEST) -n $(WORKERS) $(SELECTION)
 
-test-system: $(READY)  ## Run the tests that start processes or inject faults, the contract variants and the extended cases
-	$(PYTEST) -n $(WORKERS) -m "(system or extended) and $(ROUTINE)" $(TESTS)
+test-system: $(INSTALLED)/system  ## Run the CI tier, without the quick tests
+	$(PYTEST) -n $(WORKERS) --dist worksteal -m "ci and $(NOT_RELEASE)" $(TESTS)
 
-test-all: $(READY) $(if $(filter 1,$(SAMPLE)),test)  ## Run every test, or all in TESTS; SAMPLE=1 only samples the slow ones, VOLUME=1 adds load tests
-ifeq ($(SAMPLE),1)
-# One run for the system tests and the sample: it collects once, and system tests use the cores while slow tests wait.
-	$(PYTEST) -n $(WORKERS) --dist worksteal -m "(system and $(ROUTINE)) or sampled" $(TESTS) $(ALLOW_NONE)
-else
+test-all: $(INSTALLED)/system  ## Run all three tiers, or their tests in TESTS; VOLUME=1 adds load tests
 	$(PYTEST) -n $(WORKERS) --dist worksteal -m "not alone and not volume" $(TESTS)
 	$(PYTEST) -m "alone and not volume" $(TESTS) $(ALLOW_NONE)
-endif
 ifeq ($(VOLUME),1)
 	$(PYTEST) -m volume --timeout 1200 $(TESTS) $(ALLOW_NONE)
 endif
 
-coverage: $(READY)  ## Measure the branch coverage of `make test`, or of TESTS, including subprocesses
+coverage: $(INSTALLED)/coverage $(SELECTION_PACKAGES)  ## Measure the branch coverage of `make test`, or of TESTS, including subprocesses
 	$(BIN)/coverage erase
-	-$(BIN)/coverage run -m pytest -n $(WORKERS) -m "$(QUICK)" $(TESTS)
+	-$(BIN)/coverage run -m pytest -n $(WORKERS) $(SELECTION)
 	$(BIN)/coverage combine --quiet
 	$(BIN)/coverage report
 
-test-matrix: $(READY)  ## Test the wheel on other Pythons, libraries and servers; ROWS lists nox sessions, APP_ONLY=1 skips their suites
+test-matrix: $(INSTALLED)/matrix  ## Test the wheel on other Pythons, libraries and servers; ROWS lists nox sessions, APP_ONLY=1 skips their suites
 	$(BIN)/nox $(if $(ROWS),--sessions $(foreach row,$(ROWS),"$(row)")) $(if $(filter 1,$(APP_ONLY)),-- --app-only)
 
-chaos: $(READY)  ## Inject random faults under load for CHAOS_SECONDS per store; CHAOS_SEED repeats a run
+chaos: $(INSTALLED)/test  ## Inject random faults under load for CHAOS_SECONDS per store; CHAOS_SEED repeats a run
 	CHAOS_SECONDS=$${CHAOS_SECONDS:-120} $(BIN)/python -m tests.chaos
 
-lint: $(READY)
+lint: $(INSTALLED)/lint
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/lint-imports
 	$(BIN)/codespell
 
-format: $(READY)
+format: $(INSTALLED)/lint
 	$(BIN)/ruff check --fix .
 	$(BIN)/ruff format .
 
-types: $(READY)
+types: $(INSTALLED)/types
 	$(BIN)/mypy
 
-docs: $(READY)
+docs: $(INSTALLED)/docs
 	$(BIN)/sphinx-build -W --keep-going -b html docs docs/_build/html
 
-bench: $(READY)  ## Compare with peers on the shop workload, RUNS times; about an hour on an idle machine
+bench: $(INSTALLED)/test  ## Compare with peers on the shop workload, RUNS times; about an hour on an idle machine
 	$(BIN)/python -m benchmarks.shop --install --runs $(RUNS) --write benchmarks/RESULTS.md
 
-bench-quick: $(READY)  ## Compare with the same work without a queue
+bench-quick: $(INSTALLED)/test  ## Compare with the same work without a queue
 	$(BIN)/python -m benchmarks.shop --runs 1 --section throughput --only flask_jobs --only "no queue"
 
-bench-count: $(READY)  ## Count instructions and round trips, and fail on a rise above 1 %; OPTIONS=--help lists the options
+bench-count: $(INSTALLED)/test  ## Count instructions and round trips, and fail on a rise above 1 %; OPTIONS=--help lists the options
 	$(BIN)/python -m benchmarks.count --install $(OPTIONS)
 
-$(DEMO_READY): requirements-dev.lock pyproject.toml
-	@echo "Installing flask_jobs and Flask-SQLAlchemy into $(VENV)."
+install: $(EXTRAS)  ## Install the packages of every target
+
+$(INSTALLED):
 	@$(PYTHON) -m venv $(VENV)
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile --constraint requirements-dev.lock --editable . flask-sqlalchemy
-	@touch $(DEMO_READY)
+	@$(PIP_INSTALL) $(LOCKED) --only-binary uv uv 2> /dev/null || true
+	@mkdir $@
 
-$(READY): requirements-dev.lock pyproject.toml
-	@echo "Installing what development needs into $(VENV). This happens once, and takes a minute or two."
-	$(PYTHON) -m venv $(VENV)
-	$(BIN)/python -m pip install --disable-pip-version-check --requirement requirements-dev.lock
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-deps --editable .
-	@touch $(READY) $(DEMO_READY)
+# uv is several times faster, but does not exist for every platform and does not read pip's configuration.
+$(EXTRAS): $(INSTALLED)/%: requirements-dev.lock pyproject.toml | $(INSTALLED)
+	@echo "Installing the $* packages into $(VENV)."
+	@$(BIN)/uv pip install --python $(BIN)/python $(LOCKED) --editable ".[dev-$*]" 2> /dev/null || \
+		$(PIP_INSTALL) $(LOCKED) --no-compile --editable ".[dev-$*]"
+	@touch $@
 
-lock: $(READY)  ## Regenerate requirements-dev.lock
-	$(BIN)/python -m pip install --quiet pip-tools
-	$(BIN)/pip-compile --quiet --strip-extras --no-emit-index-url --no-emit-trusted-host --no-emit-find-links --no-header --extra dev --output-file requirements-dev.lock pyproject.toml
+lock: | $(INSTALLED)  ## Regenerate requirements-dev.lock
+	$(BIN)/uv pip compile --quiet --no-header --extra dev --output-file requirements-dev.lock pyproject.toml
 
 clean:
 	rm -rf $(VENV) .venv-bench .nox docs/_build .mypy_cache .pytest_cache .ruff_cache .hypothesis .coverage htmlcov

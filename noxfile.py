@@ -182,7 +182,7 @@ def snapshot_isolation(session: nox.Session) -> None:
         session.skip("MariaDB is not installed")
     files = [APP_TESTS, PRIVATE_API_TESTS, "tests/contract/test_mariadb.py", *APP_TRANSACTION_TESTS]
     # Of the habits, only those in requests and in atomic jobs that do not wait.
-    selection = "(mariadb or mysql) and (not test_habits or (often_sampled and (atomic or test_a_request)))"
+    selection = "(mariadb or mysql) and (not test_habits or test_a_request or (atomic and not (wait or check)))"
     Row(session).run_suite(*files, "-k", selection, "-n2", "-p", "tests.matrix.servers", "--server=mariadb")
 
 

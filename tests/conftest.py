@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from flask_jobs.drivers.database import schema
-from tests.support import properties, rotation
+from tests.support import properties
 from tests.support.apps import KINDS, InProcessShop, build_template_database
 from tests.support.databases import Databases
 from tests.support.harnesses import harness, no_listeners, realtime
@@ -27,7 +27,7 @@ from tests.support.stores import (
     travel,
     use_half_the_timeout,
 )
-from tests.support.system import SystemTests
+from tests.support.tiers import FolderTiers
 from tests.support.watchdog import Watchdog
 
 # The fixtures that every test can use, besides those below.
@@ -71,8 +71,7 @@ os.environ.pop("COLUMNS", None)
 def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(ServerReport())
     config.pluginmanager.register(Watchdog())
-    config.pluginmanager.register(SystemTests())
-    config.pluginmanager.register(rotation.Rotation(int(os.environ.get(rotation.VARIABLE) or 0)))
+    config.pluginmanager.register(FolderTiers())
     properties.configure_hypothesis(config)
     _keep_files_in_memory()
     if not hasattr(config, "workerinput"):  # xdist workers share the servers of the controller

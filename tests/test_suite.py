@@ -1,4 +1,4 @@
-"""The test suite itself: it always terminates, leaves no process behind, and rotates through all tests."""
+"""The test suite itself: it always terminates, leaves no process behind, and CI leaves out no file."""
 
 from __future__ import annotations
 
@@ -19,16 +19,17 @@ from tests.support.pairwise import choose_pairwise
 from tests.support.processes import wait_until
 from tests.support.reaper import is_alive
 
+pytestmark = pytest.mark.ci
+
 CONFTEST = """
-import os
 from contextlib import ExitStack
 from tests.support.processes import running_tests
-from tests.support.rotation import Rotation
+from tests.support.tiers import FolderTiers
 from tests.support.watchdog import Watchdog
 
 def pytest_configure(config):
     config.pluginmanager.register(Watchdog(grace=0))
-    config.pluginmanager.register(Rotation(int(os.environ.get("NUMBER", 0))))
+    config.pluginmanager.register(FolderTiers())
     if not hasattr(config, "workerinput"):
         run = ExitStack()
         run.enter_context(running_tests())
@@ -70,59 +71,39 @@ def test_serves(tmp_path):
     sys.stdin.read()
 """
 
-ROTATES = """
+TABLE = """
 import pytest
+from tests.support.stores import on
 
-@pytest.mark.parametrize("store", ["sqlite", "redis"])
-def test_quick(store): pass
-
-@pytest.mark.slow
-class TestSubject:
-    def test_one(self): pass
-    def test_two(self): pass
-
-@pytest.mark.slow
-@pytest.mark.alone
-def test_timed(): pass
+@on("sqlite", "redis")
+@pytest.mark.parametrize("row", range(3))
+def test_row(store, row): pass
 """
 
-ALWAYS_SAMPLED = """
-import pytest
+LIST_MARKERS = """
+import json, pathlib, sys, pytest
 
-@pytest.mark.parametrize("store", ["sqlite", pytest.param("redis", marks=[pytest.mark.slow, pytest.mark.sampled])])
-def test_everywhere(store): pass
-"""
+class Lister:
+    def pytest_collection_finish(self, session):
+        markers = {item.nodeid: [marker.name for marker in item.iter_markers()] for item in session.items}
+        pathlib.Path(sys.argv[1]).write_text(json.dumps(markers))
 
-OFTEN_SAMPLED = """
-import pytest
-
-ON_A_SERVER = [pytest.param(number, marks=[pytest.mark.slow, pytest.mark.often_sampled]) for number in range(8)]
-
-@pytest.mark.parametrize("case", ["quick", *ON_A_SERVER])
-def test_case(case): pass
-"""
-
-LONG_TABLE = """
-import pytest
-
-@pytest.mark.parametrize("store", ["sqlite", "redis", "fake"])
-@pytest.mark.parametrize("row", range(8))
-def test_row(tmp_path, store, row): pass
+sys.exit(pytest.main(["--collect-only", "-qq", "-m", "not (alone or volume)"], plugins=[Lister()]))
 """
 
 
 @pytest.fixture
 def start_pytest(tmp_path):
     (tmp_path / "conftest.py").write_text(CONFTEST)
-    (tmp_path / "pytest.ini").write_text("[pytest]\nmarkers =\n slow\n alone\n repeated\n extended\n")
+    (tmp_path / "pytest.ini").write_text("[pytest]\nmarkers =\n ci\n")
     (tmp_path / "tests/system").mkdir(parents=True)
     base = {"PYTHONPATH": str(Path(__file__).parents[1]), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
 
-    def start(source, *arguments, folder="tests/system", **environment):
+    def start(source, *arguments, folder="tests/system"):
         (tmp_path / folder / "test_inner.py").write_text(source)
         process = subprocess.Popen(
             [sys.executable, "-m", "pytest", "-q", "-p", "timeout", "--basetemp=temp", *arguments],
-            env=os.environ | base | environment,
+            env=os.environ | base,
             cwd=tmp_path,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
@@ -138,7 +119,7 @@ def start_pytest(tmp_path):
         yield start
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("name", ["test_in_the_call", "test_after_a_failure"])
 def test_an_uninterruptible_hang_fails_with_a_stack_dump_and_the_run_continues(start_pytest, name):
     run = start_pytest(HANGS, "-p", "xdist", "-n", "1", "-k", f"{name} or test_next")
@@ -164,42 +145,24 @@ def test_servers_and_their_files_are_cleaned_up_after_the_run(start_pytest, numb
     assert not Path(folder).exists()
 
 
-def test_rotations_cover_all_variants_and_slow_tests_except_timed_ones(start_pytest):
-    def select(number):
-        run = start_pytest(ROTATES, "--collect-only", "-m", "sampled or not (slow or repeated)", NUMBER=number)
-        return [line.rpartition("::")[2] for line in run.communicate(timeout=60)[0].splitlines() if "::" in line]
+@pytest.mark.parametrize(("folder", "quick"), [("tests", ["0-sqlite", "1-sqlite", "2-sqlite"]), ("tests/system", [])])
+def test_the_quick_tier_has_every_row_on_the_first_store_and_no_system_test(start_pytest, folder, quick):
+    run = start_pytest(TABLE, "--collect-only", "-m", "not ci", folder=folder)
 
-    first, second = select("1"), select("2")
+    output, _ = run.communicate(timeout=60)
 
-    assert len(first) == len(second)
-    assert sorted(first + second) == ["test_one", "test_quick[redis]", "test_quick[sqlite]", "test_two"]
-
-
-@pytest.mark.parametrize("number", ["1", "2"])
-def test_a_variant_that_marks_itself_sampled_does_not_rotate_with_the_others(start_pytest, number):
-    run = start_pytest(ALWAYS_SAMPLED, "--collect-only", "-m", "not repeated", NUMBER=number)
-
-    assert run.communicate(timeout=60)[0].count("::test_everywhere") == 2
+    assert re.findall(r"::test_row\[(.+)\]", output) == quick
+    assert f"{6 - len(quick)} deselected" in output
 
 
-def test_often_sampled_tests_take_turns_while_their_quick_variant_always_runs(start_pytest):
-    def select(number):
-        run = start_pytest(OFTEN_SAMPLED, "--collect-only", "-m", "sampled or not (slow or repeated)", NUMBER=number)
-        return set(re.findall(r"::test_case\[(\w+)\]", run.communicate(timeout=60)[0]))
+@pytest.mark.timeout(300)
+def test_ci_runs_something_from_every_file_apart_from_load_and_timing_tests(tmp_path):
+    listing = tmp_path / "markers.json"
+    subprocess.run([sys.executable, "-c", LIST_MARKERS, listing], cwd=Path(__file__).parents[1], check=True)
 
-    first, second = select("1"), select("2")
+    tests = [(name.partition("::")[0], markers) for name, markers in json.loads(listing.read_text()).items()]
 
-    assert len(first) == len(second) == 2
-    assert first & second == {"quick"}
-
-
-def test_each_row_of_a_table_runs_on_one_store_and_two_are_quick(start_pytest):
-    def select(markers):
-        run = start_pytest(LONG_TABLE, "--collect-only", "-m", markers, folder="tests")
-        return sorted(re.findall(r"::test_row\[(\d)", run.communicate(timeout=60)[0]))
-
-    assert select("not repeated") == list("01234567")
-    assert len(select("not repeated and not extended")) == 2
+    assert {file for file, markers in tests if "release" not in markers} == {file for file, _ in tests}
 
 
 def test_a_pairwise_selection_has_every_pair_in_few_cases():

@@ -147,7 +147,7 @@ def test_dispatch_outside_an_app_context_raises(make_app: Make) -> None:
     assert [str(error).partition(".")[0] for error in errors] == ["Working outside of an application context"]
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_worker_process_started_from_an_app_factory_runs_blueprint_jobs(make_app: Make) -> None:
     app = make_app()
     with app.app_context():
@@ -238,7 +238,7 @@ def test_fake_applies_only_to_its_own_app(make_app: Make) -> None:
     assert marks(b) == ["b"]
 
 
-@pytest.mark.extended
+@pytest.mark.ci
 def test_unreferenced_apps_are_garbage_collected(tmp_path: Path) -> None:
     dropped: list[weakref.ref[Flask]] = []
     connections = {"database": {"url": f"sqlite:///{tmp_path}/jobs.db"}}

@@ -157,6 +157,7 @@ DISPATCHES = {
 @pytest.mark.parametrize("kind", DISPATCHES)
 @pytest.mark.parametrize("fault", ["cut_before", "drop_reply"])
 @pytest.mark.parametrize("position", [0, 1])
+@pytest.mark.ci
 def test_lost_connection_neither_loses_nor_duplicates_a_dispatch(proxied, warm_app, kind, fault, position):
     proxy, _ = proxied
     getattr(proxy, fault)(position, matching=b"")

@@ -26,7 +26,6 @@ def working(shop: ExampleShop, *, seconds_per_page: int) -> Iterator[None]:
         kill(worker)
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_export_shows_progress_and_can_be_cancelled_resumed_and_downloaded(open_page: Open, tmp_path: Path) -> None:
     lease = {"FLASK_JOBS_CONNECTIONS__database__retry_after": "90"}

@@ -18,7 +18,7 @@ from tests.support.processes import wait_until
 from .conftest import Open, Site
 from .incident_app import create_app, jobs, post, push
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.timeout(300)
 
 A_MINUTE = 60_000
 
@@ -44,6 +44,7 @@ def worker(site: Site) -> Iterator[None]:
             process.terminate()
 
 
+@pytest.mark.release
 @pytest.mark.usefixtures("worker")
 def test_a_provider_outage_is_reported_and_resolved_in_two_clicks(site: Site, open_page: Open) -> None:
     page = open_page(site.address)
@@ -62,6 +63,7 @@ def test_a_provider_outage_is_reported_and_resolved_in_two_clicks(site: Site, op
     wait_until(lambda: len(noted(site.app)) == 101, what="all retries")
 
 
+@pytest.mark.release
 @pytest.mark.usefixtures("worker")
 def test_a_blocked_partition_is_reported_and_resolved_in_four_clicks(site: Site, open_page: Open) -> None:
     page = open_page(site.address)

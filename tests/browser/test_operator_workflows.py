@@ -30,7 +30,7 @@ def failed_error_types(site: Site) -> list[str]:
 
 @pytest.mark.parametrize(
     "options",
-    [{}, {"java_script_enabled": False}, pytest.param(PHONE, marks=pytest.mark.slow)],
+    [{}, {"java_script_enabled": False}, pytest.param(PHONE, marks=pytest.mark.release)],
     ids=["at a desk", "without scripts", "on a phone"],
 )
 def test_operator_finds_the_cause_retries_one_job_and_then_the_rest(
@@ -58,7 +58,7 @@ def test_operator_finds_the_cause_retries_one_job_and_then_the_rest(
         assert len(site.driver.jobs("default", state=State.DELAYED, limit=100)) >= count - 2
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_failures_can_be_retried_by_keyboard(site: Site, open_page: Open) -> None:
     page = open_page(site.address)
 

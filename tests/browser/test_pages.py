@@ -43,7 +43,11 @@ def serious_violations(page: Page) -> list[tuple[str, str]]:
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(
     ("colours", "count"),
-    [("light", 6), pytest.param("light", 99, marks=pytest.mark.slow), pytest.param("dark", 99, marks=pytest.mark.slow)],
+    [
+        ("light", 6),
+        pytest.param("light", 99, marks=pytest.mark.release),
+        pytest.param("dark", 99, marks=pytest.mark.release),
+    ],
 )
 def test_each_page_is_accessible_and_fits_on_a_phone(site: Site, open_page: Open, colours: str, count: int) -> None:
     page = open_page(site.address, color_scheme=colours)

@@ -12,7 +12,7 @@ from tests.chaos.atomic import run
 @pytest.mark.parametrize("store", ["sqlite", "postgresql", "mariadb"])
 @pytest.mark.parametrize(
     ("total", "kills"),
-    [pytest.param(200, 5, marks=pytest.mark.slow), pytest.param(20_000, 500, marks=pytest.mark.volume)],
+    [(200, 5), pytest.param(20_000, 500, marks=pytest.mark.volume)],
 )
 def test_each_row_and_follow_up_job_exists_exactly_once(store: str, total: int, kills: int, tmp_path: Path) -> None:
     counts = run(store, tmp_path, total=total, kills=kills, seed=1)

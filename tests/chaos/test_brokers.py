@@ -5,7 +5,6 @@ import pytest
 from tests.chaos import brokers
 
 
-@pytest.mark.slow
 def test_each_job_runs_once_while_connections_are_cut_and_a_worker_is_killed(tmp_path):
     outcome = brokers.run(tmp_path, 400, store="sqlite", cuts=8, kills=1)
 

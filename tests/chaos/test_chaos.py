@@ -11,7 +11,7 @@ from tests.chaos.faults import ALL, WORKERS_ONLY
 from tests.chaos.rounds import Rounds
 from tests.chaos.run import Plan, run
 
-SERVERS = [pytest.param(name, marks=pytest.mark.slow) for name in ("postgresql", "mariadb")]
+SERVERS = [pytest.param(name, marks=pytest.mark.release) for name in ("postgresql", "mariadb")]
 
 
 @pytest.mark.parametrize("store", ["sqlite", "redis", *SERVERS])
@@ -24,7 +24,7 @@ def test_random_worker_kills_neither_lose_nor_duplicate_jobs(store: str, tmp_pat
 
 
 @pytest.mark.alone
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("store", "seconds"),
     [("redis", 8), *(pytest.param(name, 15, marks=pytest.mark.volume) for name in ("sqlite", "postgresql", "mariadb"))],
@@ -37,7 +37,7 @@ def test_no_job_is_lost_under_all_fault_types(store: str, seconds: int, tmp_path
     assert report.findings.violations == [], "\n".join(report.lines())
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("store", ["sqlite", "postgresql", "mariadb", "redis"])
 def test_lines_drain_despite_kills_cancellations_and_an_old_worker(store: str, tmp_path: Path) -> None:

@@ -15,7 +15,6 @@ from tests.support.processes import wait_until
 COUNTERS, STEPS, KILLS = 40, 10, 5
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("store", ["sqlite", "postgresql", "mariadb"])
 def test_each_job_of_a_partition_sees_the_write_of_its_predecessor(store, tmp_path):
     rng = random.Random(1)

@@ -100,8 +100,7 @@ REFUSALS = {
 }
 
 
-@pytest.mark.system
-@pytest.mark.sampled
+@pytest.mark.ci
 @pytest.mark.parametrize("cause", REFUSALS)
 def test_check_names_every_cause_for_which_work_refuses_to_start(deploy, monkeypatch, cause):
     config, variables = REFUSALS[cause]
@@ -152,8 +151,7 @@ def test_jobs_that_fall_back_to_a_file_are_reported(deploy, caplog, config, warn
     assert (caplog.text.count("jobs.sqlite"), list(site.check())) == (warnings, ["local-file"] * warnings)
 
 
-@pytest.mark.system
-@pytest.mark.sampled
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("server", "grant", "name"),
     [

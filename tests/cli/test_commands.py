@@ -25,7 +25,7 @@ print("flask_jobs.cli.failed" in sys.modules, "flask_jobs.cli.dashboard" in sys.
 """
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_commands_are_imported_lazily_and_app_overrides_are_kept() -> None:
     run = subprocess.run([sys.executable, "-c", SCRIPT], capture_output=True, text=True, check=True)
 

@@ -133,7 +133,7 @@ class Load:
         assert result.exit_code == 0, result.output
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("store", ["sqlite", "redis", "postgresql", "mariadb"], indirect=True)
 def test_no_feature_leaves_data_behind_permanently(store, monkeypatch):
     shop, measure = store

@@ -15,6 +15,8 @@ from tests.support.brokers import own_queues
 from tests.support.databases import POSTGRESQL, empty
 from tests.support.sqs import own_sqs_queues
 
+pytestmark = pytest.mark.ci
+
 
 class WithBroker:
     """Two drivers, as in two workers, that share a private set of queues."""
@@ -113,7 +115,7 @@ class TestRabbitMqOverSqlite(OverDatabase, OnSqlite, BrokerContracts):
     pass
 
 
-@pytest.mark.slow
+@pytest.mark.release
 class TestAllOfRabbitMqOverSqlite(
     OverDatabase,
     OnSqlite,
@@ -125,7 +127,7 @@ class TestAllOfRabbitMqOverSqlite(
     pass
 
 
-@pytest.mark.slow
+@pytest.mark.release
 class TestAllOfRabbitMqOverPostgresql(
     OverDatabase,
     CommonContracts,
@@ -136,7 +138,7 @@ class TestAllOfRabbitMqOverPostgresql(
     server = POSTGRESQL
 
 
-@pytest.mark.slow
+@pytest.mark.release
 class TestAllOfRabbitMqOverRedis(OnRedis, CommonContracts):
     @pytest.fixture
     def open_driver(self, redis_url, prefix, connect):
@@ -150,7 +152,7 @@ class TestAllOfRabbitMqOverRedis(OnRedis, CommonContracts):
         return open_driver
 
 
-@pytest.mark.slow
+@pytest.mark.release
 class TestAllOfSqsOverSqlite(
     OverDatabase,
     OnSqlite,

@@ -12,6 +12,8 @@ import time_machine
 
 from flask_jobs.testing import contract
 
+pytestmark = pytest.mark.ci
+
 EXAMPLE = Path(__file__).resolve().parents[2] / "docs/examples/json_driver.py"
 
 

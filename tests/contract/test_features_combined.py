@@ -323,8 +323,8 @@ class FeaturesMachine(RuleBasedStateMachine):
                 self.checked_outcomes[job_id] = job.state, job.outcome
 
 
-VARIANTS = [pytest.param(name, marks=pytest.mark.system) for name in ("sqlite", "redis")]
-SLOW = [pytest.param(name, marks=pytest.mark.slow) for name in ("postgresql", "mariadb")]
+VARIANTS = [pytest.param(name, marks=pytest.mark.ci) for name in ("sqlite", "redis")]
+SLOW = [pytest.param(name, marks=pytest.mark.release) for name in ("postgresql", "mariadb")]
 
 
 @pytest.fixture(params=["memory", *VARIANTS, *SLOW])

@@ -96,10 +96,10 @@ on_each = pytest.mark.parametrize(
     "where",
     [
         "in_memory",
-        pytest.param("on_sqlite", marks=pytest.mark.system),
-        pytest.param("on_postgresql", marks=pytest.mark.slow),
-        pytest.param("on_mariadb", marks=pytest.mark.slow),
-        pytest.param("on_redis", marks=pytest.mark.system),
+        pytest.param("on_sqlite", marks=pytest.mark.ci),
+        pytest.param("on_postgresql", marks=pytest.mark.release),
+        pytest.param("on_mariadb", marks=pytest.mark.release),
+        pytest.param("on_redis", marks=pytest.mark.ci),
     ],
 )
 

@@ -11,11 +11,11 @@ class TestMariadb(FullContract):
     server = MARIADB
 
 
-@pytest.mark.slow
+@pytest.mark.release
 class TestMariadbWithStoreClock(StoreClock, OnDatabase, Timed):
     server = MARIADB
 
 
-@pytest.mark.slow
+@pytest.mark.release
 class TestMariadbLocksWithStoreClock(StoreClockForLocks, OnDatabase, TimedLocks):
     server = MARIADB

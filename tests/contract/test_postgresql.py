@@ -13,7 +13,7 @@ class TestPostgresqlWithPsycopg(FullContract):
     python_driver = "postgresql+psycopg"
 
 
-@pytest.mark.system
+@pytest.mark.ci
 class TestPostgresqlWithPsycopg2(FullContract):
     server = POSTGRESQL
     python_driver = "postgresql+psycopg2"
@@ -24,11 +24,11 @@ class TestPostgresqlWithoutNotify(OnDatabase, contract.WaitContract):
     notify = False
 
 
-@pytest.mark.slow
+@pytest.mark.release
 class TestPostgresqlWithStoreClock(StoreClock, OnDatabase, Timed):
     server = POSTGRESQL
 
 
-@pytest.mark.slow
+@pytest.mark.release
 class TestPostgresqlLocksWithStoreClock(StoreClockForLocks, OnDatabase, TimedLocks):
     server = POSTGRESQL

@@ -111,7 +111,7 @@ class TestRedis(FullContractOnRedis):
     pass
 
 
-@pytest.mark.system
+@pytest.mark.ci
 class TestRedisWithResp3(
     OnRedis,
     contract.RunsChainsContract,
@@ -129,7 +129,7 @@ class TestRedisWithResp3(
         return redis.Redis.from_url(url, protocol=3)
 
 
-@pytest.mark.system
+@pytest.mark.ci
 class TestRedisStoreOutOfMemory(OnRedis, contract.StoreContract):
     """Locks, limits and tallies still work while the server rejects jobs, so workers can continue and free memory."""
 
@@ -149,12 +149,12 @@ class TestRedisStoreOutOfMemory(OnRedis, contract.StoreContract):
         return second.store
 
 
-@pytest.mark.slow
+@pytest.mark.release
 class TestRedisWithStoreClock(StoreClock, OnRedis, Timed):
     pass
 
 
-@pytest.mark.slow
+@pytest.mark.release
 class TestRedisLocksWithStoreClock(StoreClockForLocks, OnRedis, TimedLocks):
     pass
 
@@ -164,7 +164,7 @@ class TestAllOfRedisWithStoreClock(StoreClockForFullContract, FullContractOnRedi
     pass
 
 
-@pytest.mark.slow
+@pytest.mark.release
 class TestRedisCluster(FullContractOnRedis):
     @pytest.fixture
     def redis_url(self, cluster):

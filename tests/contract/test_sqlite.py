@@ -49,7 +49,7 @@ class TestSqliteWithWal(FullContractOnSqlite):
     pass
 
 
-@pytest.mark.system
+@pytest.mark.ci
 class TestSqliteWithoutWal(OnSqlite, Timed, contract.SettleContract, contract.CancelsWithinContract, JournalModeCheck):
     """The tests of concurrent workers and producers, because the journal mode determines who blocks whom."""
 
@@ -61,12 +61,12 @@ class TestAllOfSqliteWithoutWal(FullContractOnSqlite):
     wal = False
 
 
-@pytest.mark.slow
+@pytest.mark.release
 class TestSqliteWithStoreClock(StoreClock, OnSqlite, Timed):
     pass
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 class TestSqliteLocksWithStoreClock(StoreClockForLocks, OnSqlite, TimedLocks):
     pass
 

@@ -9,8 +9,10 @@ from tests.support.brokers import own_queues
 from tests.support.processes import wait_until
 from tests.support.sqs import own_sqs_queues
 
+pytestmark = pytest.mark.ci
 
-@pytest.fixture(params=[own_queues, pytest.param(own_sqs_queues, marks=pytest.mark.slow)])
+
+@pytest.fixture(params=[own_queues, own_sqs_queues])
 def queues(request):
     """New for each test: a long poll of the previous test may still be waiting for a message."""
     with request.param() as queues:

@@ -27,7 +27,7 @@ def are_parallel(paths: list[Path]) -> bool:
     return len(stores) == len(paths)
 
 
-@pytest.mark.extended
+@pytest.mark.ci
 def test_public_class_names_are_unique_except_across_drivers() -> None:
     repeated = {name: paths for name, paths in public_classes().items() if len(paths) > 1 and not are_parallel(paths)}
 

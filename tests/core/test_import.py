@@ -16,7 +16,7 @@ print(len(loaded_by_flask), *sys.modules.keys() - loaded_by_flask)
 LOADED_ON_DEMAND = ("sqlalchemy", "redis", "flask_jobs.execution", "flask_jobs.sessions", "flask_jobs.serializer.codec")
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_importing_the_package_loads_few_modules_and_no_database_library() -> None:
     run = subprocess.run([sys.executable, "-c", SCRIPT], capture_output=True, text=True, check=True)
     loaded_by_flask, *added = run.stdout.split()
@@ -49,7 +49,7 @@ print([name for name in sys.modules if name.startswith("sqlalchemy")])
 """
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_an_app_without_models_and_database_never_imports_sqlalchemy() -> None:
     run = subprocess.run([sys.executable, "-c", WITHOUT_MODELS], capture_output=True, text=True, check=True)
 

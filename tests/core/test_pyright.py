@@ -12,7 +12,7 @@ import pytest
 TYPING = Path(__file__).parents[1] / "typing"
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_pyright_reports_exactly_the_lines_marked_as_wrong(tmp_path: Path) -> None:
     source = (TYPING / "options.py").read_text()
     (tmp_path / "options.py").write_text(source)

@@ -44,7 +44,7 @@ def redact_one_by_one(values, text):
 
 @pytest.mark.parametrize("alphabet", ["ab", "aaaaaaab", "abc _", f'a/"ä\n{chr(sys.maxunicode)}'], ids=ascii)
 @pytest.mark.parametrize("amount", [1, 5, 100])
-@pytest.mark.extended
+@pytest.mark.ci
 def test_redactor_matches_a_naive_implementation(alphabet, amount):
     generator = random.Random(f"{alphabet!a}{amount}")
 

@@ -179,7 +179,7 @@ print([name for name in sys.modules if name.startswith(extras)])
 """
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_dispatch_and_worker_do_not_import_unused_extras(tmp_path: Path) -> None:
     command = [sys.executable, "-c", SCRIPT, str(tmp_path / "jobs.db")]
     ran = subprocess.run(command, capture_output=True, text=True, check=True)

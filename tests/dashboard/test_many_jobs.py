@@ -23,6 +23,7 @@ from flask_jobs.operations.notes.queue_sizes import QueueSizeRecorder
 from flask_jobs.operations.notes.stats import MINUTE, Stats, raw_note
 from tests.support.databases import MARIADB, POSTGRESQL
 from tests.support.servers import own_prefix, required_redis
+from tests.support.tiers import first_then
 
 from .conftest import Browser
 
@@ -59,7 +60,7 @@ class Harness:
         return Browser(self.app, "/ops/")
 
 
-@pytest.fixture(params=["sqlite", "postgresql", "mariadb", "redis"])
+@pytest.fixture(params=first_then(pytest.mark.ci, ["sqlite", "postgresql", "mariadb", "redis"]))
 def harness(
     request: pytest.FixtureRequest, amounts: Amounts, tmp_path: Any, monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[Harness]:
@@ -87,7 +88,7 @@ def harness(
 
 
 @pytest.mark.parametrize("amounts", [Amounts(900, 300, 600), pytest.param(Amounts(), marks=VOLUME)], ids=str)
-@pytest.mark.extended
+@pytest.mark.ci
 def test_pages_stay_within_the_query_budget_with_many_queues_and_jobs(harness: Harness) -> None:
     while harness.driver.group_failed():
         pass

@@ -28,7 +28,7 @@ def count_matches(browser: Browser, search: str, page: str = "jobs", *, state: s
 
 @settings(max_examples=15, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(text=any_search())
-@pytest.mark.extended
+@pytest.mark.ci
 def test_arbitrary_search_text_returns_200(browser: Browser, text: str) -> None:
     addresses = [
         f"{page}q={quote(text, errors='replace')}"

@@ -48,7 +48,7 @@ def count_statements(shop, values):
 
 
 @on(*STORES)
-@pytest.mark.system
+@pytest.mark.ci
 def test_the_statements_of_a_page_do_not_grow_with_its_rows(shop):
     shop.app.register_blueprint(shop.jobs.dashboard(authorize=lambda: Access("ada", "act")), url_prefix="/ops")
     order = add(shop, "new")

@@ -13,6 +13,7 @@ from flask_jobs.driver.envelope import Room
 from flask_jobs.driver.stored import Sizes
 from flask_jobs.drivers.memory.driver import MemoryDriver
 from tests.support.apps import Note, Order, note
+from tests.support.tiers import first_then
 
 # In the app's own database, a cancellation is part of the commit. In other stores it follows the commit.
 STORES = ("own sqlite", "own postgresql", "own mariadb", "other sqlite", "redis", "fake")
@@ -28,7 +29,7 @@ class Reminder(Job):
         note(f"remind {self.order_id}")
 
 
-@pytest.fixture(params=STORES)
+@pytest.fixture(params=first_then(pytest.mark.ci, STORES))
 def shop(request, open_store):
     """A shop that knows `Reminder`, on each kind of store."""
     place, _, store = request.param.rpartition(" ")

@@ -76,7 +76,7 @@ def is_healthy(port: int, path: str) -> bool:
 
 
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd-analyze is not installed")
-@pytest.mark.system
+@pytest.mark.ci
 def test_the_systemd_unit_is_valid(tmp_path: Path) -> None:
     unit = tmp_path / "shop-worker.service"
     text = block("ini", "[Unit]")
@@ -87,7 +87,7 @@ def test_the_systemd_unit_is_valid(tmp_path: Path) -> None:
     assert (verified.returncode, verified.stderr) == (0, "")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_systemd_command_starts_and_stops_in_time(start: Any) -> None:
     settings = dict(line.split("=", 1) for line in block("ini", "[Unit]").splitlines() if "=" in line)
     command = settings["ExecStart"].removeprefix("/srv/shop/.venv/bin/").split()
@@ -98,7 +98,7 @@ def test_the_systemd_command_starts_and_stops_in_time(start: Any) -> None:
     assert max_shutdown_seconds(command) <= int(settings["TimeoutStopSec"])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_procfile_prepares_the_store_and_its_worker_stops_in_time(site: Site, start: Any) -> None:
     commands = dict(line.split(": ") for line in block("text", "release:").splitlines())
     site.command(*commands["release"].removeprefix("flask --app shop jobs ").split())
@@ -110,7 +110,7 @@ def test_the_procfile_prepares_the_store_and_its_worker_stops_in_time(site: Site
     assert max_shutdown_seconds(command) <= HEROKU_STOP_SECONDS
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_env_file_configures_the_app_and_the_worker(tmp_path: Path) -> None:
     pytest.importorskip("dotenv")
     (tmp_path / ".env").write_text(block("text", "FLASK_SECRET_KEY"))
@@ -123,7 +123,7 @@ def test_the_env_file_configures_the_app_and_the_worker(tmp_path: Path) -> None:
     assert "8 threads" in worked.stderr
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_compose_service_becomes_healthy_and_stops_in_time(start: Any) -> None:
     service = yaml.safe_load(block("yaml", "services:"))["services"]["worker"]
     worker, port = start(service["command"])

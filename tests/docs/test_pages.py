@@ -26,7 +26,7 @@ BASE_FOLDERS = (ROOT, ROOT / "flask_jobs", ROOT / "flask_jobs/cli", ROOT / "flas
 
 def as_case(page: Path):
     starts_processes = re.search(r"(?m)^\$ (pytest|flask --app)", page.read_text("utf-8"))
-    return pytest.param(page, id=str(page.relative_to(ROOT)), marks=[pytest.mark.system] if starts_processes else [])
+    return pytest.param(page, id=str(page.relative_to(ROOT)), marks=[pytest.mark.ci] if starts_processes else [])
 
 
 @pytest.mark.parametrize("page", [as_case(page) for page in PAGES])

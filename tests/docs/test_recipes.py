@@ -26,7 +26,7 @@ from tests.support.servers import redis_server
 
 from .pages import ROOT, python_blocks
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 BROWSER = """
 import sys, socketio
@@ -129,6 +129,7 @@ def count_contacts() -> int:
         return int(database.execute("SELECT count(*) FROM contact").fetchone()[0])
 
 
+@pytest.mark.release
 def test_a_job_emits_to_the_browser_and_the_container_stops_all_its_processes(
     container: tuple[psutil.Popen, int],
 ) -> None:
@@ -142,6 +143,7 @@ def test_a_job_emits_to_the_browser_and_the_container_stops_all_its_processes(
     assert [child.is_running() for child in children] == [False, False]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("options", [[], ["--preload"]], ids=str)
 def test_sentry_receives_each_failure_before_the_processes_exit(options: list[str]) -> None:
     if "--preload" in options and sys.platform != "linux":

@@ -16,7 +16,7 @@ def read_examples(page):
     return "\n".join(re.findall(r"^```python\n(.*?)^```", page.read_text("utf-8"), re.DOTALL | re.MULTILINE))
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.timeout(600)
 def test_the_examples_pass_a_type_checker(tmp_path):
     shop = read_examples(ROOT / "docs/index.md") + "order = Order()\n"

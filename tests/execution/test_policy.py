@@ -523,7 +523,7 @@ def test_handle_never_runs_more_often_than_max_attempts_allows(limits, deadline,
 
 @settings(deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(LIMITS, st.none() | st.floats(NOW, NOW + 500), st.lists(OUTCOMES, min_size=200, max_size=200))
-@pytest.mark.extended
+@pytest.mark.ci
 def test_a_job_that_never_succeeds_eventually_fails_if_its_retries_are_limited(limits, deadline, outcomes):
     lifecycle = Lifecycle(limits, deadline)
     for outcome in outcomes:

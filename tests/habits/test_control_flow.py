@@ -23,22 +23,23 @@ from tests.habits.programs import generate
 from tests.habits.waking import Order, Waking, WokenRun
 
 QUICK_SEEDS = {"fake": range(48), "sqlite": range(48, 60)}
-SLOW_SEEDS = {
+CI_SEEDS = {"postgresql": range(500, 505), "mariadb": range(550, 555), "redis": range(600, 605)}
+RELEASE_SEEDS = {
     "fake": range(100, 400),
     "sqlite": range(400, 500),
-    "postgresql": range(500, 550),
-    "mariadb": range(550, 600),
-    "redis": range(600, 650),
+    "postgresql": range(505, 550),
+    "mariadb": range(555, 600),
+    "redis": range(605, 650),
 }
 
 
 def list_cases():
     if chosen := os.environ.get("JOBS_TEST_SEEDS"):
         first, _, last = chosen.partition("-")
-        return [(store, seed) for store in SLOW_SEEDS for seed in range(int(first), int(last or first) + 1)]
+        return [(store, seed) for store in RELEASE_SEEDS for seed in range(int(first), int(last or first) + 1)]
     return [
-        pytest.param(store, seed, marks=marks or ([pytest.mark.repeated] if seed % 4 else []))
-        for seeds, marks in ((QUICK_SEEDS, ()), (SLOW_SEEDS, pytest.mark.slow))
+        pytest.param(store, seed, marks=marks)
+        for seeds, marks in ((QUICK_SEEDS, ()), (CI_SEEDS, pytest.mark.ci), (RELEASE_SEEDS, pytest.mark.release))
         for store in seeds
         for seed in seeds[store]
     ]
@@ -103,7 +104,7 @@ def test_effects_do_not_depend_on_how_often_a_job_is_woken(find_app, caplog, sto
         pytest.param(RecordWriter, "warn", None, id="never_warns"),
     ],
 )
-@pytest.mark.slow
+@pytest.mark.ci
 def test_the_quick_programs_notice_a_broken_library(find_app, caplog, monkeypatch, owner, method, value):
     monkeypatch.setattr(owner, method, lambda *arguments: value)
     programs = [generate(seed) for seed in QUICK_SEEDS["fake"]]

@@ -30,14 +30,9 @@ KINDS_FOR_OTHER_SESSIONS = ("plain", "step", "atomic", "forget_commit")
 
 
 def case(setup, *values, marks=None):
-    """`make test-all SAMPLE=1` runs an eighth of the cases on servers, unless they have other `marks`."""
     if marks is None:
-        marks = [pytest.mark.slow, pytest.mark.often_sampled] if setup in ON_SERVERS else []
+        marks = [] if setup == MAIN else [pytest.mark.ci]
     return pytest.param(setup, *values, marks=marks, id="-".join(str(value) for value in (setup, *values) if value))
-
-
-def is_slow(setup, habit, kind, disruption):
-    return setup in ON_SERVERS or (kind.waits and disruption is not None)
 
 
 def list_factors(setup, habit, kind, disruption):
@@ -47,7 +42,11 @@ def list_factors(setup, habit, kind, disruption):
 
 
 def cross(containers):
-    """Return all combinations. CI runs a pairwise selection, of which `make test` runs each habit and kind once."""
+    """Return all combinations.
+
+    `make test` runs each habit in the first kind, and each kind with the first habit. CI runs every combination on the
+    first store that supports it, and a pairwise selection on the others.
+    """
     combinations = [
         (setup, habit, kind, disruption)
         for setup in SETUPS
@@ -57,16 +56,18 @@ def cross(containers):
         if habit.applies_to(setup) and kind.runs_on(setup) and kind.accepts(habit)
         if setup not in OTHER_SESSIONS or (kind.name in KINDS_FOR_OTHER_SESSIONS and disruption is None)
     ]
-    chosen = choose_pairwise({values: list_factors(*values) for values in combinations if not is_slow(*values)})
-    pairwise = [values for values in combinations if values in chosen]
-    quick = {factor: values for values in pairwise for factor in values}.values()
+    first_setups = {}
+    for setup, habit, kind, disruption in combinations:
+        first_setups.setdefault((habit, kind, disruption), setup)
+    pairwise = choose_pairwise({values: list_factors(*values) for values in combinations if values[0] in ON_SERVERS})
 
     def choose_marks(setup, habit, kind, disruption):
-        if is_slow(setup, habit, kind, disruption):
-            return [pytest.mark.slow] if kind.waits else None
-        if (setup, habit, kind, disruption) not in chosen:
-            return [pytest.mark.repeated]
-        return [] if (setup, habit, kind, disruption) in quick else [pytest.mark.system]
+        if setup == MAIN and (habit == HABITS[0] or (kind == containers[0] and disruption is None)):
+            return []
+        is_repetition = setup in ON_SERVERS and setup != first_setups[habit, kind, disruption]
+        if is_repetition and (setup, habit, kind, disruption) not in pairwise:
+            return [pytest.mark.release]
+        return [pytest.mark.ci]
 
     return [case(*values, marks=choose_marks(*values)) for values in combinations]
 
@@ -242,12 +243,7 @@ STREAMING = [
 @pytest.mark.parametrize("checkpoint", CHECKPOINTS)
 @pytest.mark.parametrize(
     ("setup", "kind"),
-    [
-        case(setup, kind, marks=[pytest.mark.extended] if setup in OTHER_SESSIONS else None)
-        for setup in SETUPS
-        for kind in STREAMING
-        if kind.runs_on(setup)
-    ],
+    [case(setup, kind) for setup in SETUPS for kind in STREAMING if kind.runs_on(setup)],
 )
 def test_a_checkpoint_is_rejected_while_a_streamed_result_is_open(find_app, caplog, setup, kind, checkpoint):
     errors = [

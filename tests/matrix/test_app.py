@@ -17,7 +17,7 @@ from tests.matrix.servers import is_listening
 from tests.support.databases import MARIADB, create_app_engine
 from tests.support.processes import free_port, wait_until
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.timeout(300)
 
 PYTHON = shlex.split(os.environ.get("SHOP_PYTHON", "")) or [sys.executable]
 
@@ -51,6 +51,7 @@ def web_process():
             print(process.communicate()[0])
 
 
+@pytest.mark.release
 @pytest.mark.usefixtures("_store")
 def test_a_job_dispatched_in_a_route_runs_in_a_worker_with_the_fresh_row():
     run("flask jobs init-db")
@@ -78,6 +79,7 @@ def test_the_driver_interface_is_importable_from_its_former_paths():
     assert "1000 Envelope dump Promotable Note Push Store Sizes Quota queue_name" in run("former_paths")
 
 
+@pytest.mark.release
 def test_a_mariadb_url_for_a_mysql_server_is_reported_with_its_correction(databases, monkeypatch):
     if databases(MARIADB, create_app_engine).dialect.is_mariadb:
         pytest.skip("needs MySQL, not MariaDB")

@@ -10,7 +10,7 @@ from tests.matrix.test_app import run, web_process
 from tests.support.databases import POSTGRESQL, own_database, required_server
 from tests.support.pooler import pgbouncer
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.timeout(300)
 
 POOL_SIZE, REQUESTS = 4, 12
 
@@ -50,6 +50,7 @@ def test_a_new_process_serves_a_burst_of_writes_without_a_direct_url(direct_url)
     assert "direct_url" in run("flask jobs check")
 
 
+@pytest.mark.release
 def test_a_direct_url_serves_bursts_of_dispatches_after_writes_and_after_reads(direct_url, monkeypatch):
     monkeypatch.setenv("FLASK_JOBS_CONNECTIONS__database__direct_url", direct_url)
     run("flask jobs init-db")

@@ -1,4 +1,4 @@
-"""An app that monkey-patches on its first line. Needs gevent or eventlet, which `make test-matrix` installs."""
+"""An app that monkey-patches on its first line. Only `make test-matrix` installs eventlet."""
 
 import subprocess
 import sys
@@ -21,7 +21,6 @@ Jobs(app)
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("library", PATCHES)
 def test_worker_refuses_to_start_under_monkey_patching_and_explains_why(library, tmp_path):
     if find_spec(library) is None:

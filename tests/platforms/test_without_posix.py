@@ -49,7 +49,7 @@ def _project(tmp_path, monkeypatch):
 
 
 @pytest.fixture(
-    params=["sqlite", *(pytest.param(name, marks=pytest.mark.slow) for name in ("postgresql", "mysql", "redis"))]
+    params=["sqlite", *(pytest.param(name, marks=pytest.mark.release) for name in ("postgresql", "mysql", "redis"))]
 )
 def _store(request, monkeypatch):
     def configure(driver, **settings):
@@ -103,14 +103,14 @@ def test_a_schedule_wakes_the_worker_and_ctrl_c_lets_the_job_finish(monkeypatch)
     assert "Traceback" not in output
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_second_ctrl_c_releases_the_running_job():
     run(*JOBS, "dispatch", "wait", "--field", "step=0.01", "--field", "presses=2")
 
     assert "released" in run(*JOBS, "work", exit_code=1)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_third_ctrl_c_exits_even_if_the_job_is_blocked():
     run(*JOBS, "dispatch", "wait", "--field", "step=600", "--field", "presses=3")
 
@@ -123,7 +123,7 @@ def test_options_that_need_a_supervisor_are_rejected():
     assert "Not available on this system: --memory, --processes, --reload." in output
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(600)
 def test_cli_commands_run_without_a_traceback():
     run("app.py")

@@ -301,7 +301,7 @@ def test_workers_delete_expired_results_while_processing_jobs(shop, jobs, echo, 
 
 
 @on("sync")
-@pytest.mark.extended
+@pytest.mark.ci
 def test_sync_connection_keeps_1000_results_and_all_results_of_a_running_batch(jobs, echo):
     seen = []
     collect = jobs.task("collect")(lambda: seen.extend(jobs.results(echo)))

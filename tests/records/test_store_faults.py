@@ -67,6 +67,7 @@ def dispatch(jobs, shape, fault, **options):
 @on(*STORES)
 @pytest.mark.parametrize("shape", [with_result, in_step, before_step, after_step])
 @pytest.mark.parametrize("error", [ConnectionLost, StoreRefused])
+@pytest.mark.ci
 def test_an_outage_shorter_than_the_lease_does_not_rerun_the_job(shop, jobs, outage, shape, error):
     dispatch(jobs, shape, lambda: outage(30, error=error))
 
@@ -75,6 +76,7 @@ def test_an_outage_shorter_than_the_lease_does_not_rerun_the_job(shop, jobs, out
 
 @on(*STORES)
 @pytest.mark.parametrize("shape", [with_result, in_step, before_step])
+@pytest.mark.ci
 def test_an_outage_longer_than_the_lease_counts_as_an_attempt(shop, jobs, outage, shape):
     sent = dispatch(jobs, shape, lambda: outage(150), max_attempts=1)
     drain(jobs)

@@ -89,7 +89,7 @@ def test_time_repeated_by_dst_fires_only_the_first_time(zone: str, cron: str, ex
     "cron", ["0 * * * *", "30 * * * *", "45 * * * *", "*/15 * * * *", "*/10 2 * * *", "*/30 * * * sat"]
 )
 @pytest.mark.parametrize("zone", FORWARD)
-@pytest.mark.extended
+@pytest.mark.ci
 def test_minutely_and_hourly_schedules_follow_the_wall_clock(zone: str, cron: str) -> None:
     timing = Cron(cron, zone)
 

@@ -358,8 +358,8 @@ def is_due(report, moment):
 @on("fake")
 @pytest.mark.parametrize("missed", ["latest", "all"])
 @pytest.mark.parametrize("night", ["2030-03-30", "2030-10-26"])
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 6))])
-@pytest.mark.extended
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.release) for seed in range(1, 6))])
+@pytest.mark.ci
 def test_the_jobs_match_a_minute_by_minute_reference(office, seed, night, missed):
     choose = random.Random(f"{seed} {night} {missed}").choice
     zones = ["Europe/Berlin", "Europe/London", "Asia/Kathmandu", "UTC"]

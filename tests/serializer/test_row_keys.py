@@ -21,6 +21,7 @@ from flask_jobs import Job, ModelNotFound, UnrebuildableJob, UnserializableJob
 from flask_jobs.middleware import WithoutOverlapping
 from tests.support.apps import InProcessShop, Order
 from tests.support.databases import MARIADB, POSTGRESQL, Databases
+from tests.support.tiers import first_then
 
 Color = enum.Enum("Color", {"RED": "r", "BLUE": "b"})
 Size = enum.StrEnum("Size", {"SMALL": "s", "LARGE": "l"})
@@ -89,7 +90,9 @@ KEYS: dict[str, tuple[Any, ...]] = {
 OpenTable = Callable[..., tuple[InProcessShop, Any]]
 
 
-@pytest.fixture(params=["sqlite", POSTGRESQL, MARIADB], ids=["sqlite", "postgresql", "mariadb"])
+@pytest.fixture(
+    params=first_then(pytest.mark.ci, ["sqlite", POSTGRESQL, MARIADB]), ids=["sqlite", "postgresql", "mariadb"]
+)
 def server(request: pytest.FixtureRequest) -> str:
     return request.param
 

@@ -165,6 +165,7 @@ def test_store_discards_only_the_jobs_that_explicitly_wait_for_the_commit(open_w
 
 @pytest.mark.parametrize("connection", ["database", "sync"])
 @pytest.mark.parametrize(("value", "status"), [("store", 204), ("raise", 500)])
+@pytest.mark.ci
 def test_no_job_is_stored_after_a_failed_commit(open_with, caplog, connection, value, status):
     shop = open_with(value)
     with shop.engine.begin() as setup:

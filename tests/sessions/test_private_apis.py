@@ -30,7 +30,9 @@ from tests.support.servers import plain_client, required_redis
 @pytest.mark.parametrize("package", ["sqlalchemy", "psycopg", "PyMySQL", "redis", "amqp"])
 def test_dependencies_with_private_api_usage_have_an_upper_version_bound(pytestconfig, package):
     project = tomllib.loads(pytestconfig.inipath.read_text())["project"]
-    extras = [line for name, lines in project["optional-dependencies"].items() if name != "dev" for line in lines]
+    extras = [
+        line for name, lines in project["optional-dependencies"].items() if not name.startswith("dev") for line in lines
+    ]
 
     (requirement,) = [each for each in map(Requirement, project["dependencies"] + extras) if each.name == package]
 

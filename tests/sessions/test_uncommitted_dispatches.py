@@ -208,7 +208,6 @@ def test_follow_up_job_is_stored_unless_the_parent_job_raises(shop, jobs, ending
     assert shop.noted == ([] if ending == "raise" else ["mail"])
 
 
-# The stores run different code. With the statement as a parameter, every rotation runs both.
 @pytest.mark.parametrize(("store", "insert"), [("postgresql", "INSERT"), ("sqlite", "INSERT OR ROLLBACK")])
 @pytest.mark.parametrize("connection", ["database", "sync"])
 def test_a_commit_raises_if_the_database_already_rolled_back_the_transaction(shop, jobs, insert, connection):

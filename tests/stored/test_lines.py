@@ -144,6 +144,7 @@ def test_a_line_is_written_to_redis_as_a_partition_whose_key_starts_with_the_lim
 
 @pytest.mark.parametrize("in_transaction", [False, True])
 @pytest.mark.parametrize(("task", "key", "slots"), [(note_limited, LIMITED, 2), (note_exclusive, EXCLUSIVE, 1)])
+@pytest.mark.ci
 def test_locks_block_and_admit_jobs_without_the_partitions_table(
     old_shop: Flask, task, key: str, slots: int, in_transaction: bool
 ) -> None:

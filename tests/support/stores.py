@@ -18,6 +18,7 @@ from flask_jobs.execution.runner import HeldJob
 from tests.support.apps import InProcessShop, Order, copy_template_database
 from tests.support.databases import MARIADB, POSTGRESQL
 from tests.support.servers import own_prefix, required_redis
+from tests.support.tiers import first_then
 
 DAY = 86_400
 SERVERS = {"postgresql": POSTGRESQL, "mariadb": MARIADB}
@@ -34,8 +35,8 @@ SETTINGS = {
 
 
 def on(*stores):
-    """Run the test with a `shop` on each of these stores."""
-    return pytest.mark.parametrize("store", stores)
+    """Run the test with a `shop` on each of these stores. `make test` uses only the first."""
+    return pytest.mark.parametrize("store", first_then(pytest.mark.ci, stores))
 
 
 @pytest.fixture

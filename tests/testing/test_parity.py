@@ -2,15 +2,16 @@
 
 import warnings
 from contextlib import ExitStack, nullcontext
+from pathlib import Path
 
 import pytest
 
 from flask_jobs import UnreliableTestWarning
 from tests.support.apps import KINDS, Note, Order
 from tests.support.servers import own_prefix, required_redis
-from tests.support.system import ROOT
 from tests.testing.views import VIEWS
 
+ROOT = Path(__file__).parents[2]
 MANUAL = (ROOT / "docs/guides/testing.md").read_text("utf-8").partition("## Differences from production")[2]
 
 
@@ -45,8 +46,7 @@ def visit(open_shop, travel):
     return visit
 
 
-@pytest.mark.system
-@pytest.mark.sampled  # keeps every row in CI
+@pytest.mark.ci
 @pytest.mark.parametrize("name", VIEWS)
 def test_each_difference_is_warned_about_or_documented(visit, name):
     view = VIEWS[name]

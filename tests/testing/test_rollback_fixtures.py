@@ -83,7 +83,7 @@ FIXTURES = {
 }
 
 
-@pytest.fixture(params=["sqlite", *(pytest.param(server, marks=pytest.mark.slow) for server in SERVERS)])
+@pytest.fixture(params=["sqlite", *(pytest.param(server, marks=pytest.mark.release) for server in SERVERS)])
 def url(request):
     if request.param == "sqlite":
         return None

@@ -8,7 +8,7 @@ from flask_jobs import current_job
 from tests.support.apps import Order, note
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_progress_does_not_block_the_job_and_is_stored_after_its_commit(open_shop, monkeypatch, caplog):
     shop = open_shop()
     writers, writes = [], threading.Semaphore(0)

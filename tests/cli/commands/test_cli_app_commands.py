@@ -130,7 +130,7 @@ app.cli.add_command(jobs_cli, "queue")
 """
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_the_flask_command_starts_both_legacy_and_flask_jobs_workers(tmp_path: Path) -> None:
     (tmp_path / "app.py").write_text(APP)
 

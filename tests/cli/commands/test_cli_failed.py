@@ -42,7 +42,7 @@ def on_terminal(shop: Any, answer: str, *arguments: str) -> Result:
     return result
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_ctrl_c_at_the_prompt_exits_with_130_and_deletes_nothing(shop: Any) -> None:
     ids = shop.fail(1)
     ours, theirs = pty.openpty()
@@ -84,7 +84,7 @@ def test_the_failed_command_paginates_newest_first(shop: Any) -> None:
     )
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_the_failed_command_suggests_next_steps_only_on_a_terminal(shop: Any) -> None:
     shop.fail(1)
     terminal, end = pty.openpty()
@@ -224,7 +224,7 @@ def test_retry_rejects_ambiguous_or_invalid_arguments(shop: Any, arguments: list
     assert waiting(shop) == []
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_interrupted_retry_all_can_be_resumed(shop: Any) -> None:
     ids = shop.fail(2_500)
 
@@ -243,7 +243,7 @@ def test_interrupted_retry_all_can_be_resumed(shop: Any) -> None:
     assert failed_ids(shop) == []
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_retry_all_skips_jobs_that_fail_while_it_runs(shop: Any) -> None:
     shop.fail(1_500)
 
@@ -258,7 +258,7 @@ def test_retry_all_skips_jobs_that_fail_while_it_runs(shop: Any) -> None:
     assert progress == "1,000 of 1,500 failed jobs retried …\n"
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_interrupted_retry_still_prints_valid_json(shop: Any) -> None:
     shop.fail(1_500)
 
@@ -289,7 +289,7 @@ def test_retry_prints_valid_json_if_the_store_fails_midway(shop: Any) -> None:
     assert failed_ids(shop) == [other]
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_retry_spread_spaces_jobs_evenly_even_after_an_interruption(shop: Any) -> None:
     old = shop.fail(1_500)
 

@@ -89,7 +89,7 @@ def test_status_prints_a_table(shop: Any) -> None:
     ]
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_status_and_explain_report_whether_a_live_worker_serves_a_queue(shop: Any) -> None:
     job_id = shop.dispatch(shop.module.Note("x"), queue="mail")
     shop.dispatch(shop.module.Note("x"))
@@ -247,7 +247,7 @@ def test_narrow_terminal_shows_names_and_errors_in_full(shop: Any, monkeypatch: 
     assert " ".join(" ".join(errors).split()) == error
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_a_worker_writes_no_line_wider_than_its_terminal(shop: Any) -> None:
     job_id = shop.dispatch(shop.module.Note("x"))
     terminal, end = os.openpty()
@@ -273,7 +273,7 @@ def test_piped_table_is_not_truncated_or_coloured(shop: Any, monkeypatch: pytest
     assert "\x1b" not in result.stdout
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_ctrl_c_while_waiting_for_the_store_exits_with_130(shop: Any) -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
         silent.settimeout(30)
@@ -299,7 +299,7 @@ def test_control_characters_in_error_messages_are_escaped(shop: Any) -> None:
         assert "\x1b" not in shown
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_characters_that_the_output_cannot_encode_are_escaped(shop: Any) -> None:
     shop.environment |= {"LC_ALL": "C", "PYTHONIOENCODING": "ascii"}
     failed = shop.dispatch(shop.module.Boom("Müller 漢"))
@@ -463,7 +463,7 @@ def test_app_without_jobs_gets_a_hint_to_call_init_app(shop: Any) -> None:
     assert result.stderr == "Error: The app 'bare' has no Jobs: call jobs.init_app(app) in its factory.\n"
 
 
-@pytest.mark.extended
+@pytest.mark.ci
 def test_a_list_of_large_jobs_is_read_page_by_page(shop: Any) -> None:
     shop.fail(80, text="x" * 500_000)
     shop.invoke("failed", "--limit", "1")

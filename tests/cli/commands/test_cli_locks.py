@@ -17,7 +17,7 @@ def wait_for_notes(shop: Any, *lines: str) -> None:
         time.sleep(0.05)
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_held_lock_is_listed_and_can_be_released(shop: Any) -> None:
     running = shop.dispatch(shop.module.Import("7", seconds=3_600))
     with shop.running("work"):

@@ -15,7 +15,7 @@ from flask_jobs import clock
 from flask_jobs.worker.stopping import ImportedFiles
 from tests.support.processes import wait_until
 
-pytestmark = pytest.mark.system
+pytestmark = pytest.mark.ci
 
 HERE = Path(__file__).parent
 
@@ -82,7 +82,7 @@ def test_worker_reloads_changed_code_without_interrupting_a_job(shop: Any) -> No
     assert shop.json("list")["jobs"] == []
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("options", [[], ["--processes", "0-2", "--preload"]])
 def test_reload_applies_added_and_removed_schedules(shop: Any, options: list[str]) -> None:
     def declare(name: str) -> None:

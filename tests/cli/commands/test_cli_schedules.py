@@ -138,7 +138,7 @@ def test_run_now_makes_a_delayed_job_due(shop: Any) -> None:
     assert shop.json("run-now", "0" * 32, exit_code=1)["unknown"] != []
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_stop_when_empty_option_fires_due_schedules_before_exiting(shop: Any) -> None:
     shop.config["NOTE_EVERY"] = 1
 

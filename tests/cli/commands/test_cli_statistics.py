@@ -20,7 +20,7 @@ def outcomes(shop: Any) -> dict[str, int]:
         return dict(sum_stats(read_stats(driver, since=0.0).values()).total().outcomes)
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_attempts_are_counted_across_workers_including_a_killed_one(shop: Any) -> None:
     for number in range(20):
         shop.dispatch(shop.module.Note(str(number)))

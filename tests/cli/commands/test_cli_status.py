@@ -14,7 +14,7 @@ from tests.support.processes import wait_until
 from tests.support.proxy import proxy_to
 from tests.support.servers import own_prefix, required_redis
 
-pytestmark = pytest.mark.system
+pytestmark = pytest.mark.ci
 
 
 def dispatch_overdue(shop: Any, queue: str) -> None:
@@ -97,7 +97,7 @@ def test_workers_are_listed_with_their_jobs_until_they_exit(shop: Any) -> None:
     assert shop.invoke("workers").stdout == "No workers.\n"
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_worker_records_its_code_version(shop: Any) -> None:
     def versions() -> list[str]:
         with shop.driver() as driver:

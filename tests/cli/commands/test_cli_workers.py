@@ -16,13 +16,13 @@ from flask_jobs.driver.envelope import NOW, Ack, Counters, Entry, Event, Release
 from tests.support.processes import wait_until
 from tests.support.servers import own_prefix, required_redis
 
-pytestmark = pytest.mark.system
+pytestmark = pytest.mark.ci
 
 UNKNOWN = "01890000-0000-7000-8000-000000000000"
 ME = f"{getpass.getuser()}@{socket.gethostname()}"
 
 
-@pytest.fixture(params=["sqlite", pytest.param("redis", marks=pytest.mark.slow)])
+@pytest.fixture(params=["sqlite", pytest.param("redis", marks=pytest.mark.release)])
 def shop(shop: Any, request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Any]:
     """The shop, with its jobs in a store that is private to this test."""
     if request.param == "sqlite":

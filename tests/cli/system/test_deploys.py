@@ -82,7 +82,7 @@ def customers(shop: ExampleShop, every: float) -> Iterator[list[int]]:
 @pytest.mark.parametrize(
     ("deploys", "every", "orders_every"),
     # The shop is limited to 30 emails a minute, and each order sends one.
-    [pytest.param(2, 4, 0.8, marks=pytest.mark.slow), pytest.param(12, 10, 2.2, marks=pytest.mark.volume)],
+    [(2, 4, 0.8), pytest.param(12, 10, 2.2, marks=pytest.mark.volume)],
 )
 def test_deploys_under_load_lose_no_requests_attempts_or_jobs(
     tmp_path: Path, deploys: int, every: float, orders_every: float

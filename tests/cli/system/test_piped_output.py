@@ -34,9 +34,9 @@ if not os.path.exists("dispatched"):
 @pytest.mark.parametrize(
     ("setup", "prefix"),
     [
-        pytest.param("", "Z INFO ", marks=pytest.mark.slow),
+        pytest.param("", "Z INFO ", marks=pytest.mark.release),
         ("logging.warning('Importing')", "Z INFO "),
-        pytest.param("logging.basicConfig(level='INFO')", "INFO:flask_jobs.lifecycle:", marks=pytest.mark.slow),
+        pytest.param("logging.basicConfig(level='INFO')", "INFO:flask_jobs.lifecycle:", marks=pytest.mark.release),
     ],
     ids=["unconfigured", "logs-during-import", "configured"],
 )

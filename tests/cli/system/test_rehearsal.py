@@ -14,13 +14,13 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
+from tests.support.system import ROOT
 
 from flask_jobs import middleware
 from tests.support.database_users import restricted_database
 from tests.support.databases import MARIADB, POSTGRESQL, run_statements
 from tests.support.processes import free_port, wait_until
 from tests.support.servers import own_prefix, required_redis
-from tests.support.system import ROOT
 
 MIGRATIONS = {
     POSTGRESQL: [
@@ -145,9 +145,7 @@ def deployment(tmp_path, server, store):
 
 @pytest.mark.timeout(300)  # five apps start, which is slow on a busy machine
 @pytest.mark.parametrize("store", ["database", "redis"])
-@pytest.mark.parametrize(
-    "server", [pytest.param(POSTGRESQL, marks=pytest.mark.sampled), MARIADB], ids=["postgresql", "mariadb"]
-)
+@pytest.mark.parametrize("server", [POSTGRESQL, MARIADB], ids=["postgresql", "mariadb"])
 def test_every_job_succeeds_once_during_a_deployment(deployment, server, store):
     migrations = MIGRATIONS[server] + ([REBUILD_JOBS_TABLE[server]] if store == "database" else [])
     # A worker with threads also prefetches rows.

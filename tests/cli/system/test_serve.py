@@ -21,7 +21,6 @@ from flask_jobs.cli import jobs_cli
 from tests.platforms.test_without_posix import REMOVE_POSIX
 from tests.support.processes import free_port, wait_until
 
-slow = pytest.mark.slow
 needs_gevent = pytest.mark.skipif(find_spec("gevent") is None, reason="gevent is not installed")
 linux_only = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
 
@@ -157,11 +156,15 @@ def host(tmp_path, monkeypatch):
     ("start", "server", "stop"),
     [
         pytest.param(Host.start, GUNICORN, Host.terminate_all, id="heroku"),
-        pytest.param(Host.start_in_container, GUNICORN, Host.terminate, id="docker", marks=slow),
-        pytest.param(Host.start, GUNICORN, Host.terminate_unit, id="systemd", marks=slow),
-        pytest.param(Host.start, GUNICORN, Host.terminate, id="systemd-mixed", marks=slow),
-        pytest.param(Host.start_in_terminal, (*SCRIPT, "drain"), Host.press_ctrl_c, id="ctrl-c", marks=slow),
-        pytest.param(Host.start_in_terminal, GUNICORN, Host.close_terminal, id="closed-terminal", marks=slow),
+        pytest.param(Host.start_in_container, GUNICORN, Host.terminate, id="docker", marks=pytest.mark.release),
+        pytest.param(Host.start, GUNICORN, Host.terminate_unit, id="systemd", marks=pytest.mark.release),
+        pytest.param(Host.start, GUNICORN, Host.terminate, id="systemd-mixed", marks=pytest.mark.release),
+        pytest.param(
+            Host.start_in_terminal, (*SCRIPT, "drain"), Host.press_ctrl_c, id="ctrl-c", marks=pytest.mark.release
+        ),
+        pytest.param(
+            Host.start_in_terminal, GUNICORN, Host.close_terminal, id="closed-terminal", marks=pytest.mark.release
+        ),
     ],
 )
 def test_a_stop_neither_loses_nor_repeats_a_request_or_a_job(host, start, server, stop):
@@ -178,7 +181,7 @@ def test_a_stop_neither_loses_nor_repeats_a_request_or_a_job(host, start, server
     assert "attempt 1) succeeded" in log()
 
 
-@slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("flask", "arguments"),
     [
@@ -195,7 +198,7 @@ def test_jobs_run_beside_other_servers(host, flask, arguments):
     assert (host.finish(), events()) == (0, ONE_RUN)
 
 
-@slow
+@pytest.mark.release
 @pytest.mark.parametrize(("victim", "code"), [("server", 137), pytest.param("launcher", -9, marks=linux_only)])
 def test_the_job_finishes_after_a_kill(host, victim, code):
     host.start()
@@ -205,7 +208,7 @@ def test_the_job_finishes_after_a_kill(host, victim, code):
     assert (host.finish(), events()) == (code, ONE_RUN)
 
 
-@slow
+@pytest.mark.release
 def test_sigint_from_another_terminal_stops_the_server_too(host):
     host.start_in_terminal()
     host.start_job()
@@ -214,7 +217,7 @@ def test_sigint_from_another_terminal_stops_the_server_too(host):
     assert (host.finish(), events()) == (0, ONE_RUN)
 
 
-@slow
+@pytest.mark.release
 def test_a_later_stop_signal_interrupts_the_job(host):
     host.start("--grace", "600", "--timeout", "600")
     host.start_job()
@@ -224,7 +227,7 @@ def test_a_later_stop_signal_interrupts_the_job(host):
     assert "released" in log()
 
 
-@slow
+@pytest.mark.release
 def test_no_request_fails_while_the_workers_fail_or_restart(host):
     def request_until(text, count):
         wait_until(lambda: host.get("/") == "up" and log().count(text) >= count, interval=0.1)
@@ -246,7 +249,7 @@ def test_no_request_fails_while_the_workers_fail_or_restart(host):
     assert "was killed by signal 9, so no jobs are started. Retrying in 1 s." in log()
 
 
-@slow
+@pytest.mark.release
 @pytest.mark.parametrize(("driver", "scheme"), [("redis", "redis"), ("rabbitmq", "amqp")])
 def test_the_server_and_the_workers_start_while_the_store_is_unreachable(host, monkeypatch, driver, scheme):
     connection = {"driver": driver, "url": f"{scheme}://127.0.0.1:{free_port()}"}
@@ -262,7 +265,7 @@ def test_the_server_and_the_workers_start_while_the_store_is_unreachable(host, m
     assert "no jobs are started" not in log()
 
 
-@slow
+@pytest.mark.release
 def test_pid_1_stops_while_the_app_loads(host, monkeypatch):
     monkeypatch.setenv("FLASK_SLOW_START", "1")
     host.start_in_container()
@@ -272,7 +275,7 @@ def test_pid_1_stops_while_the_app_loads(host, monkeypatch):
     assert host.command.wait(60) == 0
 
 
-@slow
+@pytest.mark.release
 def test_pid_1_reaps_orphans(host):
     host.start_in_container("--", "sh", "-c", "(sleep 601 &); echo orphaned > events; exec sleep 600")
     wait_until(events)
@@ -282,7 +285,7 @@ def test_pid_1_reaps_orphans(host):
     assert wait_until(lambda: not orphan.is_running())
 
 
-@slow
+@pytest.mark.release
 def test_the_apps_own_command_wins(host, monkeypatch):
     monkeypatch.setenv("FLASK_OWN_COMMAND", "1")
     host.start()
@@ -290,7 +293,7 @@ def test_the_apps_own_command_wins(host, monkeypatch):
     assert (host.command.wait(60), events()) == (0, ["own command"])
 
 
-@slow
+@pytest.mark.release
 def test_without_posix_the_development_worker_runs_the_pools(host, monkeypatch, tmp_path):
     Path("sitecustomize.py").write_text(REMOVE_POSIX)
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
@@ -304,7 +307,7 @@ def test_without_posix_the_development_worker_runs_the_pools(host, monkeypatch, 
     assert "queues imports" in log()
 
 
-@slow
+@pytest.mark.release
 def test_a_missing_program_is_reported(host):
     host.start("--", "no-such-server")
 

@@ -9,6 +9,7 @@ import pytest
 from flask_jobs import Job, current_job
 from tests.support.apps import InProcessShop, note
 from tests.support.stores import QUEUED, STORES
+from tests.support.tiers import first_then
 
 
 class Step(Job):
@@ -114,13 +115,13 @@ def open_stage(request: pytest.FixtureRequest, stack: ExitStack) -> Stage:
     return Stage(shop, kind, stack.enter_context)
 
 
-@pytest.fixture(params=["sync", *QUEUED])
+@pytest.fixture(params=first_then(pytest.mark.ci, [*QUEUED, "sync"]))
 def stage(request: pytest.FixtureRequest) -> Iterator[Stage]:
     with ExitStack() as stack:
         yield open_stage(request, stack)
 
 
-@pytest.fixture(params=QUEUED)
+@pytest.fixture(params=first_then(pytest.mark.ci, QUEUED))
 def queued(request: pytest.FixtureRequest) -> Iterator[Stage]:
     """Like `stage`, but only for connections that queue jobs."""
     with ExitStack() as stack:

@@ -14,6 +14,7 @@ from flask import g
 
 from flask_jobs import InvalidArgument, Job, KeyHeld, Status, clock
 from tests.support.apps import Order, note
+from tests.support.tiers import first_then
 
 from .conftest import Once, Stage, Step, UntilRunning, open_stage
 
@@ -29,7 +30,7 @@ class Report(Job):
         note(str(g.get("tenant")))
 
 
-@pytest.fixture(params=["sqlite", "postgresql", "mariadb"])
+@pytest.fixture(params=first_then(pytest.mark.ci, ["sqlite", "postgresql", "mariadb"]))
 def sql(request: pytest.FixtureRequest) -> Iterator[Stage]:
     with ExitStack() as stack:
         yield open_stage(request, stack)

@@ -191,7 +191,7 @@ class TestHeartbeats:
         for module in (amqp_connection, rabbitmq):
             monkeypatch.setattr(module, "HEARTBEAT", 1)
 
-    @pytest.mark.slow
+    @pytest.mark.ci
     def test_worker_recovers_if_the_connection_times_out_during_a_job(self, driver, caplog):
         ids = push(driver, 30)
         first = pop_one(driver)
@@ -203,7 +203,7 @@ class TestHeartbeats:
         assert push(driver) == pop_ids(driver, amount=1)
         assert caplog.messages == []
 
-    @pytest.mark.slow
+    @pytest.mark.ci
     def test_idle_worker_keeps_its_connection(self, open_driver, driver, caplog):
         sending = threading.Timer(4.0, push, [open_driver()])
         sending.start()

@@ -11,6 +11,8 @@ from flask_jobs.testing.contract.support import envelope, pop_ids, push
 from tests.support.apps import Note, note
 from tests.support.sqs import own_sqs_queues
 
+pytestmark = pytest.mark.ci
+
 
 @pytest.fixture(scope="module")
 def queues():

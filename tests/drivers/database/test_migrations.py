@@ -17,7 +17,7 @@ import sqlalchemy as sa
 from flask_jobs.drivers.database import metadata
 from tests.support.databases import POSTGRESQL, own_database, required_server
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]  # commands run in subprocesses
+pytestmark = [pytest.mark.ci, pytest.mark.timeout(600)]  # commands run in subprocesses
 
 PAGE = (Path(__file__).parents[3] / "docs" / "stores" / "schema.md").read_text("utf-8")
 
@@ -149,6 +149,7 @@ def project(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Project]
         yield Project(tmp_path, url)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("setup", ["Migrate(app, db)\n", MANUAL_FILTER])
 def test_migrations_preserve_job_tables_and_jobs(project: Project, setup: str) -> None:
     project.write(setup)
@@ -195,6 +196,7 @@ def test_plain_alembic_preserves_jobs_without_extra_configuration(tmp_path: Path
     assert "Hello, Ada!" in project.flask(WORK)
 
 
+@pytest.mark.release
 def test_migrations_create_job_tables_if_given_the_metadata(project: Project) -> None:
     project.write("Migrate(app, db)\n")
     project.flask("db init")

@@ -83,7 +83,7 @@ def test_error_names_the_unknown_key():
         config.read({"JOBS_CONNECTIONS": {"redis": {"prefx": "a"}}}, lambda driver: factory(driver, {}).keys)
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_the_error_for_a_missing_redis_package_says_what_to_install():
     program = textwrap.dedent(
         """

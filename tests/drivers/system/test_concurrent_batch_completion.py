@@ -13,7 +13,7 @@ from tests.support.faults.support import read_result, start
 from tests.support.processes import wait_until
 from tests.support.servers import own_prefix, required_redis
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 MEMBERS = 40
 
@@ -92,6 +92,7 @@ def test_callbacks_are_stored_once_when_the_last_members_finish_concurrently(dri
     assert (driver.size("default"), driver.size("callbacks")) == (Sizes(), Sizes())
 
 
+@pytest.mark.release
 def test_members_added_while_others_finish_are_all_counted(driver, start_workers):
     workers = start_workers(5)
     plan = batch(failing=0)

@@ -20,7 +20,7 @@ PORTS = {"postgresql": 5432, "mariadb": 3306, "redis": 6379}
 EACH = pytest.param(1, id="each", marks=pytest.mark.volume)
 SOME = pytest.param(8, id="some")
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 
 class Round:
@@ -97,6 +97,7 @@ def kill(worker: Worker) -> None:
     worker.wait()
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("step", [SOME, EACH])
 @pytest.mark.parametrize(
     "carried_out", [pytest.param(False, id="before it"), pytest.param(True, id="after it", marks=pytest.mark.volume)]

@@ -60,7 +60,7 @@ def test_a_failed_job_keeps_its_payload_and_truncates_a_long_error(limited: Site
     assert text not in limited.command("failed") + limited.command("failed", "--json")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(("amount", "size"), [(100, 999_000), pytest.param(10_000, 300_000, marks=pytest.mark.volume)])
 def test_listing_many_large_failures_takes_little_memory(limited: Site, amount: int, size: int) -> None:
     record = ErrorRecord("builtins.ValueError", "x" * CHARACTERS, "y" * CHARACTERS)

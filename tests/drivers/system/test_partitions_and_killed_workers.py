@@ -10,7 +10,7 @@ from tests.support.faults.partitions import KINDS, Load, run
 from tests.support.faults.stores import common_store
 from tests.support.faults.workers import Site
 
-FEW = pytest.param(Load(100, 4, 2, deaths=3, limit=60), id="few", marks=pytest.mark.slow)
+FEW = pytest.param(Load(100, 4, 2, deaths=3, limit=60), id="few")
 ALL = pytest.param(Load(10_000, 10, 8, deaths=100), id="all", marks=[pytest.mark.volume, pytest.mark.timeout(3_600)])
 
 

@@ -71,7 +71,7 @@ def journal(site: Site) -> Any:
         return db.session.connection().exec_driver_sql("PRAGMA journal_mode").scalar()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("wal", "amount", "max_p95"),
     # With a rollback journal, readers block writers too. The only guarantee is that each write eventually gets the
@@ -106,7 +106,7 @@ def test_database_locked_errors_never_surface_in_jobs_dispatches_or_logs(
     assert web.p95 < max_p95
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("wal", [True, False])
 @pytest.mark.alone  # the transaction must end a second before the lease does
 def test_a_long_transaction_in_a_job_delays_other_writers_without_errors(site: Site, wal: bool) -> None:

@@ -36,7 +36,7 @@ def test_a_blocked_renewal_extends_only_an_unexpired_lease(site, monkeypatch, pa
     assert list(site.folder.glob("*-leases")) == []
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("options", "commits"),
     [("--processes 3", True), ("--threads 3", False), ("--in-process --threads 3", False)],
@@ -64,7 +64,7 @@ def test_a_transaction_longer_than_a_lease_repeats_no_job(site, options, commits
     assert "settlement" not in log
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_timeout_ends_a_transaction_longer_than_a_lease(site):
     site.connection["retry_after"] = 3
     site.dispatch(LongImport(600))
@@ -77,7 +77,7 @@ def test_the_timeout_ends_a_transaction_longer_than_a_lease(site):
     assert "is being killed" not in worker.log
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_job_that_commits_in_pages_causes_no_warning(site):
     site.dispatch(LongImport(0.1, pages=55))
 

@@ -17,7 +17,7 @@ from tests.support.processes import wait_until
 
 KINDS = ["sqlite", "postgresql", "mariadb", "redis"]
 
-pytestmark = [pytest.mark.slow, pytest.mark.parametrize("kind", KINDS)]
+pytestmark = pytest.mark.parametrize("kind", KINDS)
 
 
 @contextmanager
@@ -36,6 +36,7 @@ def kill(worker: Worker) -> None:
     worker.wait()
 
 
+@pytest.mark.release
 def test_a_unique_key_survives_a_killed_worker_and_is_released_with_its_job(
     site: Site, tmp_path: Path, kind: str
 ) -> None:
@@ -81,6 +82,7 @@ def test_a_chain_continues_after_its_worker_is_killed(site: Site, tmp_path: Path
         assert store.left_behind() == set()
 
 
+@pytest.mark.release
 def test_a_batch_counts_every_member_whatever_its_outcome(site: Site, tmp_path: Path, kind: str) -> None:
     with opened(site, kind, tmp_path):
         with site.app.app_context():

@@ -47,7 +47,7 @@ def postgresql(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("benchmarks.stores.POSTGRESQL", url)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_shop_benchmark_replaces_only_the_sections_it_measured(tmp_path: Path) -> None:
     results_file = tmp_path / "RESULTS.md"
     results_file.write_text("## Shop workload\n\noutdated\n\n## Bulk dispatch\n\n7 runs\n")
@@ -64,7 +64,7 @@ def test_the_shop_benchmark_replaces_only_the_sections_it_measured(tmp_path: Pat
     assert bulk == "Bulk dispatch\n\n7 runs\n"
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(("section", "rows"), [("contention", 6), ("pick-up", 1), ("recovery", 1)])
 def test_a_section_prints_a_figure_in_each_row(section: str, rows: int) -> None:
     output = _run_python(*SHOP, "--section", section, "--store", "SQLite", "--only", "flask_jobs")
@@ -72,7 +72,7 @@ def test_a_section_prints_a_figure_in_each_row(section: str, rows: int) -> None:
     assert len(re.findall(rf"^\| [^|]+{NUMBERS}$", output, re.MULTILINE)) == rows, output
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @needs_compiler
 @pytest.mark.usefixtures("redis_url", "postgresql")
 def test_the_latency_section_counts_round_trips_and_prints_targets_only_on_stderr() -> None:
@@ -86,7 +86,7 @@ def test_the_latency_section_counts_round_trips_and_prints_targets_only_on_stder
     assert "target" not in done.stdout
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.usefixtures("postgresql")
 def test_the_latency_section_is_skipped_without_a_compiler(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", os.fspath(tmp_path))
@@ -109,7 +109,7 @@ def test_the_proxy_delays_and_counts_each_round_trip(redis_url: str) -> None:
         assert proxy.count_round_trips() - before == 2
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.usefixtures("postgresql")
 def test_the_long_transaction_section_measures_both_drains() -> None:
     output = _run_python(*SHOP, "--section", "long-transaction", "--store", "PostgreSQL", "--only", "flask_jobs")
@@ -117,7 +117,7 @@ def test_the_long_transaction_section_measures_both_drains() -> None:
     assert re.search(rf"^\| flask_jobs, 1 thread *{NUMBERS}{{3}}$", output, re.MULTILINE), output
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.usefixtures("postgresql")
 def test_dead_rows_survive_a_vacuum_while_the_long_transaction_is_open() -> None:
     (store,) = (each for each in STORES if each.name == "PostgreSQL")
@@ -133,7 +133,7 @@ def test_dead_rows_survive_a_vacuum_while_the_long_transaction_is_open() -> None
     assert size > 2 * 1_000 * 100  # two versions of each row, of more than 100 bytes
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_failing_contender_is_reported_and_the_others_are_still_measured() -> None:
     script = (
         "from dataclasses import replace\n"
@@ -164,7 +164,7 @@ def test_a_target_is_compared_with_the_median_of_the_ratios_to_the_fastest_peer(
     ]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_executor_overhead_is_measured_with_and_without_signing() -> None:
     output = _run_python("-m", "benchmarks.executor", "--jobs", "20", "--repeats", "2")
 
@@ -172,7 +172,7 @@ def test_executor_overhead_is_measured_with_and_without_signing() -> None:
         assert re.search(rf"^\| {kind} *{NUMBERS}{{4}}$", output, re.MULTILINE), output
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_compare_script_benchmarks_a_checkout_with_and_without_open_dashboards() -> None:
     options = ["--store", "SQLite", "--rounds", "1", "--drains", "1", "--jobs", "20"]
 

@@ -14,7 +14,6 @@ import pytest
 ROOT = Path(__file__).resolve().parents[3]
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_demo_passes_all_its_checks(tmp_path: Path) -> None:
     demo = start_demo(tmp_path)
@@ -34,7 +33,7 @@ def test_demo_passes_all_its_checks(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("stop_signal", [signal.SIGINT, signal.SIGTERM])
 def test_demo_terminates_its_child_processes_when_stopped(tmp_path: Path, stop_signal: signal.Signals) -> None:
     demo = start_demo(tmp_path)

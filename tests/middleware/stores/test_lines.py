@@ -228,7 +228,7 @@ def test_a_backlog_of_100_000_jobs_does_not_delay_another_key(shop):
     assert "small0" in shop.noted
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.parametrize("layers", [limit_of(3), lambda customer: [WithoutOverlapping(customer)]], ids=["3", "1"])
 @pytest.mark.usefixtures("running_clock")
 @on(*STORES)

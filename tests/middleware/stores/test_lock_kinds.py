@@ -155,7 +155,7 @@ def test_a_busy_line_wakes_a_blocked_job_of_the_other_kind(shop, travel):
     assert shop.noted == ["holder", "blocked"]
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @each_kind
 @pytest.mark.usefixtures("running_clock")
 def test_a_lock_in_another_store_is_extended_whole(open_store, kind):

@@ -23,7 +23,7 @@ from tests.support.apps import Draft, note, worker
 from tests.support.processes import wait_until
 from tests.support.stores import STORES, on
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.ci
 
 # A rate limit window, in seconds, that is unlikely to roll over during a test.
 DAYS = 200_000

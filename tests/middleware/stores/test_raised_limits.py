@@ -14,12 +14,13 @@ from flask_jobs.operations.rate_limits import RaisedLimitWatch
 from flask_jobs.supervisor.leader import LeaderTasks
 from tests.support.apps import note
 from tests.support.processes import wait_until
-from tests.support.stores import STORES, on
+from tests.support.stores import STORES
+from tests.support.tiers import first_then
 
 # A rate limit window, in seconds, that does not roll over during a test.
 WINDOW = 20_000_000
 
-on_each_store = on("sqlite", *(pytest.param(name, marks=pytest.mark.slow) for name in STORES[1:]))
+on_each_store = pytest.mark.parametrize("store", first_then(pytest.mark.release, STORES))
 
 
 def build_backlog(shop, limits, **options):

@@ -50,7 +50,7 @@ def pops_per_job(shop, jobs, limit):
     return counting.popped / jobs
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("store", STORES)
 def test_rate_limited_jobs_average_fewer_than_three_pops(open_store, store):
@@ -70,7 +70,7 @@ def test_ten_thousand_rate_limited_jobs_average_fewer_than_three_pops(open_store
     assert 1 < pops < 3
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 @on(*STORES)
 def test_slot_of_a_cancelled_job_is_reused_by_a_later_job(open_store, store):
     shop = open_store()

@@ -12,8 +12,6 @@ from tests.support.faults.app import Exclusive
 from tests.support.faults.workers import Site
 from tests.support.processes import wait_until
 
-pytestmark = pytest.mark.slow
-
 LEASE = 3
 
 
@@ -31,6 +29,7 @@ def has_no_overlap(site: Site) -> bool:
     return all(end <= begin for (_, end), (begin, _) in itertools.pairwise(spans))
 
 
+@pytest.mark.release
 def test_the_lock_of_a_killed_worker_is_released_when_its_lease_expires(site: Site) -> None:
     for gate in (("killed", 2), ("next", 1)):
         site.open_gate(*gate)
@@ -92,6 +91,7 @@ def test_a_stale_holder_does_not_release_its_successors_lock(site: Site) -> None
     wait_until(lambda: site.ledger("end", label="third") and site.ledger("end", label="successor"), within=60)
 
 
+@pytest.mark.release
 def test_a_dropped_job_is_deleted_without_running(site: Site) -> None:
     site.dispatch(Exclusive("holder"))
     site.work()

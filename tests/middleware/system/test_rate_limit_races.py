@@ -35,7 +35,6 @@ FEW = pytest.param(Race(5, 40, 5, 1.0, windows=4), id="few")
 FULL = pytest.param(Race(16, 200, 5, 10.0, windows=8), id="full", marks=pytest.mark.volume)
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("race", [FEW, FULL])
 def test_concurrent_workers_do_not_exceed_the_rate_limit(site_on_each_store: Site, race: Race) -> None:

@@ -174,7 +174,8 @@ def assert_one_alert(simulation, fault, *, hours, load) -> None:
 
 
 @pytest.mark.parametrize("fault", FAULTS)
-@pytest.mark.parametrize("load", [2, pytest.param(20, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("load", [2, 20])
+@pytest.mark.ci
 def test_a_fault_raises_one_alert_and_one_resolution(simulation, fault, load) -> None:
     assert_one_alert(simulation, fault, hours=(0.5, 1.5, 1), load=load)
 
@@ -405,7 +406,7 @@ def select(column):
 
 
 @pytest.mark.parametrize(("attempts", "count"), [(9, 10), (1, 10), (1, 3), (9, 1)])
-@pytest.mark.system
+@pytest.mark.ci
 def test_one_error_in_several_jobs_raises_one_alert_that_names_it(simulation, attempts, count) -> None:
     jobs = simulation.shop.jobs
     for name, column in {"bill": "note", "index": "note", "notify": "note", "other": "rank"}.items():

@@ -71,7 +71,7 @@ def test_non_leader_reports_no_store_metrics() -> None:
     assert not any("queue" in name or "findings" in name for name in names)
 
 
-@pytest.mark.extended
+@pytest.mark.ci
 def test_a_hundred_deploys_add_no_time_series(jobs_shop: InProcessShop) -> None:
     driver, series = jobs_shop.driver(), set()
 

@@ -208,7 +208,7 @@ def test_a_replaced_supervisor_is_reported_while_a_late_job_is_still_leased_to_i
 
 
 @on("sqlite", "redis")
-@pytest.mark.extended
+@pytest.mark.ci
 def test_an_hour_of_ordinary_load_raises_no_finding(shop, jobs, travel):
     chance = random.Random(1)
     jobs.limiter("slow", lambda job: Limit.per_hour(5))

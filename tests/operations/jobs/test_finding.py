@@ -35,7 +35,7 @@ def test_the_result_is_false_without_jobs_and_testing_it_consumes_none(jobs, ord
 
 
 @on(*QUEUED)
-@pytest.mark.parametrize("count", [1, pytest.param(1_005, marks=pytest.mark.extended)])
+@pytest.mark.parametrize("count", [1, pytest.param(1_005, marks=pytest.mark.ci)])
 def test_jobs_dispatched_after_the_call_are_not_found(jobs, order, travel, count):
     old = jobs.dispatch_many(Ship(order) for _ in range(count))
     found = jobs.find_jobs(order, state="waiting")

@@ -23,7 +23,7 @@ from flask_jobs.testing.contract.support import fail, pop, room_for
 from tests.support.faults.app import Brief, jobs
 from tests.support.faults.workers import Site
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]  # tracemalloc makes PyMySQL very slow
+pytestmark = pytest.mark.timeout(300)  # tracemalloc makes PyMySQL very slow
 
 AMOUNTS = [2_500, pytest.param(100_000, marks=[pytest.mark.volume, pytest.mark.timeout(1_800)])]
 FAILED = metadata.tables["flask_jobs_failed"]

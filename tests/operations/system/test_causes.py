@@ -17,8 +17,6 @@ from tests.support.faults.stores import SERVERS
 from tests.support.faults.workers import APP, Worker
 from tests.support.processes import wait_until
 
-pytestmark = pytest.mark.slow
-
 SHORT_INTERVALS = {
     "flask_jobs.supervisor.diagnostics._LOCK_INTERVAL": 0.3,
     "flask_jobs.supervisor.diagnostics._PROGRESS_INTERVAL": 0.3,
@@ -55,6 +53,7 @@ def supervise_with(site, code) -> Worker:
     return site.flask("--app", str(module), "jobs", "work", "--no-preload")
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("code", "error"),
     [
@@ -75,6 +74,7 @@ def test_a_load_error_is_shown_until_a_worker_starts(site, code, error):
     assert wait_until(lambda: "could not load" not in site.command("workers"))
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("kind", ["postgresql", "mariadb"])
 def test_a_job_that_waits_for_a_database_lock_says_so(site, kind):
     update = "UPDATE stock SET amount = amount + 1"
@@ -97,6 +97,7 @@ def test_a_job_that_waits_for_a_database_lock_says_so(site, kind):
         site.close()
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("report", ["progress(number)", "step(str(number), int)"])
 def test_the_supervisor_sees_a_job_make_progress_and_then_stall(site, report):
     code = f"""

@@ -21,8 +21,6 @@ from tests.support.faults.workers import Site, Worker
 from tests.support.processes import wait_until
 from tests.support.servers import RedisServer
 
-pytestmark = pytest.mark.slow
-
 _OPERATIONS = "flask_jobs.operations"
 
 SHORT_THRESHOLDS = {
@@ -86,6 +84,7 @@ def test_an_unserved_queue_is_reported(fast_site: Site) -> None:
         fast_site.supervise("--queue", "mail")
 
 
+@pytest.mark.release
 def test_a_queue_with_high_latency_is_reported(fast_site: Site) -> None:
     fast_site.config["JOBS_LATE_AFTER"] = {"default": 1}
     fast_site.supervise().started()
@@ -95,6 +94,7 @@ def test_a_queue_with_high_latency_is_reported(fast_site: Site) -> None:
         fast_site.open_gate("first", 1)
 
 
+@pytest.mark.release
 def test_a_failure_that_is_new_since_the_deploy_is_reported(fast_site: Site) -> None:
     fast_site.config["JOBS_VERSION"] = "second"
     fast_site.supervise().started()
@@ -121,6 +121,7 @@ def test_reporting_and_clearing_a_new_failure_each_take_under_15_seconds(site: S
     assert closed["at"] - flushed < 15
 
 
+@pytest.mark.release
 def test_a_host_without_heartbeats_is_reported_until_it_recovers(fast_site: Site) -> None:
     fast_site.supervise("--queue", "mail").started()
     lost = fast_site.supervise().started()
@@ -131,6 +132,7 @@ def test_a_host_without_heartbeats_is_reported_until_it_recovers(fast_site: Site
         fast_site.supervise()
 
 
+@pytest.mark.release
 def test_workers_that_keep_dying_are_reported(fast_site: Site) -> None:
     fast_site.supervise("--queue", "mail").started()
     supervisor = fast_site.supervise().started()
@@ -148,6 +150,7 @@ def kill_worker(supervisor: Worker) -> None:
     wait_until(lambda: pid not in supervisor.children and supervisor.children)
 
 
+@pytest.mark.release
 def test_a_job_that_runs_unusually_long_is_reported(fast_site: Site) -> None:
     fast_site.supervise().started()
     for number in range(20):
@@ -159,6 +162,7 @@ def test_a_job_that_runs_unusually_long_is_reported(fast_site: Site) -> None:
         fast_site.open_gate("long", 1)
 
 
+@pytest.mark.release
 def test_a_queue_that_stays_paused_is_reported(fast_site: Site) -> None:
     fast_site.command("pause", "default")
     fast_site.supervise().started()
@@ -168,6 +172,7 @@ def test_a_queue_that_stays_paused_is_reported(fast_site: Site) -> None:
         fast_site.command("resume", "default")
 
 
+@pytest.mark.release
 def test_a_schedule_that_no_worker_fires_is_reported(fast_site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(jobs.registry.schedules, "by_name", {})
     finding = "schedule", "faults.0"
@@ -184,6 +189,7 @@ def test_a_schedule_that_no_worker_fires_is_reported(fast_site: Site, monkeypatc
     wait_until(lambda: finding not in status_findings(fast_site))
 
 
+@pytest.mark.release
 def test_workers_running_old_code_are_reported(fast_site: Site) -> None:
     fast_site.config["JOBS_VERSION"] = "first"
     old = fast_site.supervise().started()

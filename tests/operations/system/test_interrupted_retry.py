@@ -34,7 +34,7 @@ def failed_and_queued(site: Site) -> tuple[list[str], list[Any]]:
         return list(failed), list(queued)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.alone
 def test_a_killed_retry_all_loses_no_job_and_can_be_run_again(site: Site) -> None:
     ids = fail(site, 8_000)
@@ -61,7 +61,7 @@ def test_a_killed_retry_all_loses_no_job_and_can_be_run_again(site: Site) -> Non
     assert (failed, sorted(queued)) == ([], sorted(ids))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_killed_retry_of_one_job_neither_loses_nor_duplicates_it(site: Site) -> None:
     (job_id,) = fail(site, 1)
     seen = []

@@ -14,8 +14,6 @@ from tests.support.faults.app import Stalling
 from tests.support.faults.workers import Site
 from tests.support.processes import wait_until
 
-pytestmark = pytest.mark.slow
-
 Repair = Callable[[], object]
 
 
@@ -128,6 +126,7 @@ def check(site: Site) -> tuple[int, str]:
     return result.exit_code, json.dumps(json.loads(result.stdout)["findings"])
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("way", WAYS)
 def test_status_fails_while_work_is_stopped_and_passes_after_the_repair(site: Site, way: str) -> None:
     site.config["JOBS_LATE_AFTER"] = 1
@@ -141,6 +140,7 @@ def test_status_fails_while_work_is_stopped_and_passes_after_the_repair(site: Si
     wait_until(lambda: len(site.ledger("end")) == 3 and check(site)[0] == 0)
 
 
+@pytest.mark.release
 def test_a_stalled_job_is_found_among_delayed_jobs_that_are_due_first(site_on_each_store: Site) -> None:
     site = site_on_each_store
     site.config["JOBS_LATE_AFTER"] = 1
@@ -171,6 +171,7 @@ def test_a_schedule_is_reported_while_an_earlier_run_holds_its_unique_key(site: 
     wait_until(lambda: text not in status())
 
 
+@pytest.mark.release
 def test_the_alert_for_failing_attempts_follows_its_retries_among_other_delayed_jobs(site: Site) -> None:
     site.dispatch(*(Stalling() for _ in range(100)), delay=1000)
     failing = site.dispatch(*(Stalling("failing") for _ in range(12)))

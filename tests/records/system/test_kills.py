@@ -44,7 +44,7 @@ def survive_a_kill(shop, job_id, *, host_dies):
     assert shop.work("--stop-when-empty").wait() == 0
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(("host_dies", "max_attempts"), [(True, 1), (False, 1), (False, 3)])
 def test_a_job_killed_after_its_result_is_stored_does_not_run_again(shop, host_dies, max_attempts):
     (job_id,) = shop.dispatch(app.compute(), max_attempts=max_attempts)
@@ -80,21 +80,21 @@ def fill_under_kills(shop, job):
 
 
 @on_sql
-@pytest.mark.slow
+@pytest.mark.release
 def test_an_atomic_cursor_commits_each_row_and_job_exactly_once(shop):
     rows, dispatched = fill_under_kills(shop, app.FillAtomically(kills=6))
 
     assert rows == dispatched == list(range(ROWS))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_without_atomic_each_kill_repeats_at_most_one_page(shop):
     for found in fill_under_kills(shop, app.Fill(kills=6)):
         assert set(found) == set(range(ROWS))
         assert len(found) <= ROWS + 6 * PAGE
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_job_yields_on_shutdown_and_resumes_without_skipping_a_page(shop):
     (job_id,) = shop.dispatch(app.Fill(stop_at=4 * PAGE), max_attempts=1)
     worker = shop.work()
@@ -118,7 +118,7 @@ def freeze_past_the_lease(shop, moment):
     return job_id, frozen
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("site_on_each_store", SERVERS, indirect=True)
 def test_a_frozen_worker_commits_nothing_after_its_job_is_taken_over(shop):
     job_id, frozen = freeze_past_the_lease(shop, "write")
@@ -129,7 +129,7 @@ def test_a_frozen_worker_commits_nothing_after_its_job_is_taken_over(shop):
     assert (numbers(shop), find(shop, job_id).state) == ([2], "done")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("site_on_each_store", SERVERS, indirect=True)
 def test_a_step_frozen_between_update_and_commit_is_committed_once(shop):
     job_id, frozen = freeze_past_the_lease(shop, "commit")
@@ -142,7 +142,7 @@ def test_a_step_frozen_between_update_and_commit_is_committed_once(shop):
 
 
 @on_sql
-@pytest.mark.slow
+@pytest.mark.release
 def test_crash_recovery_of_a_plain_job_does_not_need_the_records_table(shop):
     shop.supervise().started()
     with shop.app.app_context():
@@ -153,7 +153,7 @@ def test_crash_recovery_of_a_plain_job_does_not_need_the_records_table(shop):
     assert wait_until(shop.failed)[0].error.type.endswith("WorkerDied")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_leader_deletes_expired_records(shop):
     (job_id,) = shop.dispatch(app.compute())
     with shop.driver() as driver:

@@ -78,7 +78,7 @@ def test_a_slow_fetch_does_not_shorten_a_sleep(shop, monkeypatch):
 
 
 @plain_and_atomic
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("seconds", [1, None], ids=["sleep", "wait_until"])
 def test_a_kill_at_either_checkpoint_of_a_wait_repeats_no_step(shop, job_class, seconds):
     cases = {f"{moment} {passes}": (moment, passes) for moment, passes in product(MOMENTS, (1, 2))}

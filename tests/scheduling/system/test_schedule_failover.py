@@ -30,7 +30,7 @@ class Size:
 
 
 SIZES = [
-    pytest.param(Size(20, 200, 3, 2, 4), id="few", marks=pytest.mark.slow),
+    pytest.param(Size(20, 200, 3, 2, 4), id="few"),
     pytest.param(Size(100, 10_000, 5, 5, 25), id="full", marks=pytest.mark.volume),
 ]
 

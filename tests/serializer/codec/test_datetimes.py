@@ -86,7 +86,7 @@ jobs.run(task(dt.datetime.now(), dt.date.today())).assert_done()
 """
 
 
-@pytest.mark.slow
+@pytest.mark.ci
 def test_real_dates_are_accepted_after_a_first_import_under_freezegun() -> None:
     result = subprocess.run([sys.executable, "-c", IMPORTED_WHILE_FROZEN], capture_output=True, text=True)
 

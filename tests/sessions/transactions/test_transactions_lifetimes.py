@@ -68,7 +68,7 @@ def lite_app(db):
 @pytest.mark.parametrize(
     ("db", "make_app"), [(SQLAlchemy(), flask_sqlalchemy_app), (SQLAlchemyLite(), lite_app)], ids=["full", "lite"]
 )
-@pytest.mark.extended
+@pytest.mark.ci
 def test_200_apps_sharing_one_extension_are_garbage_collected(db, make_app):
     apps, engines = [], []
     for _ in range(200):
@@ -323,7 +323,7 @@ for ending in ("commit", "rollback", "close"):
 """
 
 
-@pytest.mark.system
+@pytest.mark.ci
 def test_failing_listeners_registered_earlier_do_not_affect_jobs():
     ran = subprocess.run(
         [sys.executable, "-c", EARLIER_LISTENERS_SCRIPT], capture_output=True, text=True, check=True, timeout=60

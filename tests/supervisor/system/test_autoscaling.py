@@ -29,7 +29,7 @@ def test_workers_scale_up_with_the_backlog_and_run_it_concurrently(site: Site) -
     assert worker.wait() == 0
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_pool_grows_for_jobs_that_wait_in_partitions(site: Site) -> None:
     site.dispatch(*(GatedInOrder(f"customer-{number % 3}") for number in range(60)))
 
@@ -63,7 +63,7 @@ def test_two_supervisors_share_the_total_process_limit(site: Site) -> None:
     assert len({line["pid"] for line in site.ledger("begin")}) == 2
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("kind", ["sqlite", "postgresql", "mariadb", "redis"])
 def test_an_idle_pool_scales_to_twenty_workers_before_any_job_of_a_burst_finishes(
     site: Site, tmp_path: Path, kind: str

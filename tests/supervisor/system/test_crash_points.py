@@ -18,7 +18,7 @@ from tests.support.proxy import proxy_to
 from tests.support.servers import own_prefix, required_redis
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_worker_crash_before_handle_does_not_use_an_attempt(site: Site) -> None:
     site.connection["retry_after"] = 600
     (site.folder / "loading").touch()
@@ -36,7 +36,7 @@ def test_a_worker_crash_before_handle_does_not_use_an_attempt(site: Site) -> Non
     assert [(line["job"], line["attempt"]) for line in site.ledger("begin", label="risky")] == [(job_id, 1)]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("reached", [False, True], ids=["unheard", "heard"])
 def test_a_finished_job_is_acked_if_its_worker_dies_while_settling_it(site: Site, reached: bool) -> None:
     """The proxy holds back the settlement or its reply, and then the worker dies.
@@ -113,7 +113,7 @@ def test_jobs_reserved_by_a_timed_out_pop_return_to_their_queue(site: Site) -> N
         site.close()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_failed_hook_runs_once_in_a_different_worker_after_a_job_crashes(site: Site) -> None:
     worker = site.supervise("--stop-when-empty", "--processes", "2")
     ids = site.dispatch(Misbehaving("die", tries=1), Misbehaving("die", tries=2))
@@ -134,7 +134,7 @@ def test_the_failed_hook_runs_once_in_a_different_worker_after_a_job_crashes(sit
     assert [line["attempt"] for line in site.ledger("begin", job=ids[1])] == [1, 2]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_failed_hook_runs_in_a_different_worker_if_the_original_worker_dies_first(site: Site) -> None:
     """The worker dies after the store has recorded the failure, but before the reply arrives."""
     url = required_redis()
@@ -162,7 +162,7 @@ def test_a_failed_hook_runs_in_a_different_worker_if_the_original_worker_dies_fi
         site.close()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_failed_hook_that_kills_its_worker_is_not_called_again(site: Site) -> None:
     site.supervise().started()
     for name in ("gate", "hook"):
@@ -176,7 +176,7 @@ def test_a_failed_hook_that_kills_its_worker_is_not_called_again(site: Site) -> 
     assert len(site.ledger("hook")) == 1
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_failed_hook_does_not_wait_behind_a_long_job(site: Site) -> None:
     url = required_redis()
     with own_prefix(url) as prefix, proxy_to(urlsplit(url).port or 6379) as proxy:

@@ -47,7 +47,7 @@ def test_a_failed_hook_called_in_a_different_worker_uses_the_jobs_timeout(site: 
     assert cut == {30: "The attempt reached its time limit of 0.5 s.", 3: ""}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_failed_hooks_that_kill_their_workers_run_once_each_with_growing_delays(site: Site) -> None:
     site.supervise("--threads", "4").started()
     site.dispatch(*(DiesInHook(number) for number in range(4)))

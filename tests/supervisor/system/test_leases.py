@@ -33,7 +33,7 @@ def test_the_job_of_a_killed_worker_runs_again_without_waiting_for_its_lease(sit
     wait_until(lambda: len(worker.children) == 2)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_job_that_holds_the_gil_for_three_lease_periods_keeps_its_lease(site: Site) -> None:
     site.connection["retry_after"] = 2
     (job_id,) = site.dispatch(Misbehaving("hold", seconds=6.5))
@@ -48,7 +48,7 @@ def test_a_job_that_holds_the_gil_for_three_lease_periods_keeps_its_lease(site: 
     assert worker.lines("WARNING") == []
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_worker_suspended_past_its_lease_is_killed_before_the_job_runs_again(site: Site) -> None:
     site.connection["retry_after"] = 2
     (job_id,) = site.dispatch(Gated("one"))
@@ -70,7 +70,7 @@ def test_a_worker_suspended_past_its_lease_is_killed_before_the_job_runs_again(s
     assert [line for line in worker.lines("WARNING") if "could not be renewed in time" in line]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_supervisor_suspended_past_its_lease_discards_the_result_warns_once_and_continues(site: Site) -> None:
     site.connection["retry_after"] = 2
     (job_id,) = site.dispatch(Gated("one"))

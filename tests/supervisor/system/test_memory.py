@@ -11,7 +11,7 @@ from tests.support.faults.workers import Site
 from tests.support.processes import wait_until
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("amount", "every"), [(100, 25), pytest.param(2_000, 10, marks=[pytest.mark.volume, pytest.mark.timeout(900)])]
 )

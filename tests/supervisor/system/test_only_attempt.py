@@ -50,7 +50,7 @@ def test_the_limit_applies_even_if_the_options_are_too_long_for_the_supervisor(s
     assert errors(site) == ["MaxAttemptsExceeded"] * 2
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_kill_for_a_hung_thread_uses_the_only_attempt_of_another_job(site: Site) -> None:
     (payment,) = site.dispatch(Gated("one"), max_attempts=1)
     site.supervise("--threads=2")
@@ -63,7 +63,7 @@ def test_a_kill_for_a_hung_thread_uses_the_only_attempt_of_another_job(site: Sit
     assert errors(site) == ["JobTimeout", "WorkerDied"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_kill_at_the_end_of_a_shutdown_refunds_the_only_attempt(site: Site) -> None:
     site.dispatch(Misbehaving("sleep in one", tries=1))
     worker = site.supervise("--threads=2", "--grace=1")

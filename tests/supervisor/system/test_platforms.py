@@ -56,7 +56,7 @@ mmap.mmap = Failing
 """
 
 
-@pytest.mark.parametrize("error", ["RuntimeError", pytest.param("OSError", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("error", ["RuntimeError", pytest.param("OSError", marks=pytest.mark.release)])
 def test_a_supervisor_that_cannot_create_workers_logs_why_once_and_exits(
     site: Site, tmp_path: Path, error: str
 ) -> None:
@@ -69,7 +69,7 @@ def test_a_supervisor_that_cannot_create_workers_logs_why_once_and_exits(
     assert worker.log.count("Traceback") <= 1
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_supervisor_recovers_from_a_brief_shortage_of_resources(site: Site, tmp_path: Path) -> None:
     switch = tmp_path / "shortage"
     switch.touch()
@@ -84,7 +84,7 @@ def test_a_supervisor_recovers_from_a_brief_shortage_of_resources(site: Site, tm
     assert len(site.ledger("end", label="one")) == 1
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_failing_to_spawn_a_successor_does_not_interrupt_a_draining_worker(site: Site, tmp_path: Path) -> None:
     switch = tmp_path / "shortage"
     code = FAILING_MMAP.format(switch=str(switch), error=f"os.remove({str(switch)!r}) or RuntimeError")

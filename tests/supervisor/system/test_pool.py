@@ -21,7 +21,7 @@ def zombies(worker: Worker) -> list[int]:
     return [child.pid for child in children if child.status() == psutil.STATUS_ZOMBIE]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("kills", [3, pytest.param(10, marks=pytest.mark.volume)])
 def test_dead_workers_are_replaced_and_workers_exit_when_the_supervisor_dies(site: Site, kills: int) -> None:
     site.connection["retry_after"] = 600

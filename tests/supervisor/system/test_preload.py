@@ -190,7 +190,7 @@ def test_a_killed_worker_is_replaced_without_reloading_the_app(shop: PreloadShop
     assert "was ended by signal 9" in worker.log
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_preloading_halves_the_memory_of_ten_idle_workers(site: Site) -> None:
     memory = []
     for options in ([], ["--preload"]):

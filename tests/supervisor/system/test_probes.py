@@ -50,7 +50,7 @@ def _milliseconds(port: int) -> float:
     return (time.perf_counter() - began) * 1_000
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_suspended_worker_is_reported_within_15_seconds(site: Site) -> None:
     port = free_port()
     worker = site.supervise("--health-port", str(port)).started()
@@ -63,7 +63,7 @@ def test_a_suspended_worker_is_reported_within_15_seconds(site: Site) -> None:
     assert probe(port, "/live")[0] == 200
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_long_job_does_not_fail_the_popping_probe(site: Site) -> None:
     port = free_port()
     site.dispatch(Gated("one"))
@@ -79,7 +79,7 @@ def test_a_long_job_does_not_fail_the_popping_probe(site: Site) -> None:
     assert responses == {(200, "All workers are fetching or running jobs.")}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("is_frozen", [False, True])
 def test_a_store_outage_fails_the_popping_probe_but_not_the_liveness_probe(
     site: Site, tmp_path_factory: pytest.TempPathFactory, is_frozen: bool
@@ -102,7 +102,7 @@ def _assert_live(port: int) -> bool:
     return True
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_metrics_survive_a_worker_crash_and_include_queue_sizes(site: Site) -> None:
     port = free_port()
     site.dispatch(Brief("one"))

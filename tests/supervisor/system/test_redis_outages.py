@@ -18,7 +18,7 @@ from tests.support.proxy import proxy_to
 from tests.support.servers import free_port, redis_server
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_jobs_of_a_worker_killed_during_a_redis_outage_are_settled_afterwards(site: Site, tmp_path: Path) -> None:
     (tmp_path / "redis").mkdir()
     with redis_server(tmp_path / "redis", "--appendonly", "yes", "--save", "") as server:
@@ -50,7 +50,7 @@ def test_jobs_of_a_worker_killed_during_a_redis_outage_are_settled_afterwards(si
         site.close()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_supervisor_settles_a_finished_job_if_the_worker_cannot(site: Site, tmp_path: Path) -> None:
     (tmp_path / "redis").mkdir()
     with redis_server(tmp_path / "redis", "--appendonly", "yes", "--save", "") as server:
@@ -98,7 +98,7 @@ def test_the_supervisor_exits_with_code_3_if_an_outage_exceeds_give_up_after(sit
         site.reset_app()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_unsettled_jobs_of_a_dead_worker_do_not_delay_giving_up(site: Site, tmp_path: Path) -> None:
     (tmp_path / "redis").mkdir()
     with redis_server(tmp_path / "redis") as server, proxy_to(server.port) as proxy:

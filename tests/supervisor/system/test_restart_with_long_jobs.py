@@ -28,11 +28,11 @@ def wait_for_round(supervisor: Worker, number: int) -> None:
     wait_until(lambda: supervisor.log.count("The restart is waiting for") >= number)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     "options",
     [
-        pytest.param(["--processes", "2"], marks=pytest.mark.sampled),
+        ["--processes", "2"],
         ["--threads", "2"],
         ["--processes", "0-2", "--clear-in", "1", "--preload"],
     ],
@@ -51,7 +51,7 @@ def test_the_queue_is_served_until_the_long_job_is_done(site: Site, options: lis
     assert len(site.ledger("begin", label="long")) == len(site.ledger("end", label="long")) == 1
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_stream_of_long_jobs_neither_prevents_the_restart_nor_stops_other_pools(site: Site) -> None:
     site.config["JOBS_POOLS"] = {"mail": {"queue": "mail"}, "video": {"queue": "video", "processes": 2}}
     supervisor = site.supervise("--preload")
@@ -83,7 +83,7 @@ def test_a_running_job_learns_of_the_restart_so_that_it_can_stop_early(site: Sit
     assert len(site.ledger("end")) == 1
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_long_job_finishes_even_if_new_workers_can_no_longer_start(site: Site) -> None:
     settings = site.folder / "pools.json"
     settings.write_text("{}")
@@ -104,7 +104,7 @@ def test_the_long_job_finishes_even_if_new_workers_can_no_longer_start(site: Sit
     assert len(site.ledger("end", label="long")) == 1
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_leave_stops_the_old_code_from_serving_during_a_restart(site: Site) -> None:
     supervisor = site.supervise("--processes", "2", "--preload")
     start_long_job(site, "long")

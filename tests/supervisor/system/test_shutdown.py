@@ -65,7 +65,7 @@ def test_a_second_ctrl_c_releases_the_job_without_using_an_attempt(site: Site, w
     assert f" INFO    {who} [job:{job_id}] faults.hard (queue default, attempt 1) released" in released
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_interruptions_after_the_grace_period_do_not_count_as_attempts(site: Site) -> None:
     (job_id,) = site.dispatch(Gated("one"))
     for round_ in range(1, 6):

@@ -86,7 +86,7 @@ def test_a_first_worker_killed_during_startup_is_restarted(site: Site) -> None:
     assert len(site.ledger("end")) == 1
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_supervisor_exits_if_workers_are_repeatedly_killed_during_startup(site: Site) -> None:
     supervisor = site.supervise("--no-preload", FAULTS_BROKEN="killed")
 

@@ -15,8 +15,6 @@ from tests.support.faults.hard_jobs import Misbehaving
 from tests.support.faults.workers import Site
 from tests.support.processes import wait_until
 
-pytestmark = pytest.mark.slow
-
 
 def stop(site: Site, job_id: str) -> None:
     with site.app.app_context():
@@ -33,6 +31,7 @@ def wait_for_poll(site: Site) -> None:
         wait_until(lambda: driver.find_note("orders", f"stop/{job_id}") is None)
 
 
+@pytest.mark.release
 def test_a_stopped_job_is_marked_as_failed_if_its_worker_dies(site_on_each_store: Site) -> None:
     site = site_on_each_store
     (job_id,) = site.dispatch(Misbehaving("sleep", seconds=600, limit=0, bad=1))
@@ -48,6 +47,7 @@ def test_a_stopped_job_is_marked_as_failed_if_its_worker_dies(site_on_each_store
     assert (len(site.ledger("begin")), site.failed()[0].counters.attempts) == (1, 1)
 
 
+@pytest.mark.release
 def test_a_prefetched_job_that_is_stopped_and_then_requeued_does_not_start(site_on_each_store: Site) -> None:
     site, token = site_on_each_store, new_id()
     (job_id,) = site.dispatch(Misbehaving("sleep", bad=0))

@@ -44,7 +44,7 @@ def test_a_suspended_worker_does_not_delay_shutdown(site: Site) -> None:
     assert "is being killed" not in supervisor.log
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_worker_keeps_its_job_while_its_supervisor_is_suspended(site: Site) -> None:
     url = required_redis()
     with own_prefix(url) as prefix, proxy_to(urlsplit(url).port or 6379) as proxy:
@@ -74,7 +74,7 @@ def test_a_worker_keeps_its_job_while_its_supervisor_is_suspended(site: Site) ->
         site.close()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_job_is_not_started_if_its_lease_may_have_expired_during_the_pop(site: Site) -> None:
     """Another connection locks the file, so the worker's pop waits for longer than the lease."""
     site.connection["retry_after"] = 2.5

@@ -38,7 +38,7 @@ def test_each_thread_has_its_own_app_context_session_and_current_job(site: Site)
     assert sorted((ids[line["job"]], line["g"], line["new"]) for line in left) == [(one, one, [one]) for one in labels]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_process_with_a_hung_thread_is_killed_and_its_other_jobs_lose_no_attempt(site: Site) -> None:
     site.connection["retry_after"] = 600
     worker = site.supervise("--threads", "3", "--timeout", "30").started()
@@ -93,7 +93,7 @@ def test_a_job_that_kills_its_process_is_the_only_one_to_lose_an_attempt(site: S
     assert [[line["attempt"] for line in site.ledger("begin", job=job_id)] for job_id in others] == [[1, 1]] * 2
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_job_that_waits_to_run_alone_keeps_its_lease_and_is_returned_on_shutdown(site: Site) -> None:
     site.connection["retry_after"] = 4
     site.dispatch(Gated("one"), Gated("one"))
@@ -152,7 +152,7 @@ def behind_a_proxy(site: Site) -> Iterator[Proxy]:
         site.close()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("reached", [False, True], ids=["unheard", "heard"])
 def test_no_job_is_lost_or_duplicated_by_a_crash_during_a_shared_exchange(site: Site, reached: bool) -> None:
     """The proxy holds back the request to Redis or its reply, and then the worker dies."""
@@ -173,7 +173,7 @@ def test_no_job_is_lost_or_duplicated_by_a_crash_during_a_shared_exchange(site: 
         assert ran_once(site, ids)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_lost_reply_to_a_shared_exchange_strands_no_job(site: Site) -> None:
     with behind_a_proxy(site) as proxy:
         warm(site)
@@ -185,7 +185,7 @@ def test_a_lost_reply_to_a_shared_exchange_strands_no_job(site: Site) -> None:
         assert ran_once(site, ids)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_no_job_is_lost_by_a_kill_pause_or_stop_and_only_running_jobs_lose_an_attempt(
     site_on_each_store: Site,
 ) -> None:

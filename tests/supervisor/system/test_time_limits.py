@@ -19,7 +19,7 @@ NO_REACTION = "The attempt did not stop at its time limit of 1 s, so its worker 
 HARD = ["hold", "lock", "swallow errors", "swallow all"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_timeouts_stop_jobs_that_run_native_code_wait_for_locks_or_catch_the_error(site: Site, tmp_path: Path) -> None:
     with own_database(required_server(POSTGRESQL), f"flask_jobs_test_{tmp_path.name[-20:]}_limits") as url:
         site.config["SQLALCHEMY_DATABASE_URI"] = url.render_as_string(hide_password=False)
@@ -61,7 +61,7 @@ def test_timeouts_stop_jobs_that_run_native_code_wait_for_locks_or_catch_the_err
         engine.dispose()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("options", ["--once", "--once --recycle 1", "--max-jobs 1"])
 def test_a_job_that_times_out_counts_towards_max_jobs_and_once_mode(site: Site, options: str) -> None:
     site.dispatch(Brief(seconds=30), Brief(), max_attempts=1)
@@ -72,7 +72,7 @@ def test_a_job_that_times_out_counts_towards_max_jobs_and_once_mode(site: Site, 
     assert site.sizes() == (1, 0, 0, 1)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_slow_deserialization_is_not_cut_short_by_the_default_timeout(site: Site) -> None:
     (job_id,) = site.dispatch(SlowToLoad(7))
 
@@ -83,7 +83,7 @@ def test_slow_deserialization_is_not_cut_short_by_the_default_timeout(site: Site
     assert [(line["job"], line["attempt"]) for line in site.ledger("end")] == [(job_id, 1)]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_timeout_in_the_last_attempt_is_recorded_immediately(site: Site) -> None:
     site.connection["retry_after"] = 60
     worker = site.supervise("--processes", "2")
@@ -137,7 +137,7 @@ RAISING = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_timeout_is_enforced_even_if_the_apps_logging_raises(site: Site) -> None:
     site.connection["retry_after"] = 60
     hung, _ = site.dispatch(Misbehaving("swallow all", tries=1, limit=1), Brief("next"))

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from pathlib import Path
 
-import pytest
-
 from tests.support.databases import POSTGRESQL, own_database, required_server
 from tests.support.faults.hard_jobs import Compare
 from tests.support.faults.workers import Site
@@ -13,7 +11,6 @@ from tests.support.processes import wait_until
 from tests.support.servers import own_prefix, required_redis
 
 
-@pytest.mark.slow
 def test_each_worker_process_has_its_own_connections(site: Site, tmp_path: Path) -> None:
     name = f"flask_jobs_test_{tmp_path.parent.name.replace('-', '_')}_children"
     redis = required_redis()

@@ -49,7 +49,7 @@ def test_mail_starts_while_long_jobs_fill_the_video_pool(site: Site) -> None:
     assert 'flask_jobs_wanted_processes{pool="mail"} 1.0\nflask_jobs_wanted_processes{pool="video"} 1.0' in metrics
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("timeout", [600, 0])
 def test_a_pool_does_not_inherit_the_timeout_of_another_pool(site: Site, timeout: int) -> None:
     video = {"queue": "video", "processes": "0-1", "timeout": timeout}
@@ -64,7 +64,7 @@ def test_a_pool_does_not_inherit_the_timeout_of_another_pool(site: Site, timeout
     assert job["limit"] == 60
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("options", [[], ["--queue", "default,reports", "--processes", "3-4", "--balance"]])
 def test_a_balanced_pool_keeps_a_process_for_each_queue(site: Site, options: list[str]) -> None:
     site.config["JOBS_POOLS"] = {"main": {"queue": "default,reports", "processes": "3-4", "balance": True}}
@@ -77,7 +77,7 @@ def test_a_balanced_pool_keeps_a_process_for_each_queue(site: Site, options: lis
     assert len(site.ledger("begin", label="report")) == 3
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_pools_with_a_minimum_of_zero_start_on_demand(site_on_each_store: Site) -> None:
     site = site_on_each_store
     site.config["JOBS_POOLS"] = {name: {"queue": name, "processes": "0-1"} for name in ("video", "mail")}
@@ -116,7 +116,7 @@ def test_a_dead_worker_is_replaced_in_its_pool_and_its_job_follows_the_pools_opt
         wait_until(lambda name=name, pid=pid: pids(site, name) == [pid])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("edited", [{"queue": "letters"}, {"queues": "letters"}], ids=["valid", "misspelled"])
 def test_edited_pools_apply_only_after_a_restart(site: Site, edited: dict[str, str]) -> None:
     settings = site.folder / "pools.json"
@@ -139,7 +139,7 @@ def test_edited_pools_apply_only_after_a_restart(site: Site, edited: dict[str, s
     assert ("Did you mean 'queue'?" in successor.log) == ("queues" in edited)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_two_supervisors_share_the_total_of_a_pool(site: Site) -> None:
     video = {"queue": "video", "processes": "0-3", "jobs_each": 1, "total": 2}
     site.config["JOBS_POOLS"] = {"mail": {"queue": "mail"}, "video": video}
@@ -157,7 +157,7 @@ def test_two_supervisors_share_the_total_of_a_pool(site: Site) -> None:
     assert len(heartbeats(site, "mail")) == 1
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_remote_control_of_one_pool_leaves_the_others_running(site: Site) -> None:
     site.config["JOBS_POOLS"] = MAIL_AND_VIDEO
     supervisor = site.supervise("--preload")
@@ -198,7 +198,7 @@ def test_a_pool_option_on_the_command_line_is_a_usage_error(site: Site) -> None:
     assert "Set --threads for each pool in JOBS_POOLS, or pass --queue to ignore pools." in supervisor.log
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_pool_that_has_stopped_does_not_count_as_serving_its_queue(site: Site) -> None:
     site.config["JOBS_POOLS"] = MAIL_AND_VIDEO
     site.dispatch(Gated("video"), queue="video")
@@ -212,7 +212,7 @@ def test_a_pool_that_has_stopped_does_not_count_as_serving_its_queue(site: Site)
     wait_until(lambda: "All workers of queue mail are shutting down" in site.command("status"))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_stop_when_empty_runs_jobs_that_arrive_while_another_pool_is_busy(site: Site) -> None:
     site.config["JOBS_POOLS"] = MAIL_AND_VIDEO
     site.dispatch(Gated("video"), queue="video")
@@ -236,7 +236,7 @@ def test_variables_are_the_defaults_of_pools(site: Site) -> None:
     assert "queues video, 2 threads." in supervisor.log
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("processes", ["1", "0-1"])
 def test_a_wildcard_pool_idles_until_a_new_queue_appears(site_on_each_store: Site, processes: str) -> None:
     site = site_on_each_store

@@ -5,14 +5,10 @@ from __future__ import annotations
 import os
 import signal
 
-import pytest
-
 from tests.support.faults.app import Brief, Callback, Exclusive, Member, UniqueGated, jobs
 from tests.support.faults.hard_jobs import Misbehaving
 from tests.support.faults.workers import Site
 from tests.support.processes import wait_until
-
-pytestmark = pytest.mark.slow
 
 
 def test_locks_unique_keys_batches_and_chains_recover_without_waiting_for_a_lease(site_on_each_store: Site) -> None:

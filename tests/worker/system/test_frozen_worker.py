@@ -5,15 +5,12 @@ from __future__ import annotations
 import signal
 import time
 
-import pytest
-
 from flask_jobs.driver.stored import State
 from tests.support.faults.app import Brief, Gated
 from tests.support.faults.workers import Site
 from tests.support.processes import wait_until
 
 
-@pytest.mark.slow
 def test_a_worker_that_lost_its_lease_writes_nothing_warns_once_and_continues(site: Site) -> None:
     site.connection["retry_after"] = 2
     (job_id,) = site.dispatch(Gated("one"))

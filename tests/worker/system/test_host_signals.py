@@ -16,9 +16,9 @@ in_each_mode = pytest.mark.parametrize(
     "options",
     [
         "",
-        pytest.param("--threads 2", marks=pytest.mark.slow),
-        pytest.param("--in-process", marks=pytest.mark.slow),
-        pytest.param("--in-process --threads 2", marks=pytest.mark.slow),
+        pytest.param("--threads 2", marks=pytest.mark.release),
+        pytest.param("--in-process", marks=pytest.mark.release),
+        pytest.param("--in-process --threads 2", marks=pytest.mark.release),
     ],
 )
 
@@ -58,13 +58,13 @@ def test_a_job_whose_subprocess_dies_of_the_shutdown_is_interrupted(tmp_path: Pa
 
 @pytest.mark.parametrize(
     ("name", "expected"),
-    [("SIGTERM", (0, "")), pytest.param("SIGINT", (130, "Interrupted.\n"), marks=pytest.mark.slow)],
+    [("SIGTERM", (0, "")), pytest.param("SIGINT", (130, "Interrupted.\n"), marks=pytest.mark.release)],
 )
 def test_a_signal_swallowed_on_import_stops_the_command(tmp_path: Path, name: str, expected: tuple[int, str]) -> None:
     assert work(tmp_path, "", scenario="import", name=name) == expected
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("threads", [1, 2])
 def test_a_signal_swallowed_after_the_app_has_loaded_stops_the_worker(tmp_path: Path, threads: int) -> None:
     code, log = work(tmp_path, f"--in-process --threads {threads}", scenario="receiver")

@@ -9,7 +9,7 @@ from tests.support.faults.workers import Site
 from tests.support.processes import wait_until
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_lease_is_renewed_while_its_job_sleeps_or_blocks(site: Site) -> None:
     site.connection["retry_after"] = 2
     ids = site.dispatch(Nap(9), Blocking(9))

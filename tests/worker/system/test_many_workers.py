@@ -20,7 +20,6 @@ def memory_of(pid: int) -> float:
     return pages * 4_096 / 1_000_000
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("amount", [1_000, pytest.param(5_000, marks=pytest.mark.volume)])
 def test_four_workers_run_each_of_many_short_jobs_once(site: Site, amount: int) -> None:
     site.connection["retry_after"] = 5
@@ -38,7 +37,7 @@ def test_four_workers_run_each_of_many_short_jobs_once(site: Site, amount: int) 
     assert not [worker for worker in workers if "locked" in worker.log or "reclaimed" in worker.log]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.skipif(not Path("/proc/self/statm").exists(), reason="memory of other processes is read from /proc")
 @pytest.mark.parametrize(("amount", "delay"), [(500, 3), pytest.param(2_000, 8, marks=pytest.mark.volume)])
 def test_many_delayed_jobs_stay_in_the_store_and_start_once_when_due(site: Site, amount: int, delay: float) -> None:

@@ -11,7 +11,7 @@ from tests.support.faults.many import FEW, Traffic, Workload, assert_each_finish
 from tests.support.faults.stores import common_store
 from tests.support.faults.workers import Site
 
-SAMPLE = pytest.param(FEW, id="few", marks=pytest.mark.slow)
+SAMPLE = pytest.param(FEW, id="few")
 
 
 def full(jobs: int) -> object:

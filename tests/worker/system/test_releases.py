@@ -12,9 +12,8 @@ from tests.support.faults.app import Brief, Limited, Throttled, current_job, job
 from tests.support.faults.workers import Site
 from tests.support.processes import wait_until
 
-pytestmark = pytest.mark.slow
 
-
+@pytest.mark.release
 def test_a_rate_limited_job_with_one_attempt_eventually_runs(site_on_each_store: Site) -> None:
     site = site_on_each_store
     site.config["FAULTS_LIMIT"] = (1, 0.5)
@@ -30,6 +29,7 @@ def test_a_rate_limited_job_with_one_attempt_eventually_runs(site_on_each_store:
     wait_until(lambda: site.sizes() == (0, 0, 0, 0))
 
 
+@pytest.mark.release
 def test_waiting_for_a_rate_limit_does_not_use_up_a_jobs_retries(site_on_each_store: Site) -> None:
     site = site_on_each_store
     site.config["FAULTS_LIMIT"] = (2, 0.5)
@@ -46,6 +46,7 @@ def test_waiting_for_a_rate_limit_does_not_use_up_a_jobs_retries(site_on_each_st
     wait_until(lambda: site.sizes() == (0, 0, 0, 0))
 
 
+@pytest.mark.release
 def test_a_large_release_count_is_stored_and_does_not_affect_attempts(site_on_each_store: Site) -> None:
     site = site_on_each_store
     (job_id,) = site.dispatch(Brief())
@@ -80,6 +81,7 @@ def test_a_job_fails_when_it_exceeds_max_releases(site: Site) -> None:
     assert not current_job
 
 
+@pytest.mark.release
 def test_max_attempts_deadline_backoff_and_circuit_breaker_work_together(
     site_on_each_store: Site,
 ) -> None:

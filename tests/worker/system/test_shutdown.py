@@ -55,7 +55,7 @@ def test_a_second_ctrl_c_releases_the_job_without_using_an_attempt(site: Site) -
     assert worker.log.count("Traceback") == 0
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_interruptions_do_not_count_as_attempts(site: Site) -> None:
     (job_id,) = site.dispatch(Gated("one"))
     for round_ in range(1, 6):

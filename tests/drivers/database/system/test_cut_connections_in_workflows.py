@@ -12,8 +12,6 @@ from flask_jobs.testing.contract.support import fail, pop_one
 from flask_jobs.testing.contract.unique_keys import digest, keyed
 from tests.support.proxy import proxy_to
 
-pytestmark = pytest.mark.slow
-
 both_cuts = pytest.mark.parametrize("cut", ["cut_before", "drop_reply"])
 
 

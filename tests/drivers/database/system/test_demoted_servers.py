@@ -74,7 +74,7 @@ def test_the_health_check_reports_a_read_only_server(engine, driver):
     assert "read-only" in finding.problem
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_an_idle_worker_reconnects_when_the_address_moves_to_another_server(engine, driver, open_driver, monkeypatch):
     monkeypatch.setattr(connection_cache, "MAX_CONNECTION_AGE", 0.5)
     with own_server(engine.dialect.name) as old, proxy_to(old.url.port, is_redis=False) as proxy:

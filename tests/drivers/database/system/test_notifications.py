@@ -12,8 +12,6 @@ from tests.support.faults.stores import own_server
 from tests.support.faults.support import job
 from tests.support.processes import wait_until
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture(scope="module")
 def server():

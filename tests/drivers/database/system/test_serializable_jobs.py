@@ -138,7 +138,7 @@ def test_a_job_takes_no_predicate_lock_on_data_that_other_jobs_write(shop, follo
     assert locked == [allowed] * 3
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_hundreds_of_concurrent_jobs_all_succeed(shop):
     assert run_atomic_jobs(shop, [*FOLLOW_UPS] * 30, threads=4) == []
 

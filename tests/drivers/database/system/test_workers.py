@@ -17,7 +17,6 @@ def site_on_server(site, engine):
     return site
 
 
-@pytest.mark.slow
 def test_a_worker_continues_after_its_sessions_are_terminated_during_a_job(site_on_server, engine):
     site = site_on_server
     site.open_gate("quick", 1)
@@ -34,7 +33,7 @@ def test_a_worker_continues_after_its_sessions_are_terminated_during_a_job(site_
     assert len(worker.lines("WARNING") + worker.lines("ERROR")) <= 5, worker.log
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_job_sees_data_committed_to_another_database(site_on_server):
     site = site_on_server
     worker = site.work().started()

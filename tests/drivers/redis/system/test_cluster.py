@@ -16,8 +16,6 @@ from flask_jobs.testing.contract.support import envelope, fail, id_list, pop, po
 from tests.support.processes import wait_until
 from tests.support.servers import free_port, redis_cluster
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture(scope="module")
 def nodes(tmp_path_factory):

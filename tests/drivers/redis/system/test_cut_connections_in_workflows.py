@@ -363,7 +363,7 @@ def test_retrying_an_add_counts_a_member_skipped_as_a_duplicate_only_once(driver
     assert (stored.total, stored.pending, stored.skipped) == (2, 1, 1)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_concurrent_workers_run_batch_callbacks_once_and_never_early(open_driver):
     rounds, size, workers = 12, 40, 8
     driver = open_driver()

@@ -43,7 +43,7 @@ def test_the_info_permission_is_optional(tmp_path):
         run_every_operation(server.url.replace("//", "//shop:secret@"))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_documented_permissions_suffice_in_a_cluster(tmp_path):
     with redis_cluster(tmp_path) as nodes:
         for node in nodes:

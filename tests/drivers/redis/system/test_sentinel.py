@@ -17,7 +17,7 @@ from tests.support.processes import wait_until
 from tests.support.servers import free_port, redis_server, supports_tls
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_driver_follows_a_sentinel_failover(tmp_path):
     folders = [tmp_path / name for name in ("primary", "replica", "sentinel")]
     for folder in folders:

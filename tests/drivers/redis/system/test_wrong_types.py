@@ -96,7 +96,7 @@ def test_a_recovery_loses_no_job_if_a_key_has_the_wrong_type(driver, wrong_type,
     assert drain(driver) == [job_id]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_worker_warns_once_about_a_key_of_the_wrong_type_and_continues_once_it_is_fixed(
     site, client, prefix, redis_url
 ):

@@ -21,11 +21,12 @@ from tests.support.faults.workers import Site
 FLUSH_WINDOW = 2.0
 
 AMOUNTS = [
-    pytest.param(FEW, id="few", marks=pytest.mark.slow),
+    pytest.param(FEW, id="few"),
     pytest.param(Workload(20_000, 8, 600), id="full", marks=pytest.mark.volume),
 ]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("amount", AMOUNTS)
 def test_no_job_is_lost_or_duplicated_by_a_restart_under_load(site: Site, store: Store, amount: Workload) -> None:
     traffic = Traffic(site, amount, retry_after=120)

@@ -20,7 +20,7 @@ def warnings_and_errors(worker: Worker) -> list[str]:
     return worker.lines("WARNING") + worker.lines("ERROR")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("running", "downtime"),
     [pytest.param(2.0, 1.0, id="short"), pytest.param(15.0, 10.0, id="full", marks=pytest.mark.volume)],
@@ -46,7 +46,6 @@ def test_running_and_queued_jobs_survive_killed_sessions_and_a_restart(
     assert store.left_behind() == set()
 
 
-@pytest.mark.slow
 def test_a_job_that_finishes_during_an_outage_is_settled_afterwards(site: Site, store: Store) -> None:
     (job_id, next_id) = site.dispatch(Gated("long"), Brief("next"))
     worker = site.work("--stop-when-empty")
@@ -63,7 +62,7 @@ def test_a_job_that_finishes_during_an_outage_is_settled_afterwards(site: Site, 
     assert store.left_behind() == set()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("downtime", [3.0, pytest.param(10.0, marks=pytest.mark.volume)])
 def test_an_outage_logs_only_a_few_lines(site: Site, store: Store, downtime: float) -> None:
     worker = site.work().started()
@@ -81,7 +80,7 @@ def test_an_outage_logs_only_a_few_lines(site: Site, store: Store, downtime: flo
     assert len(worker.log.splitlines()) - before <= MAX_LOG_LINES
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_worker_exits_with_code_3_if_an_outage_exceeds_give_up_after(site: Site, store: Store) -> None:
     worker = site.work("--give-up-after", "1").started()
     stopped = time.monotonic()
@@ -94,7 +93,7 @@ def test_the_worker_exits_with_code_3_if_an_outage_exceeds_give_up_after(site: S
     assert "the store was unavailable for longer than --give-up-after" in worker.log
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("mode", ["--in-process", "--processes=1"])
 def test_a_worker_started_during_an_outage_waits_for_the_server(site: Site, store: Store, mode: str) -> None:
     ids = site.dispatch(Brief("queued"))
@@ -110,7 +109,7 @@ def test_a_worker_started_during_an_outage_waits_for_the_server(site: Site, stor
     assert len(warnings_and_errors(worker)) == 2, worker.log
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("mode", ["--in-process", "--processes=1"])
 def test_a_worker_started_during_an_outage_honours_give_up_after(site: Site, store: Store, mode: str) -> None:
     _ = site.app
@@ -129,7 +128,7 @@ IDLE_LIMITS = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_connections_closed_by_an_idle_timeout_are_replaced_silently(site: Site, kind: str) -> None:
     with own_server(kind, *IDLE_LIMITS[kind]) as server:
         store_on(server).serve(site)

@@ -29,8 +29,6 @@ from flask_jobs.supervisor.supervisor import Supervisor
 from flask_jobs.worker.settings import WorkerSettings, WorkSettings
 from flask_jobs.worker.stopping import StopReason
 
-pytestmark = pytest.mark.smoke
-
 SETTINGS = WorkerSettings(("default",))
 
 WORKER = """

@@ -12,8 +12,6 @@ import pytest
 
 from tests.support.processes import wait_until
 
-pytestmark = pytest.mark.smoke
-
 SUPERVISOR = """
 import json, os, subprocess, sys, threading, time
 from flask_jobs.drivers.memory.driver import MemoryDriver
