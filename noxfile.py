@@ -49,6 +49,8 @@ LIBRARY_TESTS = [
     "tests/registry",
     "tests/testing",
 ]
+# Python 3.11 skips these tests, so they run even with --app-only.
+NEWER_PYTHON_TESTS = ["tests/drivers/system/test_sqlite_autocommit.py", "tests/registry/test_deferred_annotations.py"]
 PRIVATE_API_TESTS = "tests/sessions/test_private_apis.py"
 FRAMEWORK_TESTS = [
     "tests/sessions/test_sessions.py",
@@ -116,6 +118,7 @@ def python(session: nox.Session, version: str) -> None:
     """Each supported Python, with the newest dependencies."""
     row = Row(session, interpreter=install_conda_package(session, "python", version) / "bin/python")
     row.run_app()
+    row.run_tests(*NEWER_PYTHON_TESTS)
     # On Python 3.14, gc.freeze() in conftest.py hides the owner of a random generator from Hypothesis.
     row.run_suite(*LIBRARY_TESTS, "-W", "ignore:It looks like `register_random`")
 
@@ -268,9 +271,12 @@ class Row:
         run_app_tests(self.session, stores, {"SHOP_PYTHON": shlex.quote(str(self.python)), **(env or {})})
 
     def run_suite(self, *arguments: str, packages: Sequence[str] = ()) -> None:
+        """Run the tests, unless --app-only was given."""
+        if "--app-only" not in self.session.posargs:
+            self.run_tests(*arguments, *self.session.posargs, packages=packages)
+
+    def run_tests(self, *arguments: str, packages: Sequence[str] = ()) -> None:
         """Run a copy of the tests in this environment. In the checkout they would import the source, not the wheel."""
-        if "--app-only" in self.session.posargs:
-            return
         self.install(EXTRAS, *SUITE_PACKAGES, *packages)
         shutil.rmtree(self.folder / "tests", ignore_errors=True)
         shutil.copytree("tests", self.folder / "tests", ignore=shutil.ignore_patterns("__pycache__"))
@@ -279,7 +285,7 @@ class Row:
         command = [self.python, "-m", "pytest", "-q", "-m", "not volume and not alone", *arguments]
         with self.session.chdir(self.folder):
             # With CI=true a missing server fails the tests instead of skipping them.
-            self.session.run(*command, *self.session.posargs, env={"CI": "true"})
+            self.session.run(*command, env={"CI": "true"})
 
     def install(self, extras: list[str], *packages: str) -> None:
         """Install exactly the wheel with these extras, the app's packages, and these packages."""

@@ -11,11 +11,12 @@ from tests.chaos.atomic_app import Entry, advance, create_app, db, jobs
 from tests.chaos.ledger import Reader
 from tests.chaos.stores import open_store
 from tests.support.processes import wait_until
+from tests.support.tiers import first_then
 
 COUNTERS, STEPS, KILLS = 40, 10, 5
 
 
-@pytest.mark.parametrize("store", ["sqlite", "postgresql", "mariadb"])
+@pytest.mark.parametrize("store", first_then(pytest.mark.release, ["sqlite", "postgresql", "mariadb"]))
 def test_each_job_of_a_partition_sees_the_write_of_its_predecessor(store, tmp_path):
     rng = random.Random(1)
     with ExitStack() as stack:

@@ -10,6 +10,7 @@ from flask_jobs import ConnectionLost, JobTimeout, StoreError, StoreRefused, cur
 from flask_jobs.records import claim
 from tests.support.apps import Order, note
 from tests.support.stores import SERVERS, STORES, drain, on
+from tests.support.tiers import first_then
 
 RECORD_WRITES = ("claim_record", "write_record")
 
@@ -74,7 +75,7 @@ def test_an_outage_shorter_than_the_lease_does_not_rerun_the_job(shop, jobs, out
     assert ([str(result) for result in drain(jobs)], shop.noted) == (["done"], ["sent"])
 
 
-@on(*STORES)
+@pytest.mark.parametrize("store", first_then(pytest.mark.release, STORES))
 @pytest.mark.parametrize("shape", [with_result, in_step, before_step])
 @pytest.mark.ci
 def test_an_outage_longer_than_the_lease_counts_as_an_attempt(shop, jobs, outage, shape):

@@ -167,8 +167,8 @@ def shop_module() -> ModuleType:
 
 @pytest.fixture
 def shop(request: pytest.FixtureRequest, shop_module: ModuleType, tmp_path: Path) -> Iterator[CliShop]:
-    """The shop with a stopped clock. A system test, which starts processes, keeps real time."""
-    has_stopped_clock = "running_clock" not in request.fixturenames and not request.node.get_closest_marker("system")
+    """The shop with a stopped clock. A test that starts processes asks for `running_clock`."""
+    has_stopped_clock = "running_clock" not in request.fixturenames
     if has_stopped_clock:
         request.getfixturevalue("travel")
     shop = CliShop(shop_module, tmp_path, has_stopped_clock=has_stopped_clock)

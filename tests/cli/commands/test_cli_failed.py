@@ -43,6 +43,7 @@ def on_terminal(shop: Any, answer: str, *arguments: str) -> Result:
 
 
 @pytest.mark.ci
+@pytest.mark.usefixtures("running_clock")
 def test_ctrl_c_at_the_prompt_exits_with_130_and_deletes_nothing(shop: Any) -> None:
     ids = shop.fail(1)
     ours, theirs = pty.openpty()
@@ -85,6 +86,7 @@ def test_the_failed_command_paginates_newest_first(shop: Any) -> None:
 
 
 @pytest.mark.ci
+@pytest.mark.usefixtures("running_clock")
 def test_the_failed_command_suggests_next_steps_only_on_a_terminal(shop: Any) -> None:
     shop.fail(1)
     terminal, end = pty.openpty()
@@ -225,6 +227,7 @@ def test_retry_rejects_ambiguous_or_invalid_arguments(shop: Any, arguments: list
 
 
 @pytest.mark.ci
+@pytest.mark.usefixtures("running_clock")
 def test_interrupted_retry_all_can_be_resumed(shop: Any) -> None:
     ids = shop.fail(2_500)
 
@@ -244,6 +247,7 @@ def test_interrupted_retry_all_can_be_resumed(shop: Any) -> None:
 
 
 @pytest.mark.ci
+@pytest.mark.usefixtures("running_clock")
 def test_retry_all_skips_jobs_that_fail_while_it_runs(shop: Any) -> None:
     shop.fail(1_500)
 
@@ -259,6 +263,7 @@ def test_retry_all_skips_jobs_that_fail_while_it_runs(shop: Any) -> None:
 
 
 @pytest.mark.ci
+@pytest.mark.usefixtures("running_clock")
 def test_interrupted_retry_still_prints_valid_json(shop: Any) -> None:
     shop.fail(1_500)
 
@@ -290,6 +295,7 @@ def test_retry_prints_valid_json_if_the_store_fails_midway(shop: Any) -> None:
 
 
 @pytest.mark.ci
+@pytest.mark.usefixtures("running_clock")
 def test_retry_spread_spaces_jobs_evenly_even_after_an_interruption(shop: Any) -> None:
     old = shop.fail(1_500)
 

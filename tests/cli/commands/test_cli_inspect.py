@@ -90,6 +90,7 @@ def test_status_prints_a_table(shop: Any) -> None:
 
 
 @pytest.mark.ci
+@pytest.mark.usefixtures("running_clock")
 def test_status_and_explain_report_whether_a_live_worker_serves_a_queue(shop: Any) -> None:
     job_id = shop.dispatch(shop.module.Note("x"), queue="mail")
     shop.dispatch(shop.module.Note("x"))
@@ -248,6 +249,7 @@ def test_narrow_terminal_shows_names_and_errors_in_full(shop: Any, monkeypatch: 
 
 
 @pytest.mark.ci
+@pytest.mark.usefixtures("running_clock")
 def test_a_worker_writes_no_line_wider_than_its_terminal(shop: Any) -> None:
     job_id = shop.dispatch(shop.module.Note("x"))
     terminal, end = os.openpty()
@@ -274,6 +276,7 @@ def test_piped_table_is_not_truncated_or_coloured(shop: Any, monkeypatch: pytest
 
 
 @pytest.mark.ci
+@pytest.mark.usefixtures("running_clock")
 def test_ctrl_c_while_waiting_for_the_store_exits_with_130(shop: Any) -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
         silent.settimeout(30)
@@ -300,6 +303,7 @@ def test_control_characters_in_error_messages_are_escaped(shop: Any) -> None:
 
 
 @pytest.mark.ci
+@pytest.mark.usefixtures("running_clock")
 def test_characters_that_the_output_cannot_encode_are_escaped(shop: Any) -> None:
     shop.environment |= {"LC_ALL": "C", "PYTHONIOENCODING": "ascii"}
     failed = shop.dispatch(shop.module.Boom("Müller 漢"))

@@ -18,6 +18,7 @@ def wait_for_notes(shop: Any, *lines: str) -> None:
 
 
 @pytest.mark.ci
+@pytest.mark.usefixtures("running_clock")
 def test_held_lock_is_listed_and_can_be_released(shop: Any) -> None:
     running = shop.dispatch(shop.module.Import("7", seconds=3_600))
     with shop.running("work"):

@@ -167,6 +167,7 @@ def test_old_job_that_may_have_run_requires_allow_repeats(shop: Any, log: Path) 
 
 
 @pytest.mark.ci
+@pytest.mark.usefixtures("running_clock")
 def test_a_log_can_be_piped_in(shop: Any, log: Path) -> None:
     lose_notes(shop, "a", "b")
     piped = subprocess.run(

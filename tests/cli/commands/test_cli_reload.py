@@ -15,7 +15,7 @@ from flask_jobs import clock
 from flask_jobs.worker.stopping import ImportedFiles
 from tests.support.processes import wait_until
 
-pytestmark = pytest.mark.ci
+pytestmark = [pytest.mark.ci, pytest.mark.usefixtures("running_clock")]
 
 HERE = Path(__file__).parent
 

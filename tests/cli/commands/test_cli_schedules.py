@@ -139,6 +139,7 @@ def test_run_now_makes_a_delayed_job_due(shop: Any) -> None:
 
 
 @pytest.mark.ci
+@pytest.mark.usefixtures("running_clock")
 def test_stop_when_empty_option_fires_due_schedules_before_exiting(shop: Any) -> None:
     shop.config["NOTE_EVERY"] = 1
 

@@ -56,6 +56,7 @@ def test_init_db_sql_prints_the_schema_without_applying_it(shop: Any) -> None:
 
 
 @pytest.mark.ci
+@pytest.mark.usefixtures("running_clock")
 def test_commands_work_with_an_app_factory_given_by_import_name(shop: Any) -> None:
     command = [part.replace("/shop.py:", "/shop:") for part in shop.command("status")]
     folder, _, _ = next(part for part in command if part.endswith(":create_app")).rpartition("/")
@@ -98,6 +99,7 @@ def test_unreachable_store_prints_an_error_without_a_traceback(shop: Any) -> Non
 
 
 @pytest.mark.ci
+@pytest.mark.usefixtures("running_clock")
 def test_missing_client_package_prints_an_error_without_a_traceback(shop: Any) -> None:
     (shop.folder / "psycopg.py").write_text('raise ModuleNotFoundError("No module named psycopg", name="psycopg")')
     shop.environment["PYTHONPATH"] = str(shop.folder)

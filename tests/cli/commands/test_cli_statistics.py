@@ -21,6 +21,7 @@ def outcomes(shop: Any) -> dict[str, int]:
 
 
 @pytest.mark.ci
+@pytest.mark.usefixtures("running_clock")
 def test_attempts_are_counted_across_workers_including_a_killed_one(shop: Any) -> None:
     for number in range(20):
         shop.dispatch(shop.module.Note(str(number)))

@@ -14,7 +14,7 @@ from tests.support.processes import wait_until
 from tests.support.proxy import proxy_to
 from tests.support.servers import own_prefix, required_redis
 
-pytestmark = pytest.mark.ci
+pytestmark = [pytest.mark.ci, pytest.mark.usefixtures("running_clock")]
 
 
 def dispatch_overdue(shop: Any, queue: str) -> None:

@@ -16,7 +16,7 @@ from flask_jobs import ConnectionLost, job_processing, worker_interrupted, worke
 from flask_jobs.worker import stopping
 from tests.support.processes import wait_until
 
-pytestmark = pytest.mark.ci
+pytestmark = [pytest.mark.ci, pytest.mark.usefixtures("running_clock")]
 
 JSON_LOGGING = {
     "version": 1,

@@ -16,7 +16,7 @@ from flask_jobs.driver.envelope import NOW, Ack, Counters, Entry, Event, Release
 from tests.support.processes import wait_until
 from tests.support.servers import own_prefix, required_redis
 
-pytestmark = pytest.mark.ci
+pytestmark = [pytest.mark.ci, pytest.mark.usefixtures("running_clock")]
 
 UNKNOWN = "01890000-0000-7000-8000-000000000000"
 ME = f"{getpass.getuser()}@{socket.gethostname()}"

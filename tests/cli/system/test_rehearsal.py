@@ -14,7 +14,8 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
-from tests.support.system import ROOT
+
+ROOT = Path(__file__).parents[3]
 
 from flask_jobs import middleware
 from tests.support.database_users import restricted_database

@@ -16,6 +16,7 @@ import pytest
 from tests.support.faults.stores import common_store, own_server, store_on
 from tests.support.faults.workers import Site
 from tests.support.processes import wait_until
+from tests.support.tiers import first_then
 
 
 @dataclass(frozen=True)
@@ -36,7 +37,7 @@ SIZES = [
 
 
 @pytest.mark.parametrize("size", SIZES)
-@pytest.mark.parametrize("kind", ["sqlite", "postgresql", "mariadb", "redis"])
+@pytest.mark.parametrize("kind", first_then(pytest.mark.release, ["sqlite", "postgresql", "mariadb", "redis"]))
 def test_each_tick_gets_one_job_while_hosts_die_and_the_store_restarts(
     site: Site, tmp_path: Path, kind: str, size: Size
 ) -> None:
