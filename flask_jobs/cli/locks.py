@@ -53,6 +53,8 @@ def locks(*, limit: int, connection: str | None, as_json: bool) -> None:
     for kind in ("locks", "lines"):
         if kind in found.truncated:
             output.say(f"There are more {kind} than the {limit:,} listed. Raise --limit to see them.")
+    if "limiters" in found.truncated:
+        output.say("Only the first and last turns of the rate limits were read. Raise --limit to read more.")
 
 
 @locks.command()
@@ -89,9 +91,11 @@ def _name(job: StoredJob | None) -> str | None:
 
 def _limiter_row(backlog: LimiterBacklog, now: float) -> tuple[str, str, str, str | None, str]:
     state = f"{backlog.jobs:,} delayed, the last turn ends {relative(backlog.last_turn_ends, now)}"
+    if backlog.is_partial:
+        state = f"at least {state} or later"
     return "limit", backlog.limiter, backlog.last_job_id, None, state
 
 
 def _line_row(line: StoredLine, now: float) -> tuple[str, str, str, str | None, str]:
-    state = f"{line.waiting:,} in line, the next for {duration(now - line.since)}"
+    state = f"{line.waiting:,}{'+' * line.has_more} in line, the next for {duration(now - line.since)}"
     return "line", line.line.key, line.next_job.envelope.id, _name(line.next_job), state

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Sequence
+from dataclasses import replace
 
 import click
 
@@ -13,13 +14,15 @@ from ..driver import Inspectable
 from ..errors import ConnectionLost, JobsError, StoreRefused
 from ..execution.attempt_log import DONE, FAILED, RETRIED, SKIPPED
 from ..operations.advice import qualify_command
-from ..operations.formatting import duration, short
+from ..operations.findings import Finding
+from ..operations.formatting import duration, relative, short
 from ..operations.health.checks import check_server
 from ..operations.health.connections import describe_unreadable
 from ..operations.health.status import StoreStatus, read_status
 from ..operations.notes.queue_sizes import QueueRates
 from ..operations.notes.stats import JobStats
 from ..operations.queues import QueueStatus
+from ..operations.rate_limits import LimiterStatus, read_limiters
 from . import output
 from .group import jobs_cli
 from .output import exit_with, json_option, say, show_json, show_lines, show_table
@@ -82,13 +85,19 @@ def _read_all(state: AppState, names: Sequence[str]) -> tuple[dict[str, StoreSta
     for name in names:
         try:
             target = CommandTarget.of(name)
-            statuses[name] = read_status(target, check_server(name, target.driver))
+            statuses[name] = _read(target, check_server(name, target.driver))
         except JobsError as error:
             if len(names) == 1:
                 raise
             statuses[name] = StoreStatus(describe_unreadable(state, name, error), queues=[], failed=None)
             unreadable.add(name)
     return statuses, unreadable
+
+
+def _read(target: CommandTarget, store_findings: Sequence[Finding]) -> StoreStatus:
+    status = read_status(target, store_findings)
+    has_delayed_jobs = any(queue.size.delayed for queue in status.queues)
+    return replace(status, limiters=read_limiters(target)) if has_delayed_jobs else status
 
 
 def _show_heading(name: str, names: Sequence[str]) -> None:
@@ -121,10 +130,22 @@ def _show(state: AppState, connection: str, status: StoreStatus) -> None:
         rates = (status.rates.get(queue.name, QueueRates()) for queue in status.queues)
         rows = [(*row, _rates(each, with_added=is_known)) for row, each in zip(rows, rates, strict=True)]
     show_table(columns, rows)
+    show_lines([_limiter(each) for each in status.limiters])
     if status.failed is not None:
         say(_failed(status.failed, qualify_command(state, connection, "flask jobs failed")))
     if status.last_hour is not None and (status.last_hour.outcomes or status.discarded):
         say(_last_hour(status.last_hour, status.discarded))
+
+
+def _limiter(status: LimiterStatus) -> str:
+    """Describe a backlog: ``The rate limit 'mail' (3 per minute) delays 497 jobs. The last starts in 3 h.``"""
+    backlog = status.backlog
+    limit = "" if status.limit is None else f" ({status.limit})"
+    jobs = f"{backlog.jobs:,} job{'s' * (backlog.jobs > 1)}"
+    start = relative(status.last_start, clock.now())
+    if backlog.is_partial:
+        jobs, start = f"at least {jobs}", f"{start} or later"
+    return f"The rate limit {backlog.limiter!r}{limit} delays {jobs}. The last starts {start}."
 
 
 def _failed(count: int, command: str) -> str:
@@ -165,7 +186,7 @@ class _WatchedConnection:
         connections = self._state.connections
         try:
             target = CommandTarget(self._state, connections.settings(self._name), connections.reader(self._name))
-            read = read_status(target, self._check())
+            read = _read(target, self._check())
         except JobsError as error:
             if is_alone and not isinstance(error, ConnectionLost | StoreRefused):
                 raise

@@ -96,11 +96,15 @@ class StoredJob:
 
 @dataclass(frozen=True, slots=True)
 class StoredLine:
-    """A line with waiting jobs. `waiting` counts them, without the heads, and `next_job` is the oldest of them."""
+    """A line with waiting jobs. `waiting` counts them, without the heads, and `next_job` is the oldest of them.
+
+    `has_more` means that the store stopped counting at `waiting`.
+    """
 
     line: WaitingLine
     waiting: int
     next_job: StoredJob
+    has_more: bool = False
 
     @property
     def since(self) -> float:

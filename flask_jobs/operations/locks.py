@@ -21,7 +21,7 @@ from ..middleware.lock_lines import NEXT
 from ..middleware.locks import ConcurrencyLimit
 from ..middleware.rate_limited import RateLimited
 from .notes.audit_log import Action, record_action
-from .rate_limits import LimiterBacklog, group_by_limiter
+from .rate_limits import LimiterBacklog, group_by_limiter, sample_turns
 
 SUPERVISOR = "supervisor"
 """The placeholder job id that the leading supervisor uses to hold the leader election lock."""
@@ -74,18 +74,19 @@ def inspectable_store(bound: BoundConnection) -> InspectableStore:
 
 
 def read_lock_overview(bound: BoundConnection, *, limit: int) -> LockOverview:
-    """Return every limiter that has a backlog, and up to `limit` entries of each other list."""
+    """Return the limiters that have a backlog, and up to `limit` entries of each other list."""
     store = inspectable_store(bound)
     holds = list(islice(filter(_is_listed, _all_holds(store)), limit + 1))
     lines = bound.driver.lines(limit=limit + 1) if isinstance(bound.driver, RunsLines) else []
-    turns = store.all_turns()
+    turns, is_partial = sample_turns(store, at_least=limit + 1)
     sizes = {"locks": len(holds), "lines": len(lines), "waiting": len(turns)}
+    truncated = [name for name, size in sizes.items() if size > limit]
     return LockOverview(
         locks=_with_jobs(bound, holds[:limit]),
         lines=sorted(lines, key=lambda line: line.since)[:limit],
-        limiters=group_by_limiter(turns),
+        limiters=group_by_limiter(turns, is_partial=is_partial),
         waiting=_with_jobs(bound, turns[:limit]),
-        truncated=[name for name, size in sizes.items() if size > limit],
+        truncated=[*truncated, "limiters"] if is_partial else truncated,
     )
 
 

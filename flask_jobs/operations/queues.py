@@ -229,7 +229,7 @@ def _check_queue(queue: QueueStatus, late_after: float, rates: QueueRates | None
         return finding("late-queue", late, DATABASE_LOCK_ADVICE, f" {job.name} (job {job.id}) is {job.lock_wait}.")
     if queue.waiting > late_after and queue.line is not None:
         line, count, job_name = queue.line.line, queue.line.waiting, queue.line.next_job.name
-        jobs = "1 job is" if count == 1 else f"{count:,} jobs are"
+        jobs = "1 job is" if count == 1 else f"{count:,}{'+' * queue.line.has_more} jobs are"
         held = f", held by job {queue.holders[0]}" if queue.holders else ""
         in_line = f" {jobs} in line for a lock with a limit of {line.limit}{held}. The next is {job_name}."
         advice = (

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import logging
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Generator, Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from enum import Enum, auto
-from itertools import chain
 
 from .. import clock
 from ..app_state import BoundConnection
@@ -17,6 +17,7 @@ from ..driver.holds import booked_limits
 from ..driver.locks import BookedTurn, InspectableStore, Store
 from ..driver.operator_capabilities import Promotable
 from ..driver.stored import State, StoredJob
+from ..errors import JobsError
 from ..job import Job
 from ..middleware import ConcurrencyLimit, FailOnException, RateLimited, Skip, ThrottlesExceptions
 from .formatting import iso
@@ -32,15 +33,22 @@ _WAKE_AGAIN_AFTER = 600.0
 # How many of a quota's last turns are tried, to find one whose job is delayed on this connection.
 _MAX_SAMPLED = 20
 
+# How much of a large backlog is read: its first turns, and those of its last jobs.
+_FIRST_TURNS, _LAST_JOBS = 2_000, 500
+
 
 @dataclass(frozen=True, slots=True)
 class LimiterBacklog:
-    """The number of jobs that have booked a turn under a limiter, and when the last of those turns ends."""
+    """The number of jobs that have booked a turn under a limiter, and when the last of those turns ends.
+
+    With `is_partial`, not all turns were read, so both are lower bounds.
+    """
 
     limiter: str
     jobs: int
     last_job_id: str
     last_turn_ends: float
+    is_partial: bool
 
     def document(self) -> dict[str, object]:
         """Return the backlog as JSON."""
@@ -52,7 +60,49 @@ class LimiterBacklog:
         }
 
 
-def group_by_limiter(turns: Iterable[BookedTurn]) -> list[LimiterBacklog]:
+@dataclass(frozen=True, slots=True)
+class LimiterStatus:
+    """A limiter's backlog, with the limit that delays its last job, if known, and when that job is due."""
+
+    backlog: LimiterBacklog
+    limit: str | None
+    last_start: float
+
+    def document(self) -> dict[str, object]:
+        """Return the status as JSON."""
+        details = {"limit": self.limit, "last_start": iso(self.last_start), "is_partial": self.backlog.is_partial}
+        return {**self.backlog.document(), **details}
+
+
+def read_limiters(bound: BoundConnection) -> list[LimiterStatus]:
+    """Return the limiters whose last job is delayed on this connection."""
+    backlogs: list[LimiterBacklog] = []
+    for store in _find_inspectable_stores(bound):
+        with suppress(JobsError):  # the status of a store's own connection reports its errors
+            turns, is_partial = sample_turns(store)
+            backlogs += group_by_limiter(turns, is_partial=is_partial)
+    statuses = []
+    for backlog in backlogs:
+        if (job := _find_delayed(bound, backlog.last_job_id)) is not None and job.due is not None:
+            booked = booked_limits(job.history)
+            statuses.append(LimiterStatus(backlog, None if booked is None else booked.blocker, job.due))
+    return statuses
+
+
+def sample_turns(store: InspectableStore, *, at_least: int = 0) -> tuple[list[BookedTurn], bool]:
+    """Return the store's first and last turns in order, and whether there may be more in between."""
+    limit = max(_FIRST_TURNS, at_least)
+    first = store.turns(limit=limit)
+    if len(first) < limit:
+        return first, False
+    return _in_order([*first, *store.last_turns(limit=_LAST_JOBS)]), True
+
+
+def _in_order(turns: Iterable[BookedTurn]) -> list[BookedTurn]:
+    return sorted(set(turns), key=lambda turn: (turn.until, turn.job_id))
+
+
+def group_by_limiter(turns: Iterable[BookedTurn], *, is_partial: bool) -> list[LimiterBacklog]:
     """Return the backlog of each limiter, largest first."""
     ends: dict[str, dict[str, float]] = defaultdict(dict)
     for turn in turns:
@@ -62,7 +112,7 @@ def group_by_limiter(turns: Iterable[BookedTurn]) -> list[LimiterBacklog]:
     backlogs = []
     for limiter, by_job in ends.items():
         until, job_id = max((until, job_id) for job_id, until in by_job.items())
-        backlogs.append(LimiterBacklog(limiter, len(by_job), job_id, until))
+        backlogs.append(LimiterBacklog(limiter, len(by_job), job_id, until, is_partial))
     return sorted(backlogs, key=lambda backlog: (-backlog.jobs, backlog.limiter))
 
 
@@ -80,8 +130,8 @@ class RaisedLimitWatch:
     def __init__(self, bound: BoundConnection) -> None:
         self._bound = bound
         # A deploy may have changed the limit of only some jobs, so a new supervisor checks all of them once.
-        self._steps: Iterator[None] | None = chain(self._check_backlogs(), self._check_backlogs(in_full=True))
-        self._next_pass_at = float("-inf")
+        self._steps: Iterator[None] | None = self._check_backlogs(in_full=True)
+        self._next_pass_at = self._next_scan_at = float("-inf")
         self._skipped_until: dict[str, float] = {}
 
     def __call__(self) -> None:
@@ -94,44 +144,58 @@ class RaisedLimitWatch:
         self._steps, self._next_pass_at = None, clock.monotonic() + _PASS_EVERY
 
     def _check_backlogs(self, *, in_full: bool = False) -> Iterator[None]:
-        """Check each quota's last job, and the others if its limit was raised or `in_full`. Yields after each job."""
+        """Check the jobs of each quota whose limit was raised, or all jobs. Yields after each bounded piece of work."""
         self._skipped_until = {key: until for key, until in self._skipped_until.items() if until > clock.monotonic()}
-        for key, ids in self._read_backlogs().items():
-            if key not in self._skipped_until and (in_full or self._find_change(self._find_last(ids))):
-                for job_id in ids:
-                    if change := self._find_change(self._find_delayed(job_id)):
-                        self._wake(job_id, change)
-                        self._skipped_until[key] = clock.monotonic() + _WAKE_AGAIN_AFTER
-                    yield
+        if clock.monotonic() < self._next_scan_at and not (yield from self._has_change_in_sample()):
+            return
+        backlogs = yield from self._scan_backlogs()
+        for key, ids in backlogs.items():
+            if self._has_changed(key, ids):
+                yield from self._wake_changed(key, ids)
+            yield
+        for key, ids in backlogs.items() if in_full else ():
+            if key not in self._skipped_until:
+                yield from self._wake_changed(key, ids)
+
+    def _has_change_in_sample(self) -> Generator[None, None, bool]:
+        for store in _find_inspectable_stores(self._bound):
+            turns, _ = sample_turns(store)
+            for key, ids in _group_by_quota(turns).items():
+                if self._has_changed(key, ids):
+                    return True
+                yield
+        return False
+
+    def _scan_backlogs(self) -> Generator[None, None, dict[str, list[str]]]:
+        """Read all turns. The more there are, the longer the following passes make do with a sample."""
+        turns: list[BookedTurn] = []
+        for store in _find_inspectable_stores(self._bound):
+            for chunk in store.scan_turns():
+                turns += chunk
+                yield
+        self._next_scan_at = clock.monotonic() + _PASS_EVERY * len(turns) / _FIRST_TURNS
+        return _group_by_quota(_in_order(turns))
+
+    def _has_changed(self, key: str, ids: Sequence[str]) -> bool:
+        """Whether the limit of the quota's last job was raised or removed."""
+        if key in self._skipped_until:
+            return False
+        last_jobs = (_find_delayed(self._bound, job_id) for job_id in reversed(ids[-_MAX_SAMPLED:]))
+        return self._find_change(next(filter(None, last_jobs), None)) is not None
+
+    def _wake_changed(self, key: str, ids: Sequence[str]) -> Iterator[None]:
+        for job_id in ids:
+            if change := self._find_change(_find_delayed(self._bound, job_id)):
+                self._wake(job_id, change)
+                self._skipped_until[key] = clock.monotonic() + _WAKE_AGAIN_AFTER
             yield
 
     def _wake(self, job_id: str, change: _Change) -> None:
         if change is _Change.REMOVED:  # no middleware is left to cancel the booking
-            for store in self._find_stores():
+            for store in _find_stores(self._bound):
                 store.give_back(job_id)
         if self._bound.require(Promotable).promote(job_id):
             self._bound.events.of_connection.promoted(job_id)
-
-    def _read_backlogs(self) -> dict[str, list[str]]:
-        """Return the ids of the jobs that wait for each quota, in the order of their turns."""
-        backlogs: dict[str, list[str]] = defaultdict(list)
-        for store in self._find_stores():
-            for turn in store.all_turns() if isinstance(store, InspectableStore) else ():
-                backlogs[turn.key].append(turn.job_id)
-        return backlogs
-
-    def _find_stores(self) -> list[Store]:
-        state, drivers = self._bound.state, [self._bound.driver]
-        if state.config.store not in (None, MEMORY, self._bound.name):
-            drivers.append(state.connections.driver(state.config.store))
-        return [driver.store for driver in drivers if isinstance(driver, KeepsLocks)]
-
-    def _find_last(self, ids: Sequence[str]) -> StoredJob | None:
-        return next(filter(None, map(self._find_delayed, reversed(ids[-_MAX_SAMPLED:]))), None)
-
-    def _find_delayed(self, job_id: str) -> StoredJob | None:
-        job = self._bound.require(Inspectable).find(job_id)
-        return job if job is not None and job.state is State.DELAYED else None
 
     def _find_change(self, job: StoredJob | None) -> _Change | None:
         if job is None or (booked := booked_limits(job.history[-1:])) is None:
@@ -147,6 +211,30 @@ class RaisedLimitWatch:
             logger.debug("Could not check the rate limit of job %s: %s", job.envelope.id, type(error).__name__)
             return None
         return _Change.RAISED if booked.is_raised_by(map(str, limits)) else None
+
+
+def _group_by_quota(turns: Iterable[BookedTurn]) -> dict[str, list[str]]:
+    """Return the ids of the jobs that wait for each quota, in the order of their turns."""
+    backlogs: dict[str, list[str]] = defaultdict(list)
+    for turn in turns:
+        backlogs[turn.key].append(turn.job_id)
+    return backlogs
+
+
+def _find_stores(bound: BoundConnection) -> list[Store]:
+    state, drivers = bound.state, [bound.driver]
+    if state.config.store not in (None, MEMORY, bound.name):
+        drivers.append(state.connections.driver(state.config.store))
+    return [driver.store for driver in drivers if isinstance(driver, KeepsLocks)]
+
+
+def _find_inspectable_stores(bound: BoundConnection) -> list[InspectableStore]:
+    return [store for store in _find_stores(bound) if isinstance(store, InspectableStore)]
+
+
+def _find_delayed(bound: BoundConnection, job_id: str) -> StoredJob | None:
+    job = bound.require(Inspectable).find(job_id)
+    return job if job is not None and job.state is State.DELAYED else None
 
 
 def _has_lost_limiter(job: Job, limiter: str, shared: Sequence[object]) -> bool:

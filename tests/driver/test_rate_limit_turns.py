@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from collections import Counter, defaultdict
 from unittest import mock
 
@@ -16,6 +17,7 @@ from flask_jobs.drivers.database import DatabaseDriver, open_engine
 from flask_jobs.drivers.memory.store import MemoryStore
 from flask_jobs.drivers.redis.driver import RedisDriver
 from tests.support.servers import own_prefix, required_redis
+from tests.support.stores import QUEUED, STORES, on
 
 EPOCH = 1_700_000_000.0
 OWNERS = "abcdefgh"
@@ -248,3 +250,33 @@ def test_search_cost_is_independent_of_the_number_of_reserved_slots():
     assert len(read) <= 3
     assert max(read) <= 2 * SEEN_AT_ONCE
     assert found.at == EPOCH + 2_001
+
+
+@on(*QUEUED)
+def test_refunds_do_not_thin_out_the_end_of_a_long_backlog(shop):
+    store, quotas = shop.driver().store, [Quota("k", 2, 1.0)]
+    granted, *_, last = [store.book(quotas, owner=str(number), name="n") for number in range(2 * SEEN_AT_ONCE + 10)]
+
+    for number in range(6):
+        store.give_back(None, granted.places)
+        store.book(quotas, owner="takes the refund", name="n")
+        turn = store.book(quotas, owner=f"new {number}", name="n")
+
+    assert turn.at == last.at + 3
+
+
+@on(*STORES)
+@pytest.mark.parametrize("seed", range(3))
+def test_late_jobs_get_the_same_answers_from_every_store(shop, travel, seed):
+    rng, stores = random.Random(seed), [MemoryStore(), shop.driver().store]
+    travel(60 - clock.now() % 60)
+    limits = [Quota("fixed", 3, 1.0), Quota("rolling", 6, 0.25, 11), Quota("long", 15, 10.0)][: seed + 1]
+    agenda = [(clock.now() + rng.uniform(0, 8), str(number), "book") for number in range(40)]
+
+    while agenda:
+        at, owner, verb = agenda.pop(agenda.index(min(agenda)))
+        travel(max(0, at - clock.now()) + rng.choices([0.003, 0.4, 4], [80, 18, 2])[0])
+        expected, result = (getattr(store, verb)(limits, owner=owner, name="n") for store in stores)
+        assert result == expected
+        if isinstance(result, Turn):
+            agenda.append((result.at, owner, "claim"))

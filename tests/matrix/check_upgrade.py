@@ -4,6 +4,7 @@ import json
 import os
 import subprocess
 import sys
+from collections import Counter
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -199,3 +200,13 @@ def test_jobs_with_rows_run_once_and_releases_with_a_history_record_success(monk
     assert on_old_worker == {"succeeded" if HAS_HISTORY else None}
     assert outcomes["after-old-to-new"] == outcomes["after-new-to-new"] == "succeeded"
     assert listed("new", "list") == listed("new", "failed") == []
+
+
+def test_a_rate_limit_holds_across_both_releases():
+    run("new", "jobs init-db")
+    with worker("old"), worker("new"):
+        run("new", "campaign")
+        wait_until(lambda: len(read_logs().get("paced", ())) == 45, what="the end of the campaign", within=200)
+
+    starts = Counter(second for second in read_logs()["paced"] if second != "unknown")
+    assert max(starts.values()) <= 5

@@ -53,6 +53,7 @@ def _named(server: str) -> list[tuple[str, str]]:
     driver = DatabaseDriver(sa.create_engine(URLS[server]))
     later = [getattr(driver, name) for name in dir(driver) if name.endswith("_statements")]
     later += [driver.partitions._statements, driver.partitions.lines._statements]
+    later += [driver.partitions.groups, driver.store._turns]
     parts = [driver, driver.store, driver.bookings, *later]
     found = [each for part in parts for each in _statements(part, set())]
     match server:

@@ -141,9 +141,7 @@ STATEMENTS: Mapping[str, str] = {
     "_PartitionStatements.position": (
         "find: tells which job is the first of the partition, and how many jobs are in between."
     ),
-    "_PartitionStatements.next_queue": (
-        "pop, every 5 seconds: gives the next queue in which a job waits for its partition."
-    ),
+    "WaitingGroups._next_queue": ("pop, every 5 seconds: gives the next queue in which a job waits for its partition."),
     "_PartitionStatements.next_rows": (
         "pop, every 5 seconds, if there have been partitions: reads whether each has a first job."
     ),
@@ -165,7 +163,9 @@ STATEMENTS: Mapping[str, str] = {
     "_LineStatements.room": (
         "pop, every 5 seconds, for each line with waiting jobs: reads whether it has room for another head."
     ),
-    "_LineStatements.oldest": "lines: counts the waiting jobs of each queue's oldest lines.",
+    "WaitingGroups._next_groups": "lines: finds the next chunk of a queue's lines, each with its oldest job.",
+    "WaitingGroups._count": "lines: counts the waiting jobs of a queue's oldest lines, up to a limit.",
+    "WaitingGroups._read_jobs": "lines: reads the next job of each line.",
     # batches
     "_BatchStatements.insert": "push_batch: stores a batch.",
     "_BatchStatements.find": "batch: reads a batch.",
@@ -251,7 +251,10 @@ STATEMENTS: Mapping[str, str] = {
     "RateLimits._remove_booking": "book, give_back, and each end of a job: removes a booking.",
     "RateLimits._reopen": "give_back, and each end of a job: lets the next search begin at an earlier slice.",
     "RateLimits._put_back": "give_back, and each end of a job: gives back a slice.",
-    "RateLimits._turns": "turns: reads which jobs have booked turns that are not over.",
+    "_TurnStatements.last_owners": "last_turns: finds the jobs whose turns expire last.",
+    "_TurnStatements.next_owners": "scan_turns: finds the next chunk of jobs that have booked turns.",
+    "_TurnStatements.of_owners": "last_turns, scan_turns: reads the turns of these jobs.",
+    "_TurnStatements.first": "turns: reads which jobs have booked turns that are not over.",
     "RateLimits._old_bookings": "book, now and then: finds bookings that are over.",
     "RateLimits._old_limits": "book, now and then: finds quotas that are over.",
     "RateLimits._old_slices": "book, now and then: finds slices that are over.",

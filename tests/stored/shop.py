@@ -16,7 +16,7 @@ import sqlalchemy as sa
 from flask import Flask, current_app
 from flask_sqlalchemy import SQLAlchemy
 
-from flask_jobs import ConcurrencyLimit, Job, Jobs, WithoutOverlapping, current_job
+from flask_jobs import ConcurrencyLimit, Job, Jobs, Limit, RateLimited, WithoutOverlapping, current_job
 
 db, jobs = SQLAlchemy(), Jobs()
 
@@ -64,6 +64,15 @@ def note(word: str) -> None:
 @jobs.task("stored.later", queue="later")
 def note_later(word: str) -> None:
     """Writes its word, on a separate queue."""
+    write(word)
+
+
+jobs.limiter("stored", lambda job: Limit.per_hour(2))
+
+
+@jobs.task("stored.paced", middleware=[RateLimited("stored")])
+def note_paced(word: str) -> None:
+    """Writes its word. Two of these jobs start in an hour."""
     write(word)
 
 

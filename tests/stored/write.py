@@ -4,7 +4,7 @@ Whenever a format gets a new version, run it with the release that introduces th
 needs Redis on the default port. With `--lines`, it writes the example of jobs that wait in line instead, and with
 `--waits` that of durable waits, metadata and endings. `--call-sites` needs 0.3.0, whose waits have a call site.
 `--history` writes outcomes, the index of rows, and a job that has caught a step's error. `--responses` adds a job
-that has caught an HTTP error before a `wait`, and one that was discarded.
+that has caught an HTTP error before a `wait`, and one that was discarded. `--turns` writes a rate-limited backlog.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from typing import Any
 
 import redis
 import sqlalchemy as sa
+import time_machine
 from flask import Flask
 
 from flask_jobs.cli import jobs_cli
@@ -46,6 +47,7 @@ from tests.stored.shop import (
     note_exclusive,
     note_later,
     note_limited,
+    note_paced,
     notify,
     remind,
     ship,
@@ -104,6 +106,16 @@ def fill_lines(app: Flask) -> None:
         driver.store.release(key, holder)
         jobs.dispatch_many(note_limited(f"limited {number}") for number in range(4))
         jobs.batch([note_limited("limited member")], then=note("batch done"))
+
+
+def fill_turns(app: Flask) -> None:
+    """Store two starts in the first hour of 2126, and two turns in each of the next three hours."""
+    app.testing = True  # selects this process's clock
+    with app.app_context(), time_machine.travel(datetime(2126, 1, 1, tzinfo=UTC), tick=False):
+        jobs.driver().prepare()
+        jobs.dispatch_many(note_paced(str(number)) for number in range(8))
+        while jobs.work_one():
+            pass
 
 
 def fill_waits(app: Flask) -> None:
@@ -230,6 +242,7 @@ def main(target: Path, store_jobs: Callable[[Flask], None]) -> None:
 if __name__ == "__main__":
     examples = {
         "": fill,
+        "--turns": fill_turns,
         "--lines": fill_lines,
         "--waits": fill_waits,
         "--call-sites": fill_call_sites,

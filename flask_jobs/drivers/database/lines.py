@@ -48,10 +48,9 @@ from typing import Any
 import sqlalchemy as sa
 
 from ...driver.envelope import LINE_NUMBERS, Ack, Envelope, Fail, Release, Ties, WaitingLine, instant
-from ...driver.stored import StoredLine
 from .compiler import Compiler, constant, limited, parameter, placeholders
 from .notifier import QueueNotifier
-from .rows import JOB_COLUMNS, dump_waiting_ties, job_row, load_not_before, load_ties
+from .rows import dump_waiting_ties, load_not_before, load_ties
 from .schema import DELAYED, READY, RESERVED, WAITING, jobs, partitions
 from .statements import Transaction, rows_in_chunks, run_for_each
 
@@ -89,7 +88,6 @@ class _LineStatements:
         self.lock_jobs = compile_.for_each_size(lambda size: dialect.skip_locked(_select_by_id(size)))
         self.dequeue = compile_(sa.update(jobs).where(_OF_JOB).values(state=constant(WAITING), at=_NUMBER))
         self.join = compile_(start_waiting())
-        self.oldest = compile_(_select_oldest(compile_))
 
 
 class Lines:
@@ -143,12 +141,6 @@ class Lines:
             if next_ties is not None and heads < _stored_limit(next_ties):
                 found.append(number)
         return found
-
-    def oldest(self, transaction: Transaction, limit: int) -> list[StoredLine]:
-        """Return each queue's oldest lines that have waiting jobs."""
-        rows = transaction.rows(self._statements.oldest, {"limit": limit})
-        found = [(job_row(row).stored_job(now), waiting) for now, waiting, *row in rows]
-        return [StoredLine(job.envelope.line, waiting, job) for job, waiting in found if job.envelope.line]
 
     def _add(self, transaction: Transaction, release: Release, line: WaitingLine) -> None:
         envelope = release.reservation.envelope
@@ -303,14 +295,3 @@ def _select_room() -> sa.Select[Any]:
     heads = sa.select(sa.func.count()).select_from(partitions).where(*_OF_LINE, _of_head(jobs.c.id).is_not(None))
     next_job = _select_waiting(jobs.c.ties).limit(constant(1)).offset(constant(0))
     return sa.select(heads.scalar_subquery(), next_job.scalar_subquery())
-
-
-def _select_oldest(compile_: Compiler) -> sa.Select[Any]:
-    """Select the size and the next job of each queue's oldest lines."""
-    first = sa.func.min(jobs.c.seq)
-    age_rank = sa.func.row_number().over(partition_by=jobs.c.queue, order_by=first)
-    counts = sa.select(first.label("first"), sa.func.count().label("waiting"), age_rank.label("age_rank"))
-    in_line = (jobs.c.state == constant(WAITING), jobs.c.at < constant(LINE_NUMBERS.stop))
-    lines = counts.where(*in_line).group_by(jobs.c.queue, jobs.c.at).subquery("counted")
-    found = sa.select(compile_.now, lines.c.waiting, *JOB_COLUMNS).join_from(lines, jobs, jobs.c.seq == lines.c.first)
-    return found.where(lines.c.age_rank <= parameter("limit", sa.Integer)).order_by(jobs.c.seq)

@@ -19,12 +19,13 @@ import sqlalchemy as sa
 from ...driver.envelope import Partition, Ties, is_line_number
 from ...driver.stored import PlaceInLine
 from ..transitions import chunked
-from .compiler import Compiler, constant, limited, lowest, parameter, placeholders, update_columns
+from .compiler import Compiler, constant, limited, parameter, placeholders, update_columns
 from .lines import Lines, start_waiting
 from .notifier import QueueNotifier
 from .rows import dump_waiting_ties, load_not_before, load_ties
 from .schema import DELAYED, WAITING, failed, jobs, partitions
 from .statements import OwnTransaction, Transaction, rows_in_chunks, run_for_each
+from .waiting_groups import WaitingGroups, is_full, select_next_groups
 
 _NUMBER = partitions.c.number == parameter("partition", sa.Double)
 _OF_PARTITION = (
@@ -53,8 +54,6 @@ class _PartitionStatements:
         self.replace_first = compile_(update_columns(partitions, "first").where(_NUMBER, is_first))
         self.wait = compile_(start_waiting())
         self.position = compile_(_select_position())
-        is_later = jobs.c.queue > parameter("after", sa.String)
-        self.next_queue = compile_(sa.select(lowest(jobs.c.queue, jobs.c.state == constant(WAITING), is_later)))
         self.stopped = compile_(_stopped(compile_))
         self.next_rows = compile_(_next_rows())
 
@@ -73,6 +72,11 @@ class Partitions:
     @cached_property
     def _statements(self) -> _PartitionStatements:
         return _PartitionStatements(self._compile)
+
+    @cached_property
+    def groups(self) -> WaitingGroups:
+        """The lines and partitions that have waiting jobs."""
+        return WaitingGroups(self._compile)
 
     def advance(self, transaction: Transaction) -> None:
         """Enqueue the next jobs of the partitions and lines that the transaction changed, if they have room."""
@@ -111,16 +115,13 @@ class Partitions:
         """Scan the next chunk of partitions. Return the stalled partitions and lines, and whether more remain."""
         after = self._scan_cursor
         self._scan_cursor = 0.0
-        queue = ""
         stopped: dict[int, str] = {}
-        while (queue := transaction.rows(self._statements.next_queue, {"after": queue})[0][0]) is not None:
-            rows = transaction.rows(
-                self._statements.stopped, {"queue": queue, "number_after": after, "limit": _SCAN_CHUNK_SIZE}
-            )
-            lines = [int(number) for number, _ in rows if is_line_number(number)]
-            stopped |= dict.fromkeys(self.lines.with_room(transaction, lines, queue), str(queue))
-            stopped |= {int(number): queue for number, has_first in rows if not (has_first or is_line_number(number))}
-            if len(rows) == _SCAN_CHUNK_SIZE:
+        for queue in self.groups.queues(transaction):
+            rows = transaction.rows(self._statements.stopped, {"queue": queue, "number_after": after})
+            lines = [int(number) for number, *_ in rows if is_line_number(number)]
+            vacant = [int(number) for number, has_first, _ in rows if not (has_first or is_line_number(number))]
+            stopped |= dict.fromkeys([*self.lines.with_room(transaction, lines, queue), *vacant], queue)
+            if is_full([jobs_read for *_, jobs_read in rows]):
                 self._scan_cursor = min(self._scan_cursor or rows[-1][0], rows[-1][0])
         # Also scan partitions without waiting jobs. Their table may not exist until partitions are first used.
         if stopped or self._is_used or self.lines.is_used:
@@ -155,7 +156,7 @@ class Partitions:
         return transaction.run_many(self._statements.run, rows) == len(rows)
 
 
-# Partitions read per `find_stopped` query.
+# Rows of the partitions table read per `find_stopped` query.
 _SCAN_CHUNK_SIZE = 500
 
 
@@ -210,31 +211,7 @@ def _next_rows() -> sa.Select[Any]:
 
 def _stopped(compile_: Compiler) -> sa.Select[Any]:
     """Select the next chunk of a queue's partitions with waiting jobs, and whether each has a first job."""
-    found = _walk() if compile_.dialect.knows_subquery_bounds else _distinct_numbers()
+    found = select_next_groups(compile_)
     has_first = sa.select(partitions.c.number).where(partitions.c.number == found.c.number, _has_first())
     has_first_job = sa.exists(has_first.limit(constant(1)).offset(constant(0)).correlate(found))
-    return sa.select(found.c.number, has_first_job).where(found.c.number.is_not(None)).order_by(found.c.number)
-
-
-_AFTER = parameter("number_after", sa.Double)
-
-_WAITS_IN_QUEUE = (jobs.c.state == constant(WAITING), jobs.c.queue == parameter("queue", sa.String))
-
-
-def _distinct_numbers() -> sa.FromClause:
-    """Select the next partition numbers by reading all their waiting jobs."""
-    numbers = limited(sa.select(jobs.c.at.label("number")).distinct().where(*_WAITS_IN_QUEUE, jobs.c.at > _AFTER))
-    return numbers.order_by(jobs.c.at).subquery("found")
-
-
-def _walk() -> sa.FromClause:
-    """Select the next partition numbers, with one index lookup per partition regardless of its size."""
-
-    def next_number(after: sa.ColumnElement[float]) -> sa.ScalarSelect[Any]:
-        found = sa.select(jobs.c.at).where(*_WAITS_IN_QUEUE, jobs.c.at > after).order_by(jobs.c.at)
-        return found.limit(constant(1)).offset(constant(0)).scalar_subquery()
-
-    first = sa.select(next_number(_AFTER).label("number"), constant(1).label("place"))
-    walk = first.cte("walk", recursive=True)
-    has_more = (walk.c.number.is_not(None), walk.c.place < parameter("limit", sa.Integer))
-    return walk.union_all(sa.select(next_number(walk.c.number), walk.c.place + constant(1)).where(*has_more))
+    return sa.select(found.c.number, has_first_job, found.c.jobs_read).order_by(found.c.number)

@@ -232,7 +232,7 @@ limits = _table(
     sa.Index("ix_flask_jobs_limits_until", "until"),
 )
 
-# The number of job starts charged to each time slice of a quota.
+# The number of job starts in each time slice `n` of a quota, and under `~n` the number of its turns.
 slices = _table(
     "flask_jobs_slices",
     sa.Column("key", _KEY, primary_key=True),

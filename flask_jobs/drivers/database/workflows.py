@@ -106,7 +106,7 @@ class WorkflowOperations(DatabaseBase, HoldsKeys, RunsChains, RunsBatches, RunsP
     def lines(self, *, limit: int = 50) -> list[StoredLine]:
         """Return each queue's oldest lines that have waiting jobs."""
         with self.reading() as transaction:
-            return self.partitions.lines.oldest(transaction, limit)
+            return self.partitions.groups.oldest_lines(transaction, limit)
 
 
 class _BatchFinished(Exception):

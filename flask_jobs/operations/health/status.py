@@ -31,6 +31,7 @@ from ..notes.postponed import READ_SAMPLES
 from ..notes.queue_sizes import QueueRates, count_failed
 from ..notes.stats import MINUTE, JobStats, Stats, prefetch_limits, sum_stats
 from ..queues import QueueStatus, read_queues
+from ..rate_limits import LimiterStatus
 from .partitions import add_stopped_partitions, check_partitions, save_partitions
 from .reading import add_progress, read_snapshot
 from .rules import assess, check_progress
@@ -51,7 +52,8 @@ class StoreStatus:
     """The status of a connection. `failed` and `last_hour` are None if the driver does not track them.
 
     `rates` covers recently active queues. `minutes` and `levels` are the underlying statistics and queue sizes.
-    `discarded` counts the jobs that were lost in the last hour for lack of a commit.
+    `discarded` counts the jobs that were lost in the last hour for lack of a commit. `limiters` is only read for the
+    `status` command.
     """
 
     findings: Sequence[Finding]
@@ -63,6 +65,7 @@ class StoreStatus:
     minutes: Mapping[float, Stats] = field(default_factory=dict)
     levels: Mapping[float, Mapping[str, Sizes]] = field(default_factory=dict)
     discarded: int = 0
+    limiters: Sequence[LimiterStatus] = ()
 
     @property
     def latest_failures(self) -> Mapping[str, int]:
@@ -89,6 +92,7 @@ class StoreStatus:
             "failed": self.failed,
             "last_hour": None if self.last_hour is None else documents.stats(self.last_hour),
             **({"discarded": self.discarded} if self.discarded else {}),
+            **({"limiters": [each.document() for each in self.limiters]} if self.limiters else {}),
         }
 
 

@@ -468,3 +468,5 @@ class InspectableStoreContract(StoreFixtures):
         assert turns[0].job_id == OWNER
         assert [turn.until for turn in turns] == pytest.approx([start + 2 * self.window, start + 3 * self.window])
         assert other.turns(limit=1) == turns[:1]
+        assert other.last_turns(limit=1) == turns[1:]
+        assert {turn for chunk in other.scan_turns() for turn in chunk} == set(turns)

@@ -8,7 +8,7 @@ from pathlib import Path
 import click
 from app import Order, create_app, db, jobs
 
-from flask_jobs import ConcurrencyLimit, Job, WithoutOverlapping
+from flask_jobs import ConcurrencyLimit, Job, Limit, RateLimited, WithoutOverlapping
 
 
 @jobs.register("log")
@@ -78,6 +78,27 @@ class Limited(Exclusive):
         return [ConcurrencyLimit("account", self.slots)]
 
 
+jobs.limiter("mail", lambda job: Limit.per_second(5))
+
+
+class NoteSecond:
+    def handle(self, job, call_next):
+        job.asked_at = int(time.time())
+        call_next()
+
+
+@jobs.register("paced")
+class Paced(Log):
+    """Logs the second in which it was admitted, or "unknown" if that was near the start of a second."""
+
+    def middleware(self):
+        return [NoteSecond(), RateLimited("mail")]
+
+    def handle(self):
+        self.line = self.asked_at if self.asked_at == int(time.time()) else "unknown"
+        super().handle()
+
+
 @jobs.task("invoice", max_attempts=1)
 def invoice(order: Order):
     if not Path("repaired").exists():
@@ -105,3 +126,9 @@ def dispatch(sender):
     jobs.dispatch_many(Blocked("blocked", "alone") for _ in range(3))
     jobs.dispatch_many(Limited("limited", "within") for _ in range(5))
     db.session.commit()
+
+
+@app.cli.command()
+def campaign():
+    for queue in ("old", "new", "default"):
+        jobs.dispatch_many([Paced("paced", "") for _ in range(15)], queue=queue)

@@ -96,6 +96,8 @@ def test_a_backlog_in_the_shared_store_is_woken_over_several_rounds(open_store, 
         build_backlog(shop, limits)
         limits[0] = Limit.every(WINDOW, 100).rolling()
         watch = RaisedLimitWatch(connection(shop))
+        watch()  # reads the turns of the supervisor's own store
+        watch()  # and those of the shared store
 
         for count in range(2, 8):
             watch()
