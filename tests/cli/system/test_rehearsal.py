@@ -15,13 +15,13 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parents[3]
-
 from flask_jobs import middleware
 from tests.support.database_users import restricted_database
 from tests.support.databases import MARIADB, POSTGRESQL, run_statements
 from tests.support.processes import free_port, wait_until
 from tests.support.servers import own_prefix, required_redis
+
+ROOT = Path(__file__).parents[3]
 
 MIGRATIONS = {
     POSTGRESQL: [
