@@ -43,7 +43,6 @@ def remind(jobs):
 
 @pytest.fixture
 def caught():
-    gc.collect()  # garbage from earlier tests may warn when it is collected
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")
         yield caught

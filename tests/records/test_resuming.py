@@ -101,7 +101,7 @@ def test_an_open_circuit_releases_the_job_instead_of_dropping_it(shop, jobs, sta
     start(ThrottlesExceptions(max_exceptions=1, decay=60, drop=True), raises=True)
 
     jobs.work_one().assert_released()
-    travel(61)
+    travel(66)  # a job that has had an error returns up to a tenth of the window later
     drain(jobs)
     assert shop.noted == FINISHED
 

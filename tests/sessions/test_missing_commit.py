@@ -1,6 +1,7 @@
 """`JOBS_ON_MISSING_COMMIT`: a request, job or command ends normally with neither a commit nor a rollback."""
 
 import logging
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import Context
 
@@ -426,7 +427,9 @@ def test_the_setting_decides_about_the_job_of_a_command(open_shop, value, exit_c
         add(shop, "never saved")
         shop.jobs.dispatch(Note("mail"))
 
-    result = shop.app.test_cli_runner().invoke(args=["notify"])
+    # If a teardown raises, click leaves its context on the thread's stack, where later tests would find it.
+    with ThreadPoolExecutor(1) as thread:
+        result = thread.submit(shop.app.test_cli_runner().invoke, args=["notify"]).result()
     with shop.context():
         drain(shop.jobs)
 
