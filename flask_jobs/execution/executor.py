@@ -109,7 +109,7 @@ class Executor:
         except BaseException as error:  # an error while creating the app context also fails the attempt
             if run.outcome is not None:  # a KeyboardInterrupt during teardown, after the attempt ended
                 raise
-            run.end(Raised(error))
+            run.end(run.release_for_outage(error) or Raised(error))
         options = run.options or resolve_retries(self._loader.retry_options(reservation.envelope), defaults)
         assert run.outcome is not None
         if isinstance(run.outcome, Skipped):
@@ -147,7 +147,7 @@ class Executor:
             run.options = override(self._resolve(run.job, defaults), overrides)
         except BaseException as error:  # rebuilding runs the application's code: models, codecs, upcasters
             run.redactor = self._start_redacting(reservation.envelope)
-            run.end(outcome_of_rebuilding(error))
+            run.end(run.release_for_outage(error) or outcome_of_rebuilding(error))
             return error
         if run.job.sensitive:
             run.redactor = self._start_redacting(reservation.envelope)

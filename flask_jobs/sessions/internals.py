@@ -196,6 +196,11 @@ def keep_more_connections(pool: Any, size: int) -> None:
             pool._max_overflow = overflow if overflow < 0 else overflow - more
 
 
+def has_pre_ping(pool: object) -> bool:
+    """Whether the pool tests each connection itself. `pool_pre_ping` cannot be read publicly."""
+    return bool(getattr(pool, "_pre_ping", False))
+
+
 def count_allowed_connections(pool: Any) -> int | None:
     """Return the upper limit of a `QueuePool`, or None if the pool has none. `max_overflow` cannot be read publicly."""
     with suppress(AttributeError):

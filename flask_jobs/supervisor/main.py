@@ -29,6 +29,7 @@ from ..operations.notes.stats import Stats
 from ..worker import main as worker_main
 from ..worker import stopping
 from ..worker.context import WorkerContext
+from ..worker.idle_connections import pinging_idle_connections
 from ..worker.outage import Outage, sleep
 from ..worker.settings import WorkerSettings, WorkSettings
 from ..worker.signals import BusyFlag, SignalReporter, handle_pause_signals
@@ -147,7 +148,7 @@ def _run_supervisor(
         leader.status,
         expected=expected_series(bound, settings.worker.known_queues),
     )
-    with ExitStack() as stack:
+    with pinging_idle_connections(bound.state), ExitStack() as stack:
         for pool in supervisor.pools:
             report = partial(supervisor.report, pool, host=socket.gethostname(), version=bound.state.config.version)
             queues: Callable[[], Sequence[str]] = pool.settings.worker.find_queues

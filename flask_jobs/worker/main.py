@@ -19,6 +19,7 @@ from ..scheduling.scheduler import Scheduler
 from ..sessions.internals import keep_more_connections
 from .context import JobBudget, WorkerContext
 from .fetcher import Fetcher
+from .idle_connections import pinging_idle_connections
 from .memory import over_fair_share, over_memory_limit
 from .process import SupervisedProcess, SupervisorHandle
 from .query_cancellation import StatementCanceller
@@ -129,7 +130,7 @@ def create_threads(
         write_locks=stack.enter_context(WriteLockMonitor()) if _uses_sqlite(bound) else None,
     )
     events.of_connection.process_started(settings.worker.queues)
-    with stack, statements.listening():
+    with stack, statements.listening(), pinging_idle_connections(bound.state):
         yield WorkerThreads(make, contexts)
 
 

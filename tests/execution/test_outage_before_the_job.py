@@ -1,4 +1,4 @@
-"""A job keeps its retry options if the app's database fails before the job is deserialized."""
+"""A job keeps its retry options if a statement on the app's database fails before the job is deserialized."""
 
 from contextlib import contextmanager
 
@@ -13,7 +13,7 @@ from tests.support.stores import add
 def outage(engine):
     def refuse(connection):
         connection.close()
-        raise sa.exc.OperationalError(None, None, OSError("connection refused"))
+        raise sa.exc.OperationalError("SET search_path = shop", None, OSError("statement timeout"))
 
     sa.event.listen(engine, "engine_connect", refuse)
     try:

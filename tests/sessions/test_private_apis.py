@@ -303,6 +303,11 @@ def test_a_pool_keeps_more_connections_within_its_upper_limit(engine, size, kept
     assert engine.pool.checkedin() == kept
 
 
+@pytest.mark.parametrize("pre_ping", [False, True])
+def test_pool_pre_ping_is_detected(pre_ping):
+    assert internals.has_pre_ping(sa.create_engine("sqlite://", pool_pre_ping=pre_ping).pool) is pre_ping
+
+
 def test_a_pool_without_a_size_is_left_as_it_is():
     engine = sa.create_engine("sqlite://", poolclass=sa.NullPool)
     before = dict(vars(engine.pool))

@@ -21,9 +21,9 @@ class DatabaseUsers:
 
 
 @contextmanager
-def restricted_database(server: str) -> Iterator[DatabaseUsers]:
+def restricted_database(server: str | sa.URL) -> Iterator[DatabaseUsers]:
     """Create an empty database and its two users, and drop them afterwards."""
-    admin = required_server(server)
+    admin = server if isinstance(server, sa.URL) else required_server(server)
     create = _on_postgresql if admin.get_backend_name() == "postgresql" else _on_mariadb
     with create(admin, f"jobs_{secrets.token_hex(4)}") as users:
         yield users

@@ -18,7 +18,7 @@ from .failures import join_by_error
 from .partitions import check_partitions
 from .schedule_rows import check_rows
 from .snapshot import Snapshot
-from .stalls import check_dropped_runs, check_stalls, has_stranded_jobs
+from .stalls import check_dropped_runs, check_outages, check_stalls, has_stranded_jobs
 from .successes import check_successes
 
 
@@ -45,6 +45,7 @@ def check_progress(snapshot: Snapshot) -> list[Finding]:
     """Return the alerts for jobs that are late, stalled or failing."""
     return [
         *check_queues(snapshot.diagnosed_queues, late_after=snapshot.late_after, rates=snapshot.rates),
+        *check_outages(snapshot),
         *check_stalls(snapshot),
         *check_dropped_runs(snapshot),
         *check_attempts(snapshot),

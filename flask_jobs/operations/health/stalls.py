@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from ...driver import history
 from ...driver.envelope import Entry
-from ...driver.holds import HoldCause, circuit_closes_at, held_entries, hold_of, lock_holder
+from ...driver.holds import OUTAGES, HoldCause, circuit_closes_at, held_entries, hold_of, lock_holder, outage_began_at
 from ...driver.stored import State, StoredJob
 from ...scheduling.state import TickResult
 from ...serializer.metadata import tick_of
@@ -21,6 +21,9 @@ from .snapshot import Snapshot
 # A job that is put back without a delay is reserved much of the time. It counts as running after this many seconds.
 _STARTED_AFTER = 2.0
 
+# An outage is reported once it has delayed a job for this many seconds, so that a quick restart raises no alert.
+_OUTAGE_AFTER = 10.0
+
 _DEPLOY_FAULTS = (HoldCause.UNKNOWN_KEY, HoldCause.NEWER_VERSION, HoldCause.UNKNOWN_JOB, HoldCause.MISSING_TABLE)
 
 _RUN_NOW = "then run the jobs with `flask jobs retries --run-now`."
@@ -32,6 +35,9 @@ _ADVICE = {
     HoldCause.MISSING_TABLE: f"Run `flask jobs init-db`, {_RUN_NOW}",
     HoldCause.LOCK: "`flask jobs locks` shows the lock. Stop its holder if that job is stuck.",
     HoldCause.CIRCUIT: "Check the service that the job depends on. The jobs run when the circuit closes.",
+    HoldCause.DATABASE_UNREACHABLE: "Check that the server is running, and that the workers can log in.",
+    HoldCause.OUT_OF_CONNECTIONS: "Run fewer processes or threads, or raise the limit; see `flask jobs check`.",
+    HoldCause.STORE_UNAVAILABLE: "Check the server of JOBS_STORE, or of the middleware's `store`.",
 }
 
 
@@ -58,7 +64,7 @@ def check_stalls(snapshot: Snapshot) -> Iterator[Finding]:
     groups: defaultdict[tuple[str, str], list[_Stall]] = defaultdict(list)
     for stall in sorted(stalls, key=lambda stall: stall.since):
         queue = active.get(stall.job.envelope.queue)
-        if queue is None or now - stall.since <= late_after(queue.name):
+        if queue is None or stall.hold in OUTAGES or now - stall.since <= late_after(queue.name):
             continue
         has_tried = not stall.hold or now - stall.job.history[-1].at <= late_after(queue.name)
         if not has_tried and _has_cause_ended(snapshot, stall.job.history[-1]):
@@ -67,6 +73,26 @@ def check_stalls(snapshot: Snapshot) -> Iterator[Finding]:
         if not (has_late_line and stall.job.envelope.line):  # the queue's own alert names that lock
             groups[queue.name, stall.cause].append(stall)
     return (_describe(group[0], len(group), now) for group in groups.values())
+
+
+def check_outages(snapshot: Snapshot) -> Iterator[Finding]:
+    """Yield one alert for each kind of outage that keeps jobs from starting, whatever their queues and names."""
+    groups: defaultdict[HoldCause, list[_Stall]] = defaultdict(list)
+    for job in snapshot.sampled_jobs:
+        if job.state is State.RESERVED or not job.history or (began := outage_began_at(job.history[-1])) is None:
+            continue
+        # A job that has long been due no longer shows whether the outage continues.
+        is_current = snapshot.now < (job.history[-1].until or 0) + snapshot.late_after(job.envelope.queue)
+        if is_current and snapshot.now - began >= _OUTAGE_AFTER and (hold := hold_of(job.history[-1])):
+            groups[hold].append(_Stall(job, began, hold))
+    for hold, stalls in groups.items():
+        oldest, title = min(stalls, key=lambda stall: stall.since), hold.value.capitalize()
+        problem = (
+            f"{title}: at least {format_job_count(len(stalls))} could not start, the first for "
+            f"{duration(snapshot.now - oldest.since)}. Jobs keep their attempts for an hour."
+        )
+        advice = f"{_ADVICE[hold]} `flask jobs explain {oldest.job.envelope.id}` shows the error."
+        yield Finding("stalled-jobs", problem, advice, title=title, affected=len(stalls), cause=hold.name)
 
 
 def check_dropped_runs(snapshot: Snapshot) -> Iterator[Finding]:

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from ...driver import history
 from ...driver.envelope import Event
-from ...driver.holds import hold_of
+from ...driver.holds import OUTAGES, hold_of
 from ...driver.stored import State, StoredJob
 from ..findings import UNSUCCESSFUL, Finding
 from ..formatting import duration
@@ -129,6 +129,8 @@ def _find_setback(job: StoredJob, last: NameOutcomes) -> _Setback | None:
         _Setback, since, job.envelope.queue, advice=advice, pending_id=job.envelope.id, is_truncated=is_truncated
     )
     latest, hold = entries[0], hold_of(entries[0])
+    if hold in OUTAGES:  # one alert covers all names
+        return None
     if history.failing_since(job.history) and (error := latest_error(job)) is not None:
         cause = f"its attempts fail with {name_error(error)}, and it is waiting to retry"
         return setback(cause, error_key=key_of_error(error))

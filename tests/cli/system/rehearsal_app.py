@@ -2,7 +2,10 @@
 
 import json
 import os
+import time
+from contextlib import suppress
 from dataclasses import astuple
+from pathlib import Path
 
 import sqlalchemy as sa
 from readme_app import Order, create_app, db, jobs
@@ -15,6 +18,7 @@ from flask_jobs import (
     Skip,
     ThrottlesExceptions,
     WithoutOverlapping,
+    current_job,
 )
 
 MIDDLEWARE = [
@@ -29,12 +33,23 @@ MIDDLEWARE = [
 jobs.limiter("mail", lambda job: Limit.per_second(1_000))
 
 
+def wait_at_the_gate(_):
+    """Hold a fetched job before its row is loaded, for as long as the file `gate` exists."""
+    with suppress(FileNotFoundError), Path("gate").open("r+") as gate:
+        print("waiting", file=gate, flush=True)
+        while Path("gate").exists():
+            time.sleep(0.01)
+
+
+jobs.carry("gate", read=lambda: 1, restore=wait_at_the_gate)
+
+
 def register_task(middleware):
     name = type(middleware).__name__
 
     @jobs.task(name.lower(), middleware=[middleware], max_attempts=1)
     def task(order):
-        print(f"{name} {order.id} sent to {order.customer}")
+        print(f"{name} {order.id} sent to {order.customer}" if current_job.attempt == 1 else "Lost an attempt")
 
     return task
 
@@ -73,3 +88,9 @@ def export(customer):
 @app.get("/unfinished")
 def count_unfinished():
     return {"queued": sum(astuple(jobs.driver().size("default"))), "failed": jobs.driver().count_failed()}
+
+
+@app.cli.command()
+def backlog():
+    for _ in range(10):
+        print(f"dispatched {export('Ada')[0]['id']}")

@@ -1,4 +1,4 @@
-"""A deployment under traffic: migrations, then new workers, with a restricted user and no system time zones."""
+"""A deployment with a restricted user and no system time zones: migrations, new workers, and a database's bad day."""
 
 import json
 import os
@@ -10,14 +10,17 @@ import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
+from functools import partial
 from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
+import sqlalchemy as sa
 
 from flask_jobs import middleware
 from tests.support.database_users import restricted_database
 from tests.support.databases import MARIADB, POSTGRESQL, run_statements
+from tests.support.faults.stores import own_server
 from tests.support.processes import free_port, wait_until
 from tests.support.servers import own_prefix, required_redis
 
@@ -39,6 +42,8 @@ MIGRATIONS = {
 }
 
 REBUILD_JOBS_TABLE = {POSTGRESQL: "VACUUM FULL flask_jobs", MARIADB: "ALTER TABLE flask_jobs FORCE"}
+
+NO_CONNECTIONS = {"postgresql": 0, "mariadb": -1}
 
 # Enough for each connection to prepare its statements, which psycopg does after five executions.
 JOBS_PER_STEP = 42
@@ -101,6 +106,18 @@ class Deployment:
     def runs(self, name="*"):
         return re.findall(r"([A-Z][A-Za-z]+) (\d+) sent to Ada", self.log(name))
 
+    def flask(self, command):
+        assert self.start("commands", command, user=self.users.owner).wait(60) == 0, self.log("commands")
+
+    @contextmanager
+    def backlog(self):
+        """Dispatch jobs that have one attempt each, and wait after the block until all of them have run."""
+        self.flask("backlog")
+        orders = re.findall(r"dispatched (\d+)", self.log("commands"))
+        self.dispatched = [(name, order) for order in orders for name in middleware.__all__]
+        yield
+        wait_until(lambda: len(self.runs()) >= len(self.dispatched) or "failed permanently" in self.log(), within=120)
+
     def wait_for_more_jobs(self):
         target = len(self.runs()) + JOBS_PER_STEP
         self.wait_for(lambda: len(self.runs()) >= target)
@@ -131,17 +148,20 @@ class Deployment:
             return probe.connect_ex(("127.0.0.1", self._port)) == 0
 
 
+def deploy(folder, users, store, stack):
+    settings = {"JOBS_DEFAULT": store}
+    if store == "redis":
+        url = required_redis()
+        settings["JOBS_CONNECTIONS"] = {"redis": {"url": url, "prefix": stack.enter_context(own_prefix(url))}}
+    deployment = Deployment(folder, users, settings, stack)
+    assert deployment.start("init", "jobs init-db", user=users.owner).wait(60) == 0, deployment.log()
+    return deployment
+
+
 @pytest.fixture
 def deployment(tmp_path, server, store):
     with ExitStack() as stack:
-        users = stack.enter_context(restricted_database(server))
-        settings = {"JOBS_DEFAULT": store}
-        if store == "redis":
-            url = required_redis()
-            settings["JOBS_CONNECTIONS"] = {"redis": {"url": url, "prefix": stack.enter_context(own_prefix(url))}}
-        deployment = Deployment(tmp_path, users, settings, stack)
-        assert deployment.start("init", "jobs init-db", user=users.owner).wait(60) == 0, deployment.log()
-        yield deployment
+        yield deploy(tmp_path, stack.enter_context(restricted_database(server)), store, stack)
 
 
 @pytest.mark.timeout(300)  # five apps start, which is slow on a busy machine
@@ -169,3 +189,56 @@ def test_every_job_succeeds_once_during_a_deployment(deployment, server, store):
     assert sorted(deployment.runs()) == sorted(deployment.dispatched)
     assert deployment.request("GET", "/unfinished") == {"queued": 0, "failed": 0}
     deployment.assert_no_errors()
+
+
+def close_connections(admin, user):
+    if admin.get_backend_name() == "postgresql":
+        run_statements(admin, f"SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = '{user}'")
+    else:
+        run_statements(admin, f"KILL USER {user}")
+
+
+def cap_connections(admin, user, limit):
+    if admin.get_backend_name() == "postgresql":
+        run_statements(admin, f"ALTER ROLE {user} CONNECTION LIMIT {limit}")
+    else:
+        run_statements(admin, f"ALTER USER {user}@localhost, {user}@'%' WITH MAX_USER_CONNECTIONS {limit}")
+    close_connections(admin, user)
+
+
+@pytest.mark.timeout(400)
+@pytest.mark.parametrize("store", ["database", "redis"])
+@pytest.mark.parametrize("kind", ["postgresql", "mariadb"])
+def test_no_job_loses_its_only_attempt_to_a_restart_closed_connections_or_a_connection_cap(tmp_path, kind, store):
+    gate = tmp_path / "gate"
+    with ExitStack() as stack:
+        server = stack.enter_context(own_server(kind))
+        admin = sa.make_url(server.url)
+        users = stack.enter_context(restricted_database(admin))
+        deployment = deploy(tmp_path, users, store, stack)
+        worker = deployment.start("worker", "jobs work --threads 4")
+
+        def count_outages():
+            return len(re.findall("is (unreachable|unavailable|out of connections)", deployment.log("worker")))
+
+        def suffer(begin, end):
+            """Cause an outage while a job is between its fetch and the loading of its row."""
+            gate.write_text("")
+            with deployment.backlog():
+                wait_until(gate.read_text, what="a job at the gate")
+                begin()
+                before = count_outages()
+                gate.unlink()
+                wait_until(lambda: count_outages() > before, what="a job that meets the outage")
+                end()
+
+        suffer(server.stop, server.start)
+        close_connections(admin, users.app.username)
+        with deployment.backlog():
+            pass
+        cap = partial(cap_connections, admin, users.app.username)
+        suffer(partial(cap, NO_CONNECTIONS[kind]), partial(cap, 100))
+        worker.terminate()
+
+        assert worker.wait(60) == 0
+        assert sorted(deployment.runs()) == sorted(deployment.dispatched)

@@ -1,0 +1,78 @@
+"""Releases a job that cannot start because the app's database, or the store of its middleware, is unavailable."""
+
+from __future__ import annotations
+
+import random
+import re
+import sys
+from collections.abc import Sequence
+
+from .._internal.redaction import redact
+from ..control import ReleaseJob
+from ..driver import history
+from ..driver.envelope import Entry, Event
+from ..driver.holds import HoldCause, outage_began_at, outage_reason
+from ..errors import ConnectionLost, UnrebuildableJob
+from .outcome import Released
+
+# After this many seconds, the database may be gone permanently, so the job's attempts count again.
+_LONGEST_OUTAGE = 3_600.0
+
+_MIN_DELAY, _MAX_DELAY = 2.0, 120.0
+
+# MySQL's "Server shutdown in progress", which SQLAlchemy does not treat as a lost connection.
+_MYSQL_SHUTDOWN = 1053
+
+# This only chooses the wording. PostgreSQL's clients report no error code for a failed connection.
+_TOO_MANY_CONNECTIONS = re.compile(r"(?i)too many (connections|clients)|connection slots|max_(user|client)_conn")
+
+
+class RowsUnavailable(ReleaseJob):
+    """Carries a release through the middleware, which must not treat the outage as an error of the job."""
+
+    def __init__(self, outcome: Released) -> None:
+        super().__init__(outcome.delay, outcome.reason)
+        self.outcome = outcome
+
+
+def release_for_outage(error: BaseException, entries: Sequence[Entry], now: float) -> Released | None:
+    """Return the release of a job that this error kept from starting, or None if the error counts as usual."""
+    if isinstance(error, UnrebuildableJob) and error.__cause__ is not None:  # a codec or upcaster may run a query
+        error = error.__cause__
+    if (cause := _find_cause(error)) is None or _has_waited_too_long(entries):
+        return None
+    latest = _find_latest(entries, Event.INTERRUPTED)
+    began = (latest and outage_began_at(latest)) or now
+    delay = min(max(_MIN_DELAY, (now - began) / 2), _MAX_DELAY) * random.uniform(0.5, 1)
+    reason = outage_reason(cause, since=began, error=redact(history.summary(error)))
+    return Released(delay, reason, started=False, is_outage=True)
+
+
+def _find_cause(error: BaseException) -> HoldCause | None:
+    if isinstance(error, ConnectionLost):
+        return HoldCause.STORE_UNAVAILABLE
+    if "sqlalchemy" not in sys.modules:  # the app has no database
+        return None
+    from sqlalchemy import exc
+
+    if isinstance(error, exc.TimeoutError):  # the app's pool is exhausted
+        return HoldCause.OUT_OF_CONNECTIONS
+    if not isinstance(error, exc.DBAPIError) or error.orig is None:
+        return None
+    could_not_connect = error.statement is None and not isinstance(error, exc.IntegrityError)
+    if not (could_not_connect or error.connection_invalidated or error.orig.args[:1] == (_MYSQL_SHUTDOWN,)):
+        return None
+    is_full = _TOO_MANY_CONNECTIONS.search(str(error.orig))
+    return HoldCause.OUT_OF_CONNECTIONS if is_full else HoldCause.DATABASE_UNREACHABLE
+
+
+def _has_waited_too_long(entries: Sequence[Entry]) -> bool:
+    """Whether an outage has lasted too long, and the job has had nothing but errors since."""
+    latest = _find_latest(entries, Event.INTERRUPTED, Event.ERROR)
+    if latest is None or (began := outage_began_at(latest)) is None:
+        return False
+    return latest.at - began >= _LONGEST_OUTAGE
+
+
+def _find_latest(entries: Sequence[Entry], *ignored: Event) -> Entry | None:
+    return next((entry for entry in reversed(entries) if entry.event not in ignored), None)

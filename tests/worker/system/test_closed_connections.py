@@ -1,0 +1,101 @@
+"""No job fails because the server has closed a connection of the app's pool."""
+
+import pytest
+import sqlalchemy as sa
+
+from flask_jobs import Skip, WithoutOverlapping, clock
+from tests.support.apps import Order
+from tests.support.databases import MARIADB, POSTGRESQL
+from tests.support.proxy import proxy_to
+from tests.support.stores import command, committed
+
+CLIENTS = {"psycopg": POSTGRESQL, "psycopg2": POSTGRESQL, "pg8000": POSTGRESQL, "pymysql": MARIADB}
+
+
+@pytest.fixture(params=CLIENTS)
+def url(request, databases):
+    url = databases.url(CLIENTS[request.param])
+    return url.set(drivername=f"{url.get_backend_name()}+{request.param}")
+
+
+@pytest.fixture
+def proxy(url):
+    with proxy_to(url.port or (5432 if url.get_backend_name() == "postgresql" else 3306), is_redis=False) as proxy:
+        yield proxy
+
+
+@pytest.fixture
+def open_app(proxy, url, open_store):
+    through_proxy = url.set(host="127.0.0.1", port=proxy.port).render_as_string(hide_password=False)
+    return lambda **options: open_store(separate={}, url=through_proxy, SQLALCHEMY_ENGINE_OPTIONS=options)
+
+
+@pytest.fixture
+def idle(monkeypatch):
+    """Stops the clock by which connections become idle, and returns a function that lets a minute pass."""
+
+    class Clock:
+        now = clock.monotonic()
+
+        @classmethod
+        def monotonic(cls):
+            return cls.now
+
+    monkeypatch.setattr("flask_jobs.worker.idle_connections.clock", Clock)
+    return lambda: setattr(Clock, "now", Clock.now + 60)
+
+
+def work(shop):
+    shop.session.close()
+    command(shop, "work", "--in-process", "--stop-when-empty")
+
+
+def test_a_job_saves_after_working_for_longer_than_the_idle_timeout(open_app, proxy, idle):
+    shop = open_app()
+
+    @shop.jobs.task("render", max_attempts=1)
+    def render(order):
+        idle()
+        proxy.drop_clients()
+        order.state = "rendered"
+        shop.session.commit()
+
+    shop.jobs.dispatch(render(shop.add_order()))
+    work(shop)
+
+    assert committed(shop)[-1] == "rendered"
+
+
+@pytest.mark.parametrize(("pre_ping", "is_idle", "pings"), [(False, False, 0), (False, True, 2), (True, True, 2)])
+def test_only_an_idle_connection_is_pinged_and_only_once(open_app, idle, monkeypatch, pre_ping, is_idle, pings):
+    shop, sent, counts = open_app(pool_pre_ping=pre_ping), [], []
+    monkeypatch.setattr(shop.engine.dialect, "do_ping", lambda connection: sent.append(connection) or True)
+
+    @shop.jobs.task("count")
+    def count():
+        if is_idle:
+            idle()
+        shop.session.scalar(sa.select(Order.id))
+        counts.append(len(sent))
+
+    shop.jobs.dispatch_many(count() for _ in range(3))
+    work(shop)
+
+    assert counts[2] - counts[0] == pings
+
+
+@pytest.mark.parametrize("is_under_lock", [False, True])
+def test_a_connection_that_is_lost_while_rows_are_read_costs_no_attempt(open_app, proxy, idle, is_under_lock):
+    shop = open_app()
+    cut = Skip.when(lambda job: proxy.drop_clients())
+    ship = shop.jobs.task("locked", max_attempts=1, middleware=[cut, WithoutOverlapping()])(lambda order: None)
+    order = shop.add_order()
+    if not is_under_lock:
+        shop.jobs.dispatch(shop.jobs.task("cut")(lambda order: proxy.drop_clients())(order))
+    sent = shop.jobs.dispatch(ship(order))
+
+    work(shop)
+
+    stored = shop.driver().find(sent.id)
+    assert "the app's database is unreachable" in stored.history[-1].reason
+    assert stored.counters.attempts == 0
