@@ -5,10 +5,9 @@ from __future__ import annotations
 import difflib
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import ExitStack
-from contextvars import copy_context
 from dataclasses import dataclass
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from flask import current_app, has_app_context
 from sqlalchemy.orm.exc import ObjectDeletedError
@@ -20,6 +19,7 @@ from ..errors import ModelNotFound
 from ..job import Job, fields_of
 from ..serializer.codec import Reference
 from ..serializer.references import ModelReferences
+from .isolation import call_isolated
 from .matching import JobPattern, find_unpaired
 from .row_equality import comparing_by_key, find_named_rows
 
@@ -32,8 +32,6 @@ if TYPE_CHECKING:
 
 
 Condition = Callable[[Any], bool]
-
-T = TypeVar("T")
 
 ROW_DELETED = "its row is gone"
 
@@ -91,7 +89,7 @@ class PushedJob:
         if has_context and state.serializer.rows_of(envelope):
             session = state.sessions.current()
             load = ModelReferences(state.registry, lambda: session).load
-        return cast("AnyJob", self._call_isolated(lambda: state.serializer.decode(envelope, load, restores=True)))
+        return cast("AnyJob", call_isolated(state, lambda: state.serializer.decode(envelope, load, restores=True)))
 
     @cached_property
     def fields(self) -> Mapping[str, object]:
@@ -109,7 +107,7 @@ class PushedJob:
         if (fixture := self.state.find_rollback_fixture()) is not None:
             fixture.begin_savepoint()  # the condition may read one of the test's expired rows
         test_rows = [*(self.state.sessions.existing() or ()), *find_named_rows(where).values()]
-        return self._call_isolated(lambda: self._evaluate(where, test_rows))
+        return call_isolated(self.state, lambda: self._evaluate(where, test_rows))
 
     def _evaluate(self, where: Condition, test_rows: Sequence[object]) -> str:
         serializer, is_deleted = self.state.serializer, False
@@ -133,15 +131,6 @@ class PushedJob:
                 if not is_deleted:  # the deleted object belongs to the test, not to the job
                     raise
                 return ROW_DELETED
-
-    def _call_isolated(self, function: Callable[[], T]) -> T:
-        """Call the function in a new app context, from which no carried value reaches the test."""
-
-        def call() -> T:
-            with self.state.isolated_context():
-                return function()
-
-        return copy_context().run(call)
 
     def __repr__(self) -> str:
         return f"<PushedJob {_line(self)}>"

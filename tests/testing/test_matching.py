@@ -176,3 +176,34 @@ def test_rows_are_loaded_with_the_carried_values_with_or_without_a_context(open_
         assert fake.pushed()[0].job.order in shop.session
         assert ("tenant" in g, user.get()) == (False, None)
     assert seen == {("acme", "ada")}
+
+
+@pytest.mark.parametrize("own", ["other", None])
+def test_a_carried_global_is_reset_after_a_job_is_rebuilt(open_shop, own):
+    shop, current = open_shop(), {"tenant": "acme"}
+    shop.jobs.carry("tenant", lambda: current["tenant"], lambda value: current.update(tenant=value))
+    with shop.context(), shop.jobs.fake() as fake:
+        shop.jobs.dispatch(Ship(shop.add_order()))
+        current["tenant"] = own
+
+        fake.assert_pushed(Ship, lambda job: current["tenant"] == "acme")
+        assert fake.pushed()[0].job.order
+
+    assert current == {"tenant": own}
+
+
+@pytest.mark.parametrize(("end", "state", "count"), [("commit", "paid", 2), ("rollback", "new", 1)])
+def test_rebuilding_a_job_leaves_the_transaction_open_on_in_memory_sqlite(open_shop, end, state, count):
+    shop = open_shop(url="sqlite://")
+    shop.jobs.carry("tenant", lambda: "acme", lambda value: shop.session.scalar(sa.select(Order.id)))
+    with shop.context(), shop.jobs.fake() as fake:
+        shop.jobs.dispatch(Ship(order := shop.add_order("new")))
+        order.state = "paid"
+        shop.session.flush()
+
+        fake.assert_pushed(Ship, lambda job: job.order == order)
+        assert fake.pushed()[0].job.order is order
+        shop.jobs.dispatch(Ship(order))
+        getattr(shop.session, end)()
+
+        assert (shop.session.scalar(sa.select(Order.state)), len(fake.pushed())) == (state, count)
