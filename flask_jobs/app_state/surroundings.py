@@ -37,6 +37,7 @@ def build_surroundings(state: AppState, settings: ConnectionSettings) -> Surroun
         instance_path=Path(state.app.instance_path),
         run=partial(state.run_inline, settings.name),
         testing=state.app.testing,
+        silenced_checks=state.config.silenced_checks,
         context=_call_weakly(AppState.ensure_context, state, default=nullcontext()),
         app_connection=_call_weakly(_app_connection, state, default=None),
         connection=connection,

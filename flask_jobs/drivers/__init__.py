@@ -45,6 +45,7 @@ class Surroundings:
     - `consumer` returns a queue's consumer, which converts an external message into a job with a given id, or None.
     - `answer_within` is a read timeout in seconds, enforced by the store if possible. When it is set, the driver is
       used only for dashboard queries.
+    - `silenced_checks` holds the names in `JOBS_SILENCED_CHECKS`.
     """
 
     app_engine: Callable[[], sa.Engine | None]
@@ -58,6 +59,7 @@ class Surroundings:
     answer_within: float | None = None
     used_queues: set[str] = field(default_factory=set)
     app_connection: Callable[[sa.Engine], sa.Connection | None] = lambda engine: None
+    silenced_checks: Collection[str] = ()
 
 
 class DriverFactory(Protocol):

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 
 DEFAULT_URL = "redis://127.0.0.1:6379/0"
 DEFAULT_PREFIX = "flask_jobs"
+EVICTION_CHECK = "eviction-policy"
 
 
 def create(settings: ConnectionSettings, surroundings: Surroundings) -> RedisDriver:
@@ -58,4 +59,5 @@ def create_as(
         remember_ids=settings.remember_ids,
         keep_failed=settings.keep_failed,
         clock=settings.clock or ("local" if surroundings.testing else "store"),
+        allow_eviction=EVICTION_CHECK in surroundings.silenced_checks,
     )

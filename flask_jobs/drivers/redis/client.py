@@ -39,6 +39,7 @@ _EXPLANATIONS = {
     "NOAUTH": "the credentials are missing or wrong; check the URL (for Sentinels, sentinel_username= and "
     "sentinel_password= in its query)",
     "NOPERM": "the user lacks a permission; it needs all commands on the keys of the prefix",
+    "NOTIME": "the TIME command is unavailable; allow it, or set the connection's 'clock' option to 'local'",
 }
 _WRONG_TYPE = "WRONGTYPE"
 _UNAVAILABLE = ("LOADING", "MASTERDOWN", "CLUSTERDOWN", "TRYAGAIN", "BUSY", "UNBLOCKED")
@@ -196,8 +197,7 @@ class Server:
         except (redis.RedisError, exceptions.RedisClusterException, OSError) as error:
             self._topology.rediscover()
             raise ConnectionLost(
-                f"Redis cannot be reached ({first_line(error)}). Nothing was sent. Check that the server is running "
-                "and the connection's URL is correct."
+                f"Redis cannot be reached ({first_line(error)}). Nothing was sent. {_advise_on_connecting(error)}"
             ) from error
 
     def _raise_translated(self, error: redis.RedisError) -> NoReturn:
@@ -228,7 +228,22 @@ def _no_wait(connection: Any) -> bool:
     return True
 
 
+def _advise_on_connecting(error: Exception) -> str:
+    if "CERTIFICATE_VERIFY_FAILED" in str(error):
+        return (
+            "If the certificate is self-signed, add ?ssl_ca_certs=/path/to/ca.pem to the URL, or ?ssl_cert_reqs=none "
+            "to skip verification."
+        )
+    advice = "Check that the server is running and the connection's URL is correct."
+    # A TLS port accepts a plain connection, and then closes it, sends an alert or does not respond.
+    if re.search(r"while (reading|writing)|closed by server|Protocol Error|Timeout reading", str(error)):
+        return f"{advice} If the server requires TLS, use rediss:// instead of redis://."
+    return advice
+
+
 def _code(error: redis.RedisError) -> str:
+    if re.search(r"unknown command .time\b|'time' command", str(error), re.IGNORECASE):
+        return "NOTIME"  # as the scripts report it
     for kind, code in _CODES.items():
         if isinstance(error, kind):
             return code

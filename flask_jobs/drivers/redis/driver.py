@@ -20,6 +20,7 @@ from ...driver.validation import queue_name
 from ...errors import ConfigurationError, StoreRefused
 from ..maintenance import Maintenance
 from ..transitions import chunked, dump_progress
+from . import EVICTION_CHECK
 from .admin import RedisAdminQueries
 from .client import Server
 from .failed import RedisFailedJobs
@@ -62,7 +63,7 @@ class RedisDriver(
     """Stores jobs in Redis or Valkey. `client` is either a URL or an existing client, which the caller must close.
 
     All keys begin with `prefix` and `connection`, so drivers with the same values share their jobs. `clock` selects the
-    server's clock ("store") or this host's clock ("local").
+    server's clock ("store") or this host's clock ("local"). With `allow_eviction`, no eviction policy is reported.
     """
 
     def __init__(
@@ -75,7 +76,9 @@ class RedisDriver(
         remember_ids: float = 3600.0,
         keep_failed: float | None = None,
         clock: Clock = "store",
+        allow_eviction: bool = False,
     ) -> None:
+        self._allow_eviction = allow_eviction
         self.retry_after = retry_after
         self.keep_failed = keep_failed
         self._keys = KeyNames(prefix, connection)
@@ -188,14 +191,15 @@ class RedisDriver(
 
     def prepare(self) -> None:
         """Check the server's version and eviction policy, and delete the history if it has been turned off."""
-        check_server(self._server)
+        check_server(self._server, allow_eviction=self._allow_eviction)
         if not self.keep_history:
             self._delete_history()
 
     def problems(self) -> list[str]:
         """Report a server that rejects writes, is too old, or may evict jobs."""
         info = _server_info(self._server)
-        problems = [problem for problem in (_version_problem(info), _eviction_problem(info)) if problem]
+        eviction = None if self._allow_eviction else _eviction_problem(info)
+        problems = [problem for problem in (_version_problem(info), eviction) if problem]
         try:
             # Test whether the server accepts writes. This changes nothing, because the key never exists.
             self._server.run("SET", self._keys.key("none"), "", "XX")
@@ -259,12 +263,12 @@ def _parse_popped(reply: Any, token: str) -> Popped:
 OLDEST_VERSION = (6, 2)
 
 
-def check_server(server: Server) -> None:
+def check_server(server: Server, *, allow_eviction: bool = False) -> None:
     """Raise `ConfigurationError` if the server is too old, and warn if it may delete stored jobs."""
     info = _server_info(server)
     if problem := _version_problem(info):
         raise ConfigurationError(problem)
-    if problem := _eviction_problem(info):
+    if not allow_eviction and (problem := _eviction_problem(info)):
         log.write(logger, logging.WARNING, "%s", problem)
 
 
@@ -281,7 +285,8 @@ def _eviction_problem(info: Mapping[str, str]) -> str | None:
         return None
     return (
         f"Redis deletes {_evicted_data(policy)} when it reaches its maxmemory, because its maxmemory-policy is "
-        f"{policy}. Set maxmemory-policy to noeviction, and use another server for caches."
+        f"{policy}. Set maxmemory-policy to noeviction, and use another server for caches. If you cannot, add "
+        f"{EVICTION_CHECK!r} to JOBS_SILENCED_CHECKS."
     )
 
 
@@ -290,7 +295,7 @@ def _server_info(server: Server) -> dict[str, str]:
     try:
         text = decoded(server.run("INFO"))
     except StoreRefused:
-        server.run("TIME")  # raises the same error if the server rejects all commands
+        server.run("EVAL", "return 0", 0)  # raises the same error if the server rejects all commands
         logger.info("Cannot check the version and maxmemory-policy of Redis: this user may not run INFO.")
         return {}
     return dict(re.findall(r"^(\w+):(.*?)\r?$", text, re.MULTILINE))

@@ -130,6 +130,17 @@ def test_sentinels_and_the_primary_can_use_tls(tmp_path, open_driver):
                 push(open_driver(f"{address}?ssl_cert_reqs=CERT_REQUIRED"))
 
 
+@pytest.mark.parametrize(("scheme", "advice"), [("redis", "use rediss://"), ("rediss", "ssl_ca_certs=")])
+def test_a_tls_error_names_the_setting_that_helps(tmp_path, open_driver, scheme, advice):
+    port = free_port()
+    with redis_server(tmp_path, "--save", "", "--tls-port", str(port), *tls_options(tmp_path)):
+        for topology in ("", "+cluster", "+sentinel"):
+            path = "/jobs/0" if topology == "+sentinel" else ""
+            with pytest.raises(ConnectionLost, match=advice):
+                push(open_driver(f"{scheme}{topology}://127.0.0.1:{port}{path}"))
+        assert push(open_driver(f"rediss://127.0.0.1:{port}?ssl_cert_reqs=none"))
+
+
 def sentinel_of(primary, folder, *options, port=None, down_after=500):
     """Start a Sentinel that monitors the primary, at `port` if given."""
     configuration = folder / "sentinel.conf"

@@ -12,6 +12,7 @@ from flask_jobs.driver.pushes import Push
 from flask_jobs.driver.stored import Sizes
 from flask_jobs.drivers.redis.driver import RedisDriver
 from flask_jobs.errors import ConfigurationError, StoreRefused
+from flask_jobs.operations.notes.kinds import store_time
 from flask_jobs.testing.contract.batches import batch, member
 from flask_jobs.testing.contract.chains import chain
 from flask_jobs.testing.contract.support import envelope, fail, id_list, pop, pop_one, push, release, room_for
@@ -411,3 +412,18 @@ def test_a_full_server_accepts_the_record_of_a_running_job(full_server):
 
     assert driver.find_record(job_id).text == "result"
     driver.close()
+
+
+@pytest.mark.parametrize(
+    "options",
+    [("--rename-command", "TIME", ""), ("--user", "default", "on", "nopass", "~*", "+@all", "-time", "-info")],
+)
+def test_a_server_without_time_needs_the_local_clock(tmp_path, open_driver, options):
+    with redis_server(tmp_path, "--save", "", *options) as server:
+        driver, local = open_driver(server.url, clock="store"), open_driver(server.url, clock="local")
+
+        for call in (push, store_time):
+            with pytest.raises(StoreRefused, match="'clock' option to 'local'"):
+                call(driver)
+            assert call(local)
+        assert local.problems() == []

@@ -31,7 +31,10 @@ end
 
 local NOW = next_argument()
 if NOW == '' then
-  local time = call('TIME')
+  local time = redis.pcall('TIME')
+  if time.err then
+    return redis.error_reply('NOTIME ' .. time.err)
+  end
   NOW = time[1] .. '.' .. string.rep('0', 6 - #time[2]) .. time[2]
 end
 local now = tonumber(NOW)
