@@ -33,6 +33,9 @@ from .work import validate_options, work
 )
 @click.option("--grace", type=parameters.seconds, default=30, show_default=True, help="The --grace of your workers.")
 @click.option("--threads", type=parameters.Number(1, 256), help="The --threads of your workers.")
+@click.option(
+    "--processes", type=parameters.process_range, metavar="N or MIN-MAX", help="The --processes of your workers."
+)
 @connection_option
 @json_option
 @click.pass_context
@@ -43,6 +46,7 @@ def check(
     timeout: float,
     grace: float,
     threads: int | None,
+    processes: tuple[int, int] | None,
     connection: str | None,
     as_json: bool,
 ) -> None:
@@ -52,6 +56,7 @@ def check(
     the app's settings or its jobs name.
     """
     stores: dict[str, str] = {}
+    skipped: dict[str, list[str]] = {}
     try:
         state = _load_state(context)
         connections = state.stored_connections() if connection is None else [CommandTarget.of(connection).name]
@@ -59,7 +64,9 @@ def check(
         connections, results = [], [CheckResult("settings", Finding("settings", str(error)))]
     else:
         given_timeout = timeout if is_given("timeout") else None
-        plans, refusals = _plan_workers(state, connections, {"timeout": given_timeout, "threads": threads})
+        process_range = None if processes is None else f"{processes[0]}-{processes[1]}"
+        options = {"timeout": given_timeout, "threads": threads, "processes": process_range}
+        plans, refusals = _plan_workers(state, connections, options)
         deployment = Deployment(
             state,
             connections,
@@ -70,12 +77,15 @@ def check(
             timeout=given_timeout,
             uses_stores=not no_store,
         )
-        results = run_checks(deployment)
+        results, skipped = run_checks(deployment)
         stores = {bound.name: bound.location for bound in deployment.configured}
     if as_json:
-        show_json({"connections": connections, "stores": stores, **_serialize(results)})
+        document = {"connections": connections, "stores": stores, **_serialize(results)}
+        show_json({**document, "skipped": skipped} if skipped else document)
     else:
         _show(results, stores)
+        for target, names in skipped.items():
+            say(f"Checks that could not run on {target}: {', '.join(names)}.", err=True)
     exit_with(output.OK if all(result.is_warning for result in results) else output.ERROR)
 
 

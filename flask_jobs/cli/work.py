@@ -426,7 +426,8 @@ def _log_checks(target: CommandTarget, plan: Sequence[WorkSettings], pools: Sequ
         is_starting=True,
         is_under_serve=UNDER_SERVE in os.environ,
     )
-    for result in run_checks(deployment):
+    results, _ = run_checks(deployment)
+    for result in results:
         log.write(logger, logging.WARNING, "%s", result)
 
 

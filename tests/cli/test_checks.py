@@ -19,6 +19,7 @@ from flask_jobs.cli import jobs_cli
 from flask_jobs.operations.checks.catalog import PROBLEMS, WARNINGS
 from tests.support.database_users import restricted_database
 from tests.support.databases import MARIADB, POSTGRESQL, required_server, run_statements
+from tests.support.servers import redis_server
 
 
 class Site:
@@ -277,3 +278,59 @@ def test_models_without_a_session_are_reported(deploy, tmp_path):
     Jobs(app).model("account")(deploy().define_account())
 
     assert "[no-session]" in app.test_cli_runner().invoke(jobs_cli, ["check", "--no-store"]).stdout
+
+
+@pytest.mark.parametrize(
+    ("server", "scope", "statement"),
+    [
+        (POSTGRESQL, "user", "ALTER ROLE {0.username} CONNECTION LIMIT 20"),
+        (POSTGRESQL, "database", "ALTER DATABASE {0.database} CONNECTION LIMIT 20"),
+        (MARIADB, "user", "ALTER USER {0.username}@'localhost', {0.username}@'%' WITH MAX_USER_CONNECTIONS 20"),
+    ],
+)
+def test_the_workers_connections_are_compared_with_the_limits(deploy, server, scope, statement):
+    with restricted_database(server) as users:
+        run_statements(required_server(server), statement.format(users.owner))
+        pool = {"pool_size": 2, "max_overflow": 0}
+        site = deploy(SQLALCHEMY_DATABASE_URI=users.owner, SQLALCHEMY_ENGINE_OPTIONS=pool)
+        site.invoke("init-db")
+
+        assert site.check("--processes", "5") == {}
+        assert f"22 connections, but the {scope} of" in site.check("--processes", "6")["connection-limit"]
+        assert "but the server of" in site.invoke("check", "--processes", "64", "--threads", "20").output
+        assert "pool_size to 7" in site.check("--threads", "7")["pool-size"]
+        assert "pool_size" not in site.check("--threads", "8")["pool-size"]
+        assert "pool_size to" not in site.check("--threads", "8", "--no-store")["pool-size"]
+        close(site)
+
+
+def on_redis(server):
+    return {"JOBS_DEFAULT": "redis", "JOBS_CONNECTIONS": {"redis": {"url": server.url}}}
+
+
+def test_checks_run_despite_an_eviction_policy_and_are_listed_if_they_cannot(deploy, tmp_path):
+    with redis_server(tmp_path, "--save", "", "--maxmemory-policy", "volatile-lru") as server:
+        old, new = deploy(**on_redis(server)), deploy(**on_redis(server))
+        old.dispatch(old.jobs.task("old-name")(lambda: None)())
+
+        assert list(new.check()) == ["store", "queued-names"]
+        assert "could not run" not in new.invoke("check").output
+
+    skipped = json.loads(new.invoke("check", "--json").stdout)["skipped"]
+    assert skipped == {"connection redis": ["clock", "queued-names", "queued-arguments", "queued-jobs"]}
+    assert "could not run on connection redis: clock" in new.invoke("check").output
+
+
+@pytest.mark.parametrize("silenced", [[], ["eviction-policy"]])
+def test_the_eviction_policy_can_be_silenced_everywhere(deploy, tmp_path, caplog, silenced):
+    with redis_server(tmp_path, "--save", "", "--maxmemory-policy", "volatile-lru") as server:
+        site = deploy(JOBS_SILENCED_CHECKS=silenced, **on_redis(server))
+        site.work()
+
+        reports = site.check(), site.invoke("status", "--check").exit_code, "volatile-lru" in caplog.text
+
+    assert [bool(each) for each in reports] == [not silenced] * 3
+
+
+def test_the_checks_of_a_misconfigured_connection_are_listed_as_skipped(deploy):
+    assert "could not run on connection database: clock" in deploy(SECRET_KEY=None).invoke("check").output

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any, NamedTuple
 
@@ -12,6 +12,7 @@ from ...app_state import AppState, BoundConnection
 from ...errors import (
     ConfigurationError,
     ConnectionLost,
+    JobsError,
 )
 from ...worker.settings import WorkSettings
 from ..findings import Finding
@@ -24,6 +25,12 @@ class WorkerPlan(NamedTuple):
     settings: Sequence[WorkSettings]
     pools: Sequence[Mapping[str, Any]]
     has_all_pools: bool = True
+
+
+class Skipped(NamedTuple):
+    """What a check yields for a connection or database that it could not examine."""
+
+    target: str
 
 
 @dataclass
@@ -47,6 +54,7 @@ class Deployment:
     uses_stores: bool = True
     is_starting: bool = False
     is_under_serve: bool = False
+    _unreachable: set[str] = field(default_factory=set, init=False)
 
     @property
     def reads_data(self) -> bool:
@@ -74,13 +82,29 @@ class Deployment:
         stores = [bound for bound in self.configured if self.uses_stores and not bound.driver.runs_inline]
         return {bound.name: self._check_store(bound) for bound in stores}
 
-    @property
-    def healthy(self) -> list[BoundConnection]:
-        """The connections whose stores can be queried."""
-        return [bound for bound in self.configured if self.store_problems.get(bound.name) == []]
+    def check_each_store(
+        self,
+        check: Callable[[BoundConnection], Iterable[Finding]],
+        where: Callable[[BoundConnection], bool] | None = None,
+    ) -> Iterator[Finding | Skipped]:
+        """Run a check on each store that responds, even if it has other problems."""
+        if self.uses_stores and where is None:
+            valid = {bound.name for bound in self.configured}
+            yield from (Skipped(f"connection {name}") for name in self.connections if name not in valid)
+        for bound in filter(where, (each for each in self.configured if each.name in self.store_problems)):
+            if bound.name in self._unreachable:
+                yield Skipped(f"connection {bound.name}")
+                continue
+            try:
+                yield from check(bound)
+            except JobsError as error:
+                yield Skipped(f"connection {bound.name}")
+                if not self.store_problems[bound.name]:  # which would be the likely cause
+                    yield Finding("store", str(error), connection=bound.name)
 
     def _check_store(self, bound: BoundConnection) -> list[Finding]:
         try:
             return check_server(bound.name, bound.driver)
         except ConnectionLost as error:
+            self._unreachable.add(bound.name)
             return [Finding("store", str(error), connection=bound.name)]

@@ -21,7 +21,7 @@ from ...registry import options
 from ...registry.hints import find_misspellings
 from ...sessions.base import NoSessions
 from ..findings import Finding
-from .deployment import Deployment
+from .deployment import Deployment, Skipped
 
 
 def check_jobs(deployment: Deployment) -> Iterator[Finding]:
@@ -57,16 +57,18 @@ def check_session(deployment: Deployment) -> Iterator[Finding]:
         yield Finding("settings", problem, "Use Flask-SQLAlchemy, or Jobs(session=scoped_session(...)).")
 
 
-def check_record_options(deployment: Deployment) -> Iterator[Finding]:
+def check_record_options(deployment: Deployment) -> Iterator[Finding | Skipped]:
     """Check that each connection supports `keep_result` and `atomic` if jobs that default to it use these options."""
     state, connections = deployment.state, {bound.name: bound for bound in deployment.configured}
     for name, cls in state.registry.jobs().items():
         if (bound := connections.get(options.read_or_default(cls, "connection") or state.config.default)) is None:
             continue
-        connect = deployment.reads_data and bound in deployment.healthy
+        problems = deployment.store_problems.get(bound.name) if deployment.reads_data else None
         try:
             with suppress(InvalidArgument):  # reported by `check_jobs`
-                state.records.check(cls, bound.settings, bound.driver, connect=connect)
+                state.records.check(cls, bound.settings, bound.driver, connect=problems == [])
+                if problems and (chosen := options.record_options(cls)) and chosen.atomic:
+                    yield Skipped(f"connection {bound.name}")
         except (CapabilityMissing, ConfigurationError) as error:
             yield Finding("options", f"The job {name} cannot be dispatched. {error}", "", name, bound.name)
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
 from contextvars import copy_context
 
-from ...app_state import AppState
+from ...app_state import AppState, BoundConnection
 from ...driver import Driver, Inspectable
 from ...driver.envelope import Envelope
 from ...errors import (
@@ -19,7 +19,7 @@ from ...errors import (
 from ...job import Job, TaskJob, advice_on_missing_field
 from ...serializer.codec import Reference
 from ..findings import Finding
-from .deployment import Deployment
+from .deployment import Deployment, Skipped
 
 _PAGE = 20
 
@@ -27,32 +27,36 @@ _SEARCHED_JOBS = 1_000
 """How many of each queue's oldest jobs are checked."""
 
 
-def check_names(deployment: Deployment) -> Iterator[Finding]:
+def check_names(deployment: Deployment) -> Iterator[Finding | Skipped]:
     """Check that a class is registered for each stored job."""
     return _report(deployment, "name", _find_unknown_name)
 
 
-def check_arguments(deployment: Deployment) -> Iterator[Finding]:
+def check_arguments(deployment: Deployment) -> Iterator[Finding | Skipped]:
     """Check that the stored arguments fit each job's class."""
     return _report(deployment, "arguments", _find_misfit)
 
 
-def check_doubtful_jobs(deployment: Deployment) -> Iterator[Finding]:
+def check_doubtful_jobs(deployment: Deployment) -> Iterator[Finding | Skipped]:
     """Warn about jobs that lack an attribute of their class, or that only another deployment can read."""
     return _report(deployment, "arguments", _find_doubt)
 
 
 def _report(
     deployment: Deployment, kind: str, find_fault: Callable[[AppState, Envelope], tuple[str, str] | None]
-) -> Iterator[Finding]:
+) -> Iterator[Finding | Skipped]:
     """Yield a finding for each queue, job name and fault. A fault is a problem and its advice."""
-    for bound in deployment.healthy if deployment.reads_data else ():
+
+    def check(bound: BoundConnection) -> Iterator[Finding]:
         faults = Counter((job.queue, job.name, find_fault(deployment.state, job)) for job in _read_jobs(bound.driver))
         for (queue, name, fault), count in faults.items():
             if fault is not None:
                 jobs = "1 job is" if count == 1 else f"{count:,} jobs are"
                 problem = f"{jobs} stored as {name!r} in queue {queue} of connection {bound.name}: {fault[0]}"
                 yield Finding(kind, problem, fault[1], name, bound.name)
+
+    if deployment.reads_data:
+        yield from deployment.check_each_store(check)
 
 
 def _read_jobs(driver: Driver) -> Iterator[Envelope]:

@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import suppress
 from typing import Protocol, runtime_checkable
 
-from ...errors import (
-    ConfigurationError,
-    JobsError,
-)
+from ...app_state import BoundConnection
+from ...errors import ConfigurationError
 from ..findings import Finding
 from ..health.checks import check_clock
-from .deployment import Deployment
+from .deployment import Deployment, Skipped
 
 
 @runtime_checkable
@@ -38,23 +35,27 @@ def check_stores(deployment: Deployment) -> Iterator[Finding]:
         yield from problems
 
 
-def check_clocks(deployment: Deployment) -> Iterator[Finding]:
+def check_clocks(deployment: Deployment) -> Iterator[Finding | Skipped]:
     """Check that each store's clock agrees with this host's."""
-    for bound in deployment.healthy:
-        yield from check_clock(bound.name, bound.driver)
+    return deployment.check_each_store(lambda bound: check_clock(bound.name, bound.driver))
 
 
-def check_grants(deployment: Deployment) -> Iterator[Finding]:
+def check_grants(deployment: Deployment) -> Iterator[Finding | Skipped]:
     """Check the database user's privileges. Missing ones may be the cause of a store's other problems."""
-    for bound in deployment.configured if deployment.uses_stores else ():
-        if not isinstance(bound.driver, _Database):
-            continue
-        with_history = bool(deployment.state.config.store_of(bound.settings).keep_history)
-        with suppress(JobsError):  # reported by `check_stores`
-            if missing := bound.driver.find_missing_grants(with_history=with_history):
-                problem = f"The database user of connection {bound.name} lacks privileges on {', '.join(missing)}."
-                advice = "Grant SELECT, INSERT, UPDATE and DELETE on each table, and USAGE on each sequence."
-                yield Finding("store", problem, advice, connection=bound.name)
+    return deployment.check_each_store(_find_missing_grants, _is_database)
+
+
+def _is_database(bound: BoundConnection) -> bool:
+    return isinstance(bound.driver, _Database)
+
+
+def _find_missing_grants(bound: BoundConnection) -> Iterator[Finding]:
+    assert isinstance(bound.driver, _Database)
+    with_history = bool(bound.state.config.store_of(bound.settings).keep_history)
+    if missing := bound.driver.find_missing_grants(with_history=with_history):
+        problem = f"The database user of connection {bound.name} lacks privileges on {', '.join(missing)}."
+        advice = "Grant SELECT, INSERT, UPDATE and DELETE on each table, and USAGE on each sequence."
+        yield Finding("store", problem, advice, connection=bound.name)
 
 
 def check_local_files(deployment: Deployment) -> Iterator[Finding]:
@@ -64,17 +65,23 @@ def check_local_files(deployment: Deployment) -> Iterator[Finding]:
             yield Finding("settings", warning, connection=bound.name)
 
 
-def check_poolers(deployment: Deployment) -> Iterator[Finding]:
+def check_poolers(deployment: Deployment) -> Iterator[Finding | Skipped]:
     """Warn if the app could exhaust a pooler that the driver needs too."""
-    for bound in deployment.healthy:
+
+    def check(bound: BoundConnection) -> Iterator[Finding]:
         for warning in bound.driver.pooler_warnings() if isinstance(bound.driver, _Database) else ():
             yield Finding("store", warning, connection=bound.name)
 
+    return deployment.check_each_store(check, _is_database)
 
-def check_brokers(deployment: Deployment) -> Iterator[Finding]:
+
+def check_brokers(deployment: Deployment) -> Iterator[Finding | Skipped]:
     """Warn about a broker's delivery limit or missing queues."""
-    for bound in (each for each in deployment.healthy if "store" in each.settings.options):
+
+    def check(bound: BoundConnection) -> Iterator[Finding]:
         from ...drivers.brokers.driver import BrokerDriver  # deferred, so that other workers start faster
 
         for warning in bound.driver.warnings() if isinstance(bound.driver, BrokerDriver) else ():
             yield Finding("store", warning, connection=bound.name)
+
+    return deployment.check_each_store(check, lambda bound: "store" in bound.settings.options)

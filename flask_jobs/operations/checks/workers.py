@@ -14,7 +14,7 @@ from ...registry.options import read_or_default
 from ...sessions.internals import count_allowed_connections
 from ...worker.settings import check_timeouts, job_timeouts
 from ..findings import Finding
-from .deployment import Deployment
+from .deployment import Deployment, Skipped
 
 
 def check_time_limits(deployment: Deployment) -> Iterator[Finding]:
@@ -65,8 +65,26 @@ def check_threads(deployment: Deployment) -> Iterator[Finding]:
             f"A worker has {threads} threads, but the app's connection pool allows only {limit} connections. Jobs that "
             "wait too long for one fail with TimeoutError."
         )
-        advice = f"Set the engine's pool_size to {threads}, as in SQLALCHEMY_ENGINE_OPTIONS, or use fewer threads."
-        yield Finding("settings", problem, advice, "--threads")
+        yield Finding("settings", problem, _advise_on_pool_size(deployment, threads), "--threads")
+
+
+def _advise_on_pool_size(deployment: Deployment, threads: int) -> str:
+    from .connection_limits import find_exceeded_limits  # imports SQLAlchemy
+
+    exceeded = list(find_exceeded_limits(deployment, pool_size=threads))
+    if any(isinstance(each, Finding) for each in exceeded):
+        return "Use fewer threads: a pool of that size would exceed the database's connection limit."
+    if exceeded:
+        return f"Use fewer threads, or run `flask jobs check --threads {threads}` to see if a larger pool_size fits."
+    return f"Set the engine's pool_size to {threads}, as in SQLALCHEMY_ENGINE_OPTIONS, or use fewer threads."
+
+
+def check_connection_limits(deployment: Deployment) -> Iterator[Finding | Skipped]:
+    """Warn if the workers can open more connections than a database allows."""
+    if deployment.reads_data:
+        from .connection_limits import find_exceeded_limits  # imports SQLAlchemy
+
+        yield from find_exceeded_limits(deployment)
 
 
 def check_served_queues(deployment: Deployment) -> Iterator[Finding]:
