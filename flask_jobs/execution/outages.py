@@ -12,7 +12,7 @@ from ..control import ReleaseJob
 from ..driver import history
 from ..driver.envelope import Entry, Event
 from ..driver.holds import HoldCause, outage_began_at, outage_reason
-from ..errors import ConnectionLost, UnrebuildableJob
+from ..errors import ConnectionLost
 from .outcome import Released
 
 # After this many seconds, the database may be gone permanently, so the job's attempts count again.
@@ -27,7 +27,7 @@ _MYSQL_SHUTDOWN = 1053
 _TOO_MANY_CONNECTIONS = re.compile(r"(?i)too many (connections|clients)|connection slots|max_(user|client)_conn")
 
 
-class RowsUnavailable(ReleaseJob):
+class OutageRelease(ReleaseJob):
     """Carries a release through the middleware, which must not treat the outage as an error of the job."""
 
     def __init__(self, outcome: Released) -> None:
@@ -37,7 +37,7 @@ class RowsUnavailable(ReleaseJob):
 
 def release_for_outage(error: BaseException, entries: Sequence[Entry], now: float) -> Released | None:
     """Return the release of a job that this error kept from starting, or None if the error counts as usual."""
-    if isinstance(error, UnrebuildableJob) and error.__cause__ is not None:  # a codec or upcaster may run a query
+    if _find_cause(error) is None and error.__cause__ is not None:  # a codec or middleware may wrap the error
         error = error.__cause__
     if (cause := _find_cause(error)) is None or _has_waited_too_long(entries):
         return None

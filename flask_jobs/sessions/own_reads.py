@@ -116,5 +116,6 @@ def _execute_in_autocommit(execute: Callable[[], None], raw: Any, context: Defau
         try:
             raw.autocommit = False
         except Exception:  # whatever the client raises, no job may get a connection that autocommits
-            context.root_connection.invalidate()
+            if not raw.closed:  # SQLAlchemy can only report a lost connection that it invalidates itself
+                context.root_connection.invalidate()
     setattr(context, AUTOCOMMIT, True)

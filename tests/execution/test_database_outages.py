@@ -107,6 +107,27 @@ def test_an_outage_under_a_lock_frees_it_and_is_no_error_for_outer_middleware(sh
     assert shop.noted == ["attempt 1"]
 
 
+@pytest.mark.parametrize("wraps", [False, True])
+def test_an_outage_in_the_apps_middleware_is_no_error_for_outer_middleware(shop, jobs, travel, wraps):
+    def is_suspended(job):
+        try:
+            return shop.session.get(Order, 1) is not None
+        except sa.exc.OperationalError as error:
+            if wraps:
+                raise LookupError("The tenant is unknown.") from error
+            raise
+
+    layers = [FailOnException(Exception), ThrottlesExceptions(max_exceptions=1), Skip.when(is_suspended)]
+    jobs.dispatch(jobs.task("guarded", max_attempts=1, middleware=layers)(lambda: note("ran"))())
+
+    with outage(shop):
+        drain(jobs)
+    travel(3)
+    drain(jobs)
+
+    assert shop.noted == ["ran"]
+
+
 def test_an_outage_while_a_carried_value_is_restored_uses_no_attempt(shop, jobs):
     jobs.carry("tenant", read=lambda: 1, restore=lambda key: shop.session.get(Order, key))
     dispatch(shop)

@@ -361,7 +361,7 @@ def test_lock_is_freed_when_the_job_raises_or_is_released(shop):
 
 
 @pytest.mark.parametrize("middleware", [WithoutOverlapping("k"), RateLimited("emails"), ThrottlesExceptions("k")])
-def test_unavailable_store_is_recorded_as_a_job_error(open_store, middleware):
+def test_an_unavailable_store_releases_the_job_without_using_an_attempt(open_store, middleware):
     unavailable = {"driver": "redis", "url": "redis://127.0.0.1:1/0"}
     shop = open_store(also={"away": unavailable}, JOBS_STORE="away")
     shop.jobs.limiter("emails", lambda job: Limit.per_minute(1))
@@ -372,7 +372,7 @@ def test_unavailable_store_is_recorded_as_a_job_error(open_store, middleware):
         (waiting,) = shop.driver("main").jobs("default")
 
     assert shop.noted == []
-    assert waiting.history[0].event is Event.ERROR
+    assert (waiting.history[0].event, waiting.counters.attempts) == (Event.RELEASED, 0)
     assert ConnectionLost.__name__ in waiting.history[0].reason
 
 

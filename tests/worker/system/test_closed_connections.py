@@ -4,8 +4,8 @@ import pytest
 import sqlalchemy as sa
 
 from flask_jobs import Skip, WithoutOverlapping, clock
-from tests.support.apps import Order
-from tests.support.databases import MARIADB, POSTGRESQL
+from tests.support.apps import Order, Ship
+from tests.support.databases import MARIADB, POSTGRESQL, run_statements
 from tests.support.proxy import proxy_to
 from tests.support.stores import command, committed
 
@@ -27,7 +27,9 @@ def proxy(url):
 @pytest.fixture
 def open_app(proxy, url, open_store):
     through_proxy = url.set(host="127.0.0.1", port=proxy.port).render_as_string(hide_password=False)
-    return lambda **options: open_store(separate={}, url=through_proxy, SQLALCHEMY_ENGINE_OPTIONS=options)
+    # The test databases are serializable, and workers read rows in autocommit mode only at the default level.
+    level = {"isolation_level": "READ COMMITTED"}
+    return lambda **options: open_store(separate={}, url=through_proxy, SQLALCHEMY_ENGINE_OPTIONS=level | options)
 
 
 @pytest.fixture
@@ -99,3 +101,22 @@ def test_a_connection_that_is_lost_while_rows_are_read_costs_no_attempt(open_app
     stored = shop.driver().find(sent.id)
     assert "the app's database is unreachable" in stored.history[-1].reason
     assert stored.counters.attempts == 0
+
+
+@pytest.mark.parametrize("url", ["psycopg", "psycopg2"], indirect=True)
+def test_a_session_that_the_server_terminates_costs_the_next_job_no_attempt(open_app, url, idle):
+    shop = open_app()
+
+    @shop.jobs.task("terminate")
+    def terminate(order):
+        pid = shop.session.scalar(sa.func.pg_backend_pid())
+        shop.session.commit()
+        run_statements(url, f"SELECT pg_terminate_backend({pid}, 60000)")
+
+    order = shop.add_order()
+    _, sent = shop.jobs.dispatch_many([terminate(order), Ship(order)])
+    work(shop)
+
+    stored = shop.driver().find(sent.id)
+    assert stored.counters.attempts == 0
+    assert "the app's database is unreachable" in stored.history[-1].reason
