@@ -14,6 +14,7 @@ from tests.support import properties
 from tests.support.apps import KINDS, InProcessShop, build_template_database
 from tests.support.databases import Databases
 from tests.support.harnesses import harness, no_listeners, realtime
+from tests.support.open_transactions import leaked_transactions, no_leaked_transactions
 from tests.support.processes import running_tests
 from tests.support.server_report import ServerReport
 from tests.support.sites import site, site_on_each_store
@@ -34,6 +35,8 @@ from tests.support.watchdog import Watchdog
 __all__ = [
     "harness",
     "jobs",
+    "leaked_transactions",
+    "no_leaked_transactions",
     "no_listeners",
     "open_store",
     "realtime",

@@ -183,6 +183,8 @@ class DatabaseBase(SchemaChecks, KeepsHistory):
         except BaseException as error:
             if self._is_unusable(error, connection):
                 self._discard(connection, only_this=not isinstance(error, Exception))
+            elif connection.is_valid:
+                self._end_failed_read(connection)
             raise
         finally:
             self._connection_cache.check_in(connection)
@@ -251,6 +253,12 @@ class DatabaseBase(SchemaChecks, KeepsHistory):
             self.dialect.rollback(connection)
         except self.engine.dialect.loaded_dbapi.Error:
             # The server rolls back automatically when the client disconnects.
+            connection.invalidate()
+
+    def _end_failed_read(self, connection: PoolProxiedConnection) -> None:
+        try:
+            self.dialect.end_reading(connection)
+        except self.engine.dialect.loaded_dbapi.Error:
             connection.invalidate()
 
     def _is_unusable(self, error: BaseException, connection: PoolProxiedConnection) -> bool:

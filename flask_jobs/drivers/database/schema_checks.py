@@ -71,7 +71,6 @@ class SchemaChecks(Driver):
             self.dialect.advance_sequences(self.engine)
             with self._connecting() as connection:
                 self.own_access.check(connection.connection)
-                self.dialect.end_reading(connection.connection)
         if not self.app_access.can_write:
             self.app_access.reset()
         self._ready = True
@@ -189,6 +188,7 @@ class SchemaChecks(Driver):
     def _connecting(self) -> Iterator[sa.Connection]:
         """Connect for reading, with the same timeouts as `checkout`, even if the tables do not exist."""
         with self.engine.connect() as connection, self.dialect.on_checkout(connection.connection):
+            connection.begin()  # otherwise SQLAlchemy would not roll back a transaction that a raw cursor begins
             yield connection
 
     def _ensure_ready(self) -> None:
