@@ -16,6 +16,7 @@ class OnDatabase:
 
     server: str
     python_driver: str | None = None
+    url_query = ""
     clock = "local"
     notify = True
     wal = True
@@ -30,7 +31,7 @@ class OnDatabase:
     def engines(cls):
         """The app's engine, followed by the engines of the two drivers. Their user owns only this database."""
         with restricted_database(cls.server) as users:
-            url = users.owner.set(drivername=cls.python_driver)
+            url = users.owner.set(drivername=cls.python_driver).update_query_string(cls.url_query)
             app_engine, engine = create_app_engine(url), open_engine(url)
             yield app_engine, engine, engine
             app_engine.dispose()

@@ -11,6 +11,12 @@ class TestMariadb(FullContract):
     server = MARIADB
 
 
+@pytest.mark.ci
+class TestMariadbInAnsiMode(FullContract):
+    server = MARIADB
+    url_query = "sql_mode=ANSI,STRICT_ALL_TABLES"
+
+
 @pytest.mark.release
 class TestMariadbWithStoreClock(StoreClock, OnDatabase, Timed):
     server = MARIADB

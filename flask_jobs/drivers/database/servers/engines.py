@@ -233,7 +233,8 @@ def _open_mysql(url: sa.URL, app: AppConnections | None, *, answer_within: float
         return {**from_app, **overrides, "client_flag": flags}
 
     engine = sa.create_engine(url, **connect_options(url, app, change), **_POOL)
-    sa.event.listen(engine, "connect", _prepare_session)
+    # Runs first, because SQLAlchemy chooses its quoting and escaping from the first session's `sql_mode`.
+    sa.event.listen(engine, "connect", _prepare_session, insert=True)
     if answer_within is not None:
         sa.event.listen(engine, "connect", partial(_set_statement_timeout, answer_within))
     should_ping = answer_within is None
