@@ -293,6 +293,7 @@ _DRIVER_OPTIONS: Mapping[str, _Converters] = {
         "durable": _boolean,
         "wal": _boolean,
         "notify": _boolean,
+        "pooler": _boolean,
     },
     "redis": {"url": _url, "client": _text, "prefix": lambda value: None if value == "" else _prefix(value)},
     "rabbitmq": {"url": _url, "store": _text, "prefix": _prefix, "queues": _mapping, "queue_type": _word},

@@ -102,7 +102,9 @@ class BuiltIn:
 
 
 BUILT_IN: Mapping[str, DriverFactory] = {
-    "database": BuiltIn(".database", frozenset({"url", "direct_url", "engine", "bind", "durable", "wal", "notify"})),
+    "database": BuiltIn(
+        ".database", frozenset({"url", "direct_url", "pooler", "engine", "bind", "durable", "wal", "notify"})
+    ),
     "redis": BuiltIn(".redis", frozenset({"url", "prefix", "client"})),
     "rabbitmq": BuiltIn(
         ".brokers.rabbitmq", frozenset({"url", "store", "prefix", "queues", "queue_type"}), "amqp>=5.4", "rabbitmq"

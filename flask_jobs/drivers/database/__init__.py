@@ -74,6 +74,8 @@ def create_as(driver_class: type[D], settings: ConnectionSettings, surroundings:
         app_engine=app_engine,
         owns_engine=engine is not app_engine,
     )
+    if settings.options.get("pooler") is not None:
+        driver.dialect.pooler = _flag(settings, where, "pooler", False)
     # The dashboard's drivers are read-only, and must not wait for one of the app's connections.
     if direct_url is not None and app_engine is not None and surroundings.answer_within is None:
         driver.direct_url = DirectUrl(driver.dialect, driver.engine, app_engine, surroundings.app_connection)

@@ -17,7 +17,7 @@ from .direct_url import DirectUrl
 from .history.access import HistoryAccess
 from .servers.dialect import Dialect
 from .servers.engines import dialect_of, engine_beside
-from .servers.errors import POOLER_WARNING, NotAllowed, Translation, describe_lagging_sequence
+from .servers.errors import DIRECT_URL_WARNING, POOLER_WARNING, NotAllowed, Translation, describe_lagging_sequence
 
 logger = logging.getLogger(__name__)
 
@@ -106,14 +106,15 @@ class SchemaChecks(Driver):
         return []
 
     def pooler_warnings(self) -> list[str]:
-        """Warn if the app's open transactions could exhaust the pooler's connections and block the driver."""
+        """Warn if the app's open transactions could exhaust a pooler, or if `direct_url` seems to lead to one."""
         # A `direct_url` may point to a separate pool.
-        if self.direct_url is not None and self.direct_url.has_own_address:
+        is_separate = self.direct_url is not None and self.direct_url.has_own_address
+        if is_separate and self.dialect.pooler is not None:
             return []
         with self.translating(), self._connecting() as connection:
             if not self.dialect.is_pooled(connection.connection):
                 return []
-        return [f"{mask_password(self.engine.url)} {POOLER_WARNING}"]
+        return [f"{mask_password(self.engine.url)} {DIRECT_URL_WARNING if is_separate else POOLER_WARNING}"]
 
     def find_missing_grants(self, *, with_history: bool) -> list[str]:
         """Return the tables and sequences on which the user lacks a privilege that the driver needs."""

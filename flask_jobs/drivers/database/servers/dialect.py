@@ -79,6 +79,9 @@ class Dialect(ABC):
     server_time: ClassVar[sa.ColumnElement[float]]
     """The server's time in epoch seconds, as an expression that is constant within a statement."""
 
+    pooler: bool | None = None
+    """Whether the driver's connections go through a pooler, if the app has said so. It overrides the detection."""
+
     def check_engine(self, engine: sa.Engine) -> None:
         """Raise `ConfigurationError` if the engine's configuration shows that the database cannot store jobs."""
 

@@ -19,9 +19,16 @@ C = TypeVar("C", int, str)
 
 _USE_DIRECT_URL = "Set the connection's `direct_url` in JOBS_CONNECTIONS to a URL that bypasses the pooler."
 
+_NOT_A_POOLER = "If it is a proxy that does not pool, set the connection's `pooler` option to False."
+
 POOLER_WARNING = (
-    "is a connection pooler such as PgBouncer. A request that dispatches after a read needs two of its server "
-    f"connections, so concurrent requests can deadlock. {_USE_DIRECT_URL}"
+    "looks like a connection pooler such as PgBouncer. A request that dispatches after a read needs two of its server "
+    f"connections, so concurrent requests can deadlock. {_USE_DIRECT_URL} {_NOT_A_POOLER}"
+)
+
+DIRECT_URL_WARNING = (
+    "is the `direct_url`, but looks like a connection pooler, so idle workers poll and statements are not prepared. "
+    f"{_NOT_A_POOLER} If it is a separate pool, set it to True."
 )
 
 POOL_EXHAUSTED = (

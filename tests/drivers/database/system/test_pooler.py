@@ -357,3 +357,46 @@ def test_due_times_are_not_rounded(open_app):
     (pushed,) = driver.push([job(due=At(due))])
 
     assert driver.find(pushed.id).due == due
+
+
+@with_each_client
+def test_no_statement_is_prepared_behind_a_pooler(open_app):
+    shop = open_app()
+
+    shop.jobs.dispatch(shop.mail())
+    shop.jobs.work_one().assert_done()
+
+    assert shop.db.session.scalar(sa.text("SELECT count(*) FROM pg_prepared_statements")) == 0
+
+
+@pytest.mark.parametrize(
+    ("is_proxied", "pooler", "is_direct"),
+    [(True, None, False), (True, "", False), (True, False, True), (True, "false", True), (False, True, False)],
+)
+def test_the_pooler_option_overrides_the_detection(open_app, direct_url, monkeypatch, is_proxied, pooler, is_direct):
+    if is_proxied:
+        monkeypatch.setattr(psycopg.ConnectionInfo, "backend_pid", property(lambda _connection: -1))
+    name = new_id()
+    shop = open_app(direct_url=f"{direct_url}?application_name={name}", pooler=pooler)
+    driver = shop.jobs.driver()
+    listeners = f"SELECT FROM pg_stat_activity WHERE application_name = '{name}' AND starts_with(query, 'LISTEN')"
+
+    shop.jobs.dispatch(shop.mail())
+    driver.wait(["default"], timeout=60, stopping=lambda: False)
+    shop.jobs.dispatch(shop.mail())
+
+    with driver.checkout() as connection:
+        state = f"SELECT EXISTS ({listeners}), EXISTS (SELECT FROM pg_prepared_statements)"
+        assert connection.execute(state).fetchone() == (is_direct, is_direct)
+    assert ("`pooler`" in shop.command("check").output) == (pooler in (None, ""))
+
+
+@pytest.mark.parametrize("pool_size", [2])
+@pytest.mark.parametrize("pooler", [None, False])
+def test_the_warning_of_a_pooler_names_the_option_that_overrides_it(open_app, pooler):
+    assert ("`pooler`" in open_app(pooler=pooler).command("check").output) == (pooler is None)
+
+
+def test_the_pooler_option_must_be_a_boolean(open_app):
+    with pytest.raises(ConfigurationError, match="pooler"):
+        open_app(pooler="pgbouncer").jobs.driver()

@@ -151,7 +151,7 @@ class Postgresql(OnConflictDialect):
         raw: Any = connection.driver_connection
         session = sessions.session_of(connection)
         with self._response_timeout.enforce(raw, session), NO_OP if raw.autocommit else _autocommit(raw):
-            sessions.configure_session(connection, session)
+            sessions.configure_session(connection, session, pooler=self.pooler)
             yield
 
     @contextmanager
@@ -226,6 +226,8 @@ class Postgresql(OnConflictDialect):
         return list(connection.exec_driver_sql(_MISSING_GRANTS, {"tables": names}).scalars())
 
     def is_pooled(self, connection: PoolProxiedConnection) -> bool:
+        if self.pooler is not None:
+            return self.pooler
         # A pooler reports its own process id. pg8000 does not expose the reported id.
         announced = getattr(getattr(connection.driver_connection, "info", None), "backend_pid", None)
         return announced is not None and announced != _query(connection, "SELECT pg_backend_pid()")[0][0]

@@ -204,8 +204,8 @@ _PARAMETER = re.compile(r"%\((\w+)\)s")
 class PreparedStatements:
     """Prepares each statement once per session, then executes it by name with the same plan.
 
-    Statements are only prepared on the driver's own connections. A pooler may give each transaction a different
-    session, in which the name is unknown. After the first such error, all statements are sent as text.
+    Statements are only prepared on the driver's own, direct connections, because a pooler may reject PREPARE. An
+    undetected pooler may switch to a session in which the name is unknown. After that, all statements are sent as text.
     """
 
     def __init__(self) -> None:
@@ -220,7 +220,7 @@ class PreparedStatements:
         session = self.session(connection)
         settings = transaction_settings(session, durable=single.durable)
         texts = [each.text for each in (*single.before, single.statement)]
-        if session is None:
+        if session is None or not session.is_configured:
             return _send_text(connection, settings + "; ".join(texts), single.parameters, module)
         named = [_prepared_statement(text) for text in texts]
         new = {each.name for each in named} - session.prepared

@@ -2,7 +2,7 @@
 
 A session is configured once if the driver owns the connection and connects directly to the server. A pooler may give
 each transaction a different session, so settings are then applied per transaction. The backend process id distinguishes
-the two cases, because a pooler reports its own.
+the two cases, because a pooler reports its own. So do some proxies that do not pool, hence the `pooler` option.
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ class Session:
     """The driver's view of a session: its prepared statements and its settings.
 
     `answer_within` (see `open_engine`) overrides `STATEMENT_SECONDS`. `is_configured` is None until `configure_session`
-    has run. `is_drained` is false while a response is still unread.
+    has tried. `is_drained` is false while a response is still unread.
     """
 
     answer_within: float | None = None
@@ -133,13 +133,13 @@ def session_of(connection: PoolProxiedConnection) -> Session | None:
     return connection.info.get(_SESSION)
 
 
-def configure_session(connection: PoolProxiedConnection, session: Session | None) -> None:
+def configure_session(connection: PoolProxiedConnection, session: Session | None, *, pooler: bool | None) -> None:
     """Configure the connection's session once, unless it goes through a pooler."""
-    if session is None or session.is_configured is not None:
+    if pooler or session is None or session.is_configured is not None:
         return
     raw: Any = connection.driver_connection
     cursor = connection.cursor()
-    cursor.execute(configuration(raw.info.backend_pid, session))
+    cursor.execute(configuration(raw.info.backend_pid if pooler is None else "pg_backend_pid()", session))
     row = cursor.fetchone()
     session.is_configured = row is not None
     if row is not None:
