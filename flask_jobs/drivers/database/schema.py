@@ -8,6 +8,7 @@ from typing import Any
 
 import sqlalchemy as sa
 from sqlalchemy.dialects import mysql
+from sqlalchemy.engine import ObjectKind, ObjectScope
 from sqlalchemy.schema import CreateColumn, CreateIndex, CreateTable, SchemaItem
 
 from ...driver.digests import DIGEST_LENGTH
@@ -314,20 +315,24 @@ def missing_sql(connection: sa.Connection, elsewhere: Mapping[str, str | None] =
     `elsewhere` is the result of `Dialect.tables_elsewhere`.
     """
     found, dialect = sa.inspect(connection), connection.dialect
+    # With ANY, a table that MySQL's user may not read raises an error, instead of appearing to be missing.
+    names, kind, scope = list(metadata.tables), ObjectKind.ANY, ObjectScope.ANY
+    columns_of = found.get_multi_columns(filter_names=names, kind=kind, scope=scope)
+    indexes_of = found.get_multi_indexes(filter_names=names, kind=kind, scope=scope)
     statements: list[str] = []
     for table in metadata.sorted_tables:
         if move := elsewhere.get(table.name):
             statements.append(move)
-        elif table.name in elsewhere or not found.has_table(table.name):
+        elif table.name in elsewhere or (None, table.name) not in columns_of:
             statements += _table_sql(table, dialect)
             continue
-        columns = {column["name"] for column in found.get_columns(table.name)}
+        columns = {column["name"] for column in columns_of[None, table.name]}
         statements += [
             f"ALTER TABLE {table.name} ADD COLUMN {_text(CreateColumn(column), dialect)}"
             for column in table.columns
             if column.name not in columns
         ]
-        indexes = {index["name"] for index in found.get_indexes(table.name)}
+        indexes = {index["name"] for index in indexes_of[None, table.name]}
         statements += [_text(CreateIndex(index), dialect) for index in _indexes(table) if index.name not in indexes]
     return statements
 

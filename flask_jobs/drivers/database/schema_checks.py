@@ -190,6 +190,8 @@ class SchemaChecks(Driver):
         """Connect for reading, with the same timeouts as `checkout`, even if the tables do not exist."""
         with self.engine.connect() as connection, self.dialect.on_checkout(connection.connection):
             connection.begin()  # otherwise SQLAlchemy would not roll back a transaction that a raw cursor begins
+            pooled = connection.connection
+            sa.event.listen(connection, "after_cursor_execute", lambda *_: self.dialect.restart_timeout(pooled))
             yield connection
 
     def _ensure_ready(self) -> None:

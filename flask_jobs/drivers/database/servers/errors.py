@@ -31,6 +31,8 @@ DIRECT_URL_WARNING = (
     f"{_NOT_A_POOLER} If it is a separate pool, set it to True."
 )
 
+SERVER_TOO_SLOW = "Check for an overloaded or unresponsive server, or a slow network."
+
 POOL_EXHAUSTED = (
     "Behind a connection pooler such as PgBouncer, this happens when the app's open transactions hold all server "
     f"connections. {_USE_DIRECT_URL}"
@@ -122,6 +124,14 @@ def lost_connection(message: str, where: str, stored: Stored) -> ConnectionLost:
     return ConnectionLost(
         f"The connection to {where} failed: {message.rstrip('.')}. Check that the server is running and the URL is "
         "correct.",
+        stored=stored,
+    )
+
+
+def response_timeout(advice: str, where: str, stored: Stored) -> ConnectionLost:
+    """Return the error for a connection that the driver itself has closed."""
+    return ConnectionLost(
+        f"The connection to {where} failed: flask_jobs timed out waiting for a response, and closed it. {advice}",
         stored=stored,
     )
 

@@ -15,7 +15,16 @@ from .....config.urls import mask_password
 from .....errors import ConfigurationError, ConnectionLost, JobsError, Stored, StoreRefused
 from .. import dialect as base
 from ..dialect import Columns, Condition, Rows, Select, SingleStatement, Statement, StatementResult, Values
-from ..errors import ErrorCodes, TransactionConflict, driver_error, lost_connection, pool_timeout, refused_statement
+from ..errors import (
+    SERVER_TOO_SLOW,
+    ErrorCodes,
+    TransactionConflict,
+    driver_error,
+    lost_connection,
+    pool_timeout,
+    refused_statement,
+    response_timeout,
+)
 from .watch import PollingWatch
 
 CONFIGURED = "flask_jobs"
@@ -214,6 +223,8 @@ def _is_allowed(connection: PoolProxiedConnection, statement: str, *, if_missing
 
 DUPLICATE = 1062
 
+_LOST_DURING_QUERY = 2013
+
 # Shutdown, killed, aborted, too many connections. Client-side codes start at 2000.
 _CONNECTION_LOST = {1040, 1053, 1077, 1079, 1080, 1152, 1184, 1203, 1226, 1927, 4031}
 
@@ -259,6 +270,9 @@ def translate(error: BaseException, engine: sa.Engine, stored: Stored) -> JobsEr
     if not isinstance(cause, module.Error):
         return None
     code = number(cause)
+    # A socket's own timeout has no errno, unlike one that the operating system reports.
+    if code == _LOST_DURING_QUERY and isinstance(cause.__context__, TimeoutError) and cause.__context__.errno is None:
+        return response_timeout(SERVER_TOO_SLOW, where, stored)
     # The DBAPI raises `InterfaceError` for a connection that it has closed itself.
     is_gone = code in _CONNECTION_LOST or (2000 <= code < 3000 and code not in _ERROR_CODES.bad_login)
     if is_gone or (code == 0 and isinstance(cause, module.InterfaceError)):

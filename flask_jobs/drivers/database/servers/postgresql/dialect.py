@@ -141,7 +141,12 @@ class Postgresql(OnConflictDialect):
 
     def read_each(self, connection: PoolProxiedConnection, reads: Sequence[SingleStatement], module: Any) -> list[Rows]:
         # Use prepared statements, because planning these queries takes far longer than running them.
-        return [self.run_autocommit(connection, read, module).rows for read in reads]
+        found: list[Rows] = []
+        for read in reads:
+            if found:
+                self.restart_timeout(connection)
+            found.append(self.run_autocommit(connection, read, module).rows)
+        return found
 
     def run_without_waiting(self, connection: PoolProxiedConnection, single: SingleStatement, module: Any) -> None:
         self._prepared.send(connection, single, module)

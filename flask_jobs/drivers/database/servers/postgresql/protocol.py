@@ -14,7 +14,7 @@ import sqlalchemy as sa
 from sqlalchemy.pool import PoolProxiedConnection
 
 from .....config.urls import mask_password
-from .....errors import ConnectionLost, JobsError, Stored, StoreRefused
+from .....errors import JobsError, Stored, StoreRefused
 from .. import errors
 from ..dialect import Parameters, SingleStatement, StatementResult
 from .sessions import Session, session_of, transaction_settings
@@ -66,10 +66,9 @@ def translate(error: BaseException, engine: sa.Engine, stored: Stored) -> JobsEr
     code = _code_of(cause)
     if not code and (denial := _denial(cause, engine.url)) is not None:
         return errors.access_denied(denial, where)
-    if errors.POOL_EXHAUSTED in getattr(cause, "__notes__", ()):
-        return ConnectionLost(
-            f"The connection to {where} failed: no answer in time. {errors.POOL_EXHAUSTED}", stored=stored
-        )
+    for note in getattr(cause, "__notes__", ()):
+        if note in (errors.POOL_EXHAUSTED, errors.SERVER_TOO_SLOW):
+            return errors.response_timeout(note, where, stored)
     if code.startswith(_CONNECTION_LOST) or (
         not code and isinstance(cause, module.OperationalError | module.InterfaceError)
     ):

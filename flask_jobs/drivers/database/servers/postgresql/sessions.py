@@ -21,7 +21,7 @@ from sqlalchemy.pool import ConnectionPoolEntry, PoolProxiedConnection
 from ..... import clock
 from ....._internal.portability import wait_readable
 from .. import connection_cache
-from ..errors import POOL_EXHAUSTED, driver_error
+from ..errors import POOL_EXHAUSTED, SERVER_TOO_SLOW, driver_error
 
 STATEMENT_SECONDS = 10
 """Statement timeout in seconds, including lock waits."""
@@ -186,13 +186,14 @@ class ResponseTimeout:
 
     @contextlib.contextmanager
     def enforce(self, raw: Any, session: Session | None) -> Iterator[None]:
-        """Apply the timeout to a connection within the block. Add a note to the error if a pooler may be the cause."""
+        """Apply the timeout to a connection within the block. If it expires, note the likely cause on the error."""
         token = self._begin(raw.fileno(), None if session is None else session.answer_within)
         try:
             yield
         except Exception as error:  # a DBAPI error
-            if token not in self._deadlines and not (session is not None and session.is_configured):
-                (driver_error(error) or error).add_note(POOL_EXHAUSTED)
+            if token not in self._deadlines:
+                is_direct = session is not None and session.is_configured
+                (driver_error(error) or error).add_note(SERVER_TOO_SLOW if is_direct else POOL_EXHAUSTED)
             raise
         finally:
             with self._lock:
