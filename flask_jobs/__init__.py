@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from .control import (
+        CallLimit,
         Cursor,
         DiscardJob,
         FailJob,
@@ -87,6 +88,7 @@ __all__ = [
     "Access",
     "Batch",
     "BatchNotFound",
+    "CallLimit",
     "CancelStatus",
     "Cancellation",
     "CapabilityMissing",

@@ -296,6 +296,7 @@ class AppState:
                 connections=self.connections,
                 registry=self.registry,
                 local=self._local_services,
+                find_session=lambda: self.sessions.current() if self.sessions.engines() else None,
                 test_store=test_store,
             ),
             find_batch=partial(self.find_batch, connection),

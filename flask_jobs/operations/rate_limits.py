@@ -13,7 +13,7 @@ from .. import clock
 from ..app_state import BoundConnection
 from ..config import MEMORY
 from ..driver import Inspectable, KeepsLocks
-from ..driver.holds import booked_limits
+from ..driver.holds import BEFORE_A_CALL, booked_limits
 from ..driver.locks import BookedTurn, InspectableStore, Store
 from ..driver.operator_capabilities import Promotable
 from ..driver.stored import State, StoredJob
@@ -204,7 +204,8 @@ class RaisedLimitWatch:
         try:
             with state.isolated_context():
                 decoded = state.serializer.decode(job.envelope, restores=True)
-                if _has_lost_limiter(decoded, booked.limiter, state.config.middleware):
+                is_from_middleware = not job.history[-1].reason.endswith(BEFORE_A_CALL)
+                if is_from_middleware and _has_lost_limiter(decoded, booked.limiter, state.config.middleware):
                     return _Change.REMOVED
                 limits = state.registry.limits_of(booked.limiter, decoded)
         except Exception as error:  # application code: its rows may have been deleted, and a limiter may raise anything
