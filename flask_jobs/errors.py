@@ -150,6 +150,7 @@ class StoreError(JobsError):
     packages: tuple[Package, ...] = ()
     ids: tuple[str, ...] = ()
     not_cancelled: tuple[str, ...] = ()
+    cancel_running: tuple[str, ...] = ()
     connections: Mapping[str, str] = MappingProxyType({})
 
 
@@ -181,7 +182,8 @@ class PushFailed(StoreError):
     """The commit succeeded, but the jobs that were waiting for it could not be stored.
 
     `causes` holds the error for each connection. `not_cancelled` lists the ids of jobs that should have been cancelled
-    on commit but are still stored. `Jobs.push_again` retries both the pushes and the cancellations.
+    on commit but are still stored, and `cancel_running` those of them that were cancelled with `running=True`.
+    `Jobs.push_again` retries both the pushes and the cancellations.
     """
 
     def __init__(
@@ -192,6 +194,7 @@ class PushFailed(StoreError):
         ids: Sequence[str],
         causes: Sequence[BaseException],
         not_cancelled: Sequence[str] = (),
+        cancel_running: Sequence[str] = (),
         connections: Mapping[str, str] = MappingProxyType({}),
     ) -> None:
         super().__init__(message)
@@ -199,6 +202,7 @@ class PushFailed(StoreError):
         self.ids = tuple(ids)
         self.causes = tuple(causes)
         self.not_cancelled = tuple(not_cancelled)
+        self.cancel_running = tuple(cancel_running)
         self.connections = connections
 
 

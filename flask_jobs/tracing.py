@@ -8,14 +8,18 @@ list of traces would have the same name.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from opentelemetry import context, propagate, trace
 from opentelemetry.trace import Link, Span, SpanKind, Status, StatusCode
 
 from ._internal.redaction import redact_error
+from .control import JobStopped
 from .driver.envelope import Envelope, Reservation
-from .execution.outcome import Done, Interrupted, Released, Skipped
+from .driver.stop_requests import read_cancel_request
+from .errors import ConnectionLost, MaxAttemptsExceeded
+from .execution.outcome import Cancelled, Done, Interrupted, Outcome, Released, Skipped
 from .serializer.metadata import read_metadata
 
 if TYPE_CHECKING:
@@ -77,7 +81,7 @@ class Tracing:
             return attempt()
         finally:
             context.detach(token)
-            _record_outcome(span, run.outcome)
+            _record_outcome(span, _find_outcome(run))
             span.end()
 
     def record_failure(self, operation: str, envelope: Envelope, error: BaseException | str) -> None:
@@ -110,12 +114,22 @@ def _carried(metadata: Mapping[str, Any]) -> Mapping[str, str]:
     return carried if isinstance(carried, dict) else {}
 
 
+def _find_outcome(run: JobRun) -> Outcome | None:
+    """Return the attempt's outcome. The span ends before the worker distinguishes a cancellation from a stop."""
+    # A job that its first worker could not cancel may have no attempt left.
+    if run.outcome is not None and isinstance(getattr(run.outcome, "error", None), JobStopped | MaxAttemptsExceeded):
+        with suppress(ConnectionLost):
+            if read_cancel_request(run.driver, run.reservation):
+                return Cancelled(run.outcome)
+    return run.outcome
+
+
 def _record_outcome(span: Span, outcome: object) -> None:
     """Record the attempt's outcome on the span: whether the job was released, or which error it raised."""
     if outcome is not None:
         span.set_attribute(_OUTCOME, type(outcome).__name__.lower())
     match outcome:
-        case None | Done():
+        case None | Done() | Cancelled():
             pass
         case Skipped(reason):
             span.set_attribute(_REASON, reason)

@@ -10,7 +10,7 @@ from flask import Blueprint, abort, current_app, flash, jsonify, redirect, rende
 from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import joinedload, selectinload
 
-from flask_jobs import Batch, JobInfo, JobState
+from flask_jobs import Batch, CancelStatus, JobInfo, JobState
 
 from ..extensions import db, jobs
 from ..models import Customer, Invoice, Order, OrderStatus, now
@@ -183,9 +183,8 @@ def show_export(job_id: str) -> ResponseReturnValue:
 
 @shop.post("/exports/<job_id>/cancel")
 def cancel_export(job_id: str) -> ResponseReturnValue:
-    """Cancel a waiting export, or stop a running one."""
-    current_id = _find_export(job_id).id  # differs from job_id after a retry
-    if not jobs.cancel(current_id) and jobs.stop(current_id):
+    """Cancel an export, whether it is waiting or running."""
+    if jobs.cancel(_find_export(job_id), running=True).status is CancelStatus.STOPPING:
         flash("Stopping the export.")
     return redirect(url_for(".show_export", job_id=job_id), code=303)
 
@@ -204,9 +203,9 @@ def _find_export(job_id: str) -> JobInfo[str]:
 
 
 def _export_status(info: JobInfo[str]) -> str:
-    if info.state is JobState.FAILED and "JobStopped" not in (info.error or ""):
+    if info.state is JobState.FAILED:
         return "The export failed."
-    if info.state in (JobState.FAILED, JobState.ENDED):
+    if info.state is JobState.ENDED:
         return "The export was cancelled."
     if progress := info.progress:
         note = f" ({progress.message})" if progress.message else ""

@@ -28,6 +28,7 @@ from ..operations.jobs.bulk import forget_selected, once, retry_selected
 from ..operations.jobs.checkpoints import discarding_checkpoints
 from ..operations.jobs.edit import retry_edited
 from ..operations.jobs.selection import Selection, select_failed
+from ..operations.jobs.stopped import mention_stopped
 from ..serializer.metadata import named
 from . import lookup, output, parameters
 from .fields import read_fields
@@ -301,6 +302,7 @@ class RetryRun:
         target = self.target
         while not selection.is_over and self.interruption.allows_next_step():
             selection, chunk = retry_selected(target, selection, should_continue=once, by=target.operator, why=self.why)
+            self.result.stopped = selection.stopped
             yield from chunk
             if chunk and selection.done < (selection.total or 0):
                 output.progress(f"{selection.done:,} of {selection.total:,} failed jobs retried")
@@ -310,6 +312,8 @@ class RetryRun:
         yield "unknown", self.result.unknown
         yield "held", self.result.kept
         yield "interrupted", self.interruption.requested
+        if self.result.stopped:
+            yield "stopped", self.result.stopped
 
     @property
     def exit_code(self) -> int:
@@ -340,7 +344,7 @@ def show_retried(run: RetryRun, pairs: Iterator[IdPair], *, is_bulk: bool, as_js
         say(f"{old} -> {new}")
         count += 1
     if count:
-        say(f"{count:,} retried.")
+        say(mention_stopped(f"{count:,} retried.", run.result.stopped))
     elif is_bulk:  # when ids were passed explicitly, the error messages are enough
         say("No failed job matches.")
 

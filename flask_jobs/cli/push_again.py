@@ -18,7 +18,7 @@ from .. import clock
 from ..app_state import AppState, current_state
 from ..dispatch.dispatcher import REPUSH_RETENTION
 from ..dispatch.recovery import NOT_CANCELLED, NOT_STORED, Record, package_of, read_record
-from ..dispatch.results import CancelStatus, Options, Status
+from ..dispatch.results import Options, Status
 from ..driver import KeepsLocks
 from ..driver.pushes import Package, pushes_in
 from ..errors import ConnectionLost, InvalidArgument, JobsError
@@ -129,15 +129,15 @@ class RecoveryRun:
             return
         key = record.whole or (record.id if record.push is not None else f"cancel {record.id}")
         _, records = self.groups.setdefault(key, (location, []))
-        if all(known.id != record.id for known in records):
+        if all((known.id, known.running) != (record.id, record.running) for known in records):
             records.append(record)
 
     def _repeat(self, records: Sequence[Record], connection: str) -> None:
         first = records[0]
         options = Options(connection=connection, after_commit=False)
         if first.push is None:
-            result = self.state.dispatcher.cancel(first.id, options)
-            self._record("cancelled" if result.status is CancelStatus.CANCELLED else "not waiting", first.id)
+            result = self.state.dispatcher.cancel(first.id, options, running=any(one.running for one in records))
+            self._record("cancelled" if result else "not waiting", first.id)
             return
         package = package_of(records)
         self._check(package, first, connection)

@@ -29,6 +29,7 @@ from ..operations.jobs.bulk import cancel_selected, forget_selected, promote_del
 from ..operations.jobs.edit import EditedText, retry_edited
 from ..operations.jobs.fields import FieldText, load_model
 from ..operations.jobs.selection import Selection
+from ..operations.jobs.stopped import mention_stopped
 from ..operations.locks import find_locks, free_locks
 from ..operations.notes.audit_log import Action, record_action
 from ..operations.notes.control_commands import ControlCommand, choose_workers, send_command
@@ -350,7 +351,7 @@ def _chunk_response(current: DashboardRequest, rest: Selection, past: str, actio
     """Respond after one chunk of a bulk action. If jobs remain, return a page that submits the next chunk."""
     document = {"done": rest.done, "total": rest.total, "selection": None if rest.is_over else str(rest)}
     when = f" Start times are spread over {duration(rest.spread)}." if rest.spread else ""
-    message = f"{format_job_count(rest.done)} {past}.{when}"
+    message = mention_stopped(f"{format_job_count(rest.done)} {past}.", rest.stopped) + when
     if rest.is_over:
         _log(current, f"{past} {format_job_count(rest.done)}")
         return current.finish(document, message, back, q=rest.text or None)
@@ -376,7 +377,7 @@ def _report(current: DashboardRequest, verb: str, result: ActionResult, *, kept:
         listed = ", ".join(result.done[:_MAX_LISTED_IDS])
         more = f" and {len(result.done) - _MAX_LISTED_IDS} more" if len(result.done) > _MAX_LISTED_IDS else ""
         _log(current, f"{verb} {listed}{more}")
-    parts = [f"{format_job_count(len(result.done))} {verb}."] if result.done else []
+    parts = [mention_stopped(f"{format_job_count(len(result.done))} {verb}.", result.stopped)] if result.done else []
     if result.kept:
         parts.append(f"{format_job_count(len(result.kept))} {kept}.")
     if result.unknown:

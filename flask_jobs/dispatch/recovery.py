@@ -62,6 +62,11 @@ def combine_failures(failures: Sequence[Failure], raised: Sequence[Exception]) -
         ids=[item.result.id for item in lost],
         causes=[*causes, *raised],
         not_cancelled=uncancelled,
+        cancel_running=[
+            item.result.id
+            for item in separate(pending)[1]
+            if item.running and item.result.status is CancelStatus.FAILED
+        ],
         connections=_connections(pending),
     )
 
@@ -80,7 +85,8 @@ def log_for_recovery(failure: Failure) -> None:
         if isinstance(item, PendingCancel):
             if item.result.status is CancelStatus.FAILED:
                 named = {"connection": item.connection.settings.name, "id": item.result.id, "at": _iso(at)}
-                log.write(recovery, logging.ERROR, f"{NOT_CANCELLED}%s", json.dumps(named))
+                flags = {"running": True} if item.running else {}
+                log.write(recovery, logging.ERROR, f"{NOT_CANCELLED}%s", json.dumps({**named, **flags}))
         elif item.result.status is Status.FAILED:
             for place, push in enumerate(pushes_in(item.package)):
                 record = _row_of(item, push, place, at=at, may_be_stored=may_be_stored)
@@ -182,7 +188,7 @@ class Record:
     """A recovery log entry for a job that could not be stored or, if `push` is None, could not be cancelled.
 
     `at` is the time of logging, or None in records from early releases. `may_be_stored` indicates that the store did
-    not reply, so the push may have succeeded.
+    not reply, so the push may have succeeded. `running` is the argument of `cancel`.
     """
 
     connection: str
@@ -191,6 +197,7 @@ class Record:
     at: float | None
     may_be_stored: bool
     part: Part | None = None
+    running: bool = False
 
     @property
     def whole(self) -> str | None:
@@ -252,7 +259,7 @@ def _record(row: Mapping[str, Any]) -> Record:
     at = None if row.get("at") is None else dt.datetime.fromisoformat(row["at"]).timestamp()
     connection, id_ = _text(row["connection"]), job_id(row["id"])
     if "name" not in row:
-        return Record(connection, id_, None, at, may_be_stored=False)
+        return Record(connection, id_, None, at, may_be_stored=False, running=row.get("running") is True)
     if row["body"] is None:
         raise InvalidArgument(
             f"the log has no fields of {row['name']} {id_}, because some are sensitive: dispatch the job again."

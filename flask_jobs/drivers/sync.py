@@ -12,6 +12,7 @@ from ..config import ConnectionSettings
 from ..driver import PORTION, Driver, HoldsKeys, RunsBatches, RunsChains, RunsInline, RunsPartitions
 from ..driver.envelope import Envelope, Popped, Reservation, Room, Settled, Settlement
 from ..driver.pushes import BatchPush, ChainPush, Push, Pushed
+from ..driver.stop_requests import KEY_PREFIX, NOTE_KIND, read_cancel_request
 from ..driver.stored import FailedJob, Sizes, State, StoredBatch, StoredChain
 from . import Surroundings
 from .memory.driver import MemoryDriver
@@ -76,6 +77,7 @@ class SyncDriver(RunsInline, HoldsKeys, RunsChains, RunsBatches, RunsPartitions)
                 if self._jobs.delete(waiting.popleft()):
                     dropped.add(reservation.envelope.id)
                 waiting.extend(one.envelope.id for one in settled.followed if one.holder is None)
+                waiting.extend(self._jobs.finish_cancellation(reservation))
                 waiting.extend(self._jobs.first_of_partition(reservation.envelope))
                 if error is not None:
                     errors.append(error)
@@ -170,6 +172,17 @@ class _InlineStore(MemoryDriver):
         with self.lock:
             partition = envelope.partition
             return [] if partition is None else [id_ for id_ in [self.first.get(partition.number)] if id_ is not None]
+
+    def finish_cancellation(self, reservation: Reservation) -> list[str]:
+        """If the job was cancelled, delete the request, and return the ids of the callbacks that this has queued."""
+        if read_cancel_request(self, reservation) is None:
+            return []
+        self.delete_notes(NOTE_KIND, [KEY_PREFIX + reservation.envelope.id])
+        with self.lock:
+            queued = [job.envelope for job in self.table.jobs.values()]
+        return [
+            one.id for one in queued if one.ties and one.ties.is_callback and one.owner == reservation.envelope.owner
+        ]
 
     def reserve(self, job_id: str) -> Reservation | None:
         """Reserve the job even if it is not due. Returns None if it is missing, reserved or waiting in a partition."""

@@ -401,5 +401,6 @@ def _raise_together(errors: Sequence[Exception]) -> None:
         ids=[id_ for error in failures for id_ in error.ids],
         causes=errors,
         not_cancelled=[id_ for error in failures for id_ in error.not_cancelled],
+        cancel_running=[id_ for error in failures for id_ in error.cancel_running],
         connections={id_: name for error in failures for id_, name in error.connections.items()},
     ) from errors[0]

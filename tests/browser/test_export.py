@@ -41,6 +41,12 @@ def test_export_shows_progress_and_can_be_cancelled_resumed_and_downloaded(open_
             page.get_by_role("button", name="Cancel").click()
             expect(page.locator("#status")).to_have_text("The export was cancelled.")
 
+            page.goto(address)
+            page.get_by_role("button", name="Export all orders").click()
+            expect(page.get_by_role("progressbar")).to_have_attribute("value", re.compile(r"0\.\d+"), timeout=90_000)
+            shop.flask("jobs", "stop", page.url.rpartition("/")[2])
+            expect(page.locator("#status")).to_have_text("The export failed.")
+
         shop.flask("jobs", "retry", "--all")
         page.reload()
         with working(shop, seconds_per_page=0), page.expect_download(timeout=90_000) as download:

@@ -16,7 +16,7 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from opentelemetry.trace import SpanKind, StatusCode
 
-from flask_jobs import ConfigurationError, ConnectionLost, current_job
+from flask_jobs import ConfigurationError, ConnectionLost, JobStopped, current_job
 from flask_jobs.cli import jobs_cli
 from tests.support.apps import InProcessShop, Note
 
@@ -224,3 +224,22 @@ def test_a_lost_acknowledgement_has_an_error_span(jobs_shop: InProcessShop, span
 
     (ack,) = spans()["ack vanish"]
     assert (ack.status.status_code, ack.attributes["error.type"]) == (StatusCode.ERROR, "settlement_lost")
+
+
+@pytest.mark.parametrize("is_cancelled", [True, False])
+def test_a_stop_is_an_error_but_a_cancellation_is_not(
+    jobs_shop: InProcessShop, spans: Spans, is_cancelled: bool
+) -> None:
+    jobs = jobs_shop.jobs
+
+    @jobs.task("unwanted")
+    def unwanted() -> None:
+        assert jobs.cancel(current_job.id, running=True) if is_cancelled else jobs.stop(current_job.id)
+        raise JobStopped
+
+    jobs.dispatch(unwanted())
+    jobs.work_one()
+
+    (run,) = spans()["run unwanted"]
+    assert run.status.is_ok is is_cancelled
+    assert ((run.attributes or {})["flask_jobs.outcome"] == "cancelled") is is_cancelled

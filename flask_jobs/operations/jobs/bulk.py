@@ -28,6 +28,7 @@ from .actions import forget_jobs, retry_jobs
 from .browsing import PAGE, failed_jobs, listed_jobs, stored_jobs, with_cause
 from .retries import error_text, latest_error, scan_retries
 from .selection import Selection, selected_queues
+from .stopped import count_stopped
 
 # The minimum number of jobs scanned per chunk, and the maximum bytes per page.
 _MIN_SCANNED, _MAX_PAGE_BYTES = 100, 20_000_000
@@ -77,7 +78,10 @@ def retry_selected(
             current, ids = _next_failed(bound, current)
             result = retry_jobs(bound, ids)
             chunk = list(zip(result.done, result.new_ids, strict=True))
+            current = replace(current, stopped=current.stopped + result.stopped)
         else:
+            if not current.done:
+                current = replace(current, stopped=count_stopped(driver, current))
             current, chunk = _retry_chunk(driver, current)
             for old, new in chunk:
                 events.retried(new, retried_from=old)

@@ -36,6 +36,7 @@ class Selection:
     - `page`: the page size for waiting jobs, adapted to the size of the jobs already read.
     - `spread`: the seconds over which retried jobs are evenly spread. 0 makes them due immediately.
     - `due`: when the next retried job is due.
+    - `stopped`: the number of stopped jobs that a retry includes.
     - `key`: the key of the audit log entry.
     """
 
@@ -55,6 +56,7 @@ class Selection:
     is_over: bool = False
     zone: str = _UTC
     key: str = field(default_factory=new_id)
+    stopped: int = 0
 
     def __str__(self) -> str:
         """Serialize the selection for a form or URL."""
@@ -84,6 +86,7 @@ class Selection:
                 is_over=values["is_over"] is True,
                 zone=str(_zone(values.get("zone", _UTC))),
                 key=validation.job_id(values["key"]),
+                stopped=int(values.get("stopped", 0)),
             )
         except (ValueError, KeyError, TypeError, OSError, RecursionError):
             raise InvalidArgument("Invalid job selection. Select the jobs again.") from None

@@ -10,7 +10,7 @@ import pytest
 from flask_jobs._internal.ids import new_id
 from flask_jobs.driver.envelope import Ack, After, Entry, Event, Release, Room
 from flask_jobs.testing.contract.support import pop_one
-from tests.support.faults.app import Brief, jobs
+from tests.support.faults.app import Brief, Gated, jobs
 from tests.support.faults.hard_jobs import Misbehaving
 from tests.support.faults.workers import Site
 from tests.support.processes import wait_until
@@ -80,3 +80,21 @@ def test_a_job_stopped_just_before_it_is_released_fails_without_waiting_for_the_
 
     assert hook["error"] == "JobStopped"
     assert not site.ledger("begin")
+
+
+def test_a_cancellation_spares_other_threads_and_kills_a_stuck_job_once_it_is_alone(site: Site) -> None:
+    ids = site.dispatch(Gated("cancelled"), Misbehaving("sleep in one", seconds=600, limit=0), Gated("other"))
+    supervisor = site.supervise("--threads", "3", "--grace", "1")
+    wait_until(lambda: len(site.ledger("begin")) == 3)
+
+    with site.app.app_context():
+        assert all(jobs.cancel(job_id, running=True) for job_id in ids[:2])
+        wait_until(lambda: site.stored(ids[0]) is None)
+        for _ in range(4):  # longer than a stopped job may take
+            wait_for_poll(site)
+        site.open_gate("other", 1)
+        wait_until(lambda: not any(map(site.stored, ids)))
+
+        assert [jobs.find_job(job_id).outcome for job_id in ids] == ["cancelled", "cancelled", "succeeded"]
+    assert len(site.ledger("begin")) == 3
+    assert (site.failed(), site.ledger("hook"), supervisor.lines("ERROR")) == ([], [], [])
