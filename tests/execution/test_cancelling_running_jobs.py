@@ -113,10 +113,11 @@ def test_an_inline_job_is_interrupted(shop, jobs, reach):
 
 @on("fake", "sync")
 @pytest.mark.parametrize(("options", "outcome"), [({}, "cancelled"), ({"atomic": True}, "succeeded")])
-def test_an_inline_job_that_returns_is_cancelled_unless_its_success_is_stored(jobs, options, outcome):
+def test_an_inline_job_that_returns_is_cancelled_unless_its_success_is_stored(jobs, caplog, options, outcome):
     sent = jobs.dispatch(register_cancelled(jobs, lambda: None, **options)())
     drain(jobs)
 
+    assert "ERROR" not in caplog.text
     assert jobs.find_job(sent).outcome == outcome
 
 

@@ -172,6 +172,19 @@ def test_a_job_that_holds_the_write_lock_of_the_limits_file_is_told_to_commit(sh
     assert "Commit before the call" in str(error)
 
 
+@on("fake")
+def test_a_pool_thread_gets_no_turn_after_a_cancellation(jobs):
+    def cancel_and_call(limit, calls):
+        jobs.cancel(current_job.id, running=True)
+        in_threads(limit, calls)
+
+    task, calls = register(jobs, cancel_and_call, Limit.per_second(9))
+    sent = jobs.dispatch(task())
+    drain(jobs)
+
+    assert (calls, jobs.find_job(sent).outcome) == ([], "cancelled")
+
+
 def test_a_thread_that_outlives_its_job_gets_no_turn(jobs):
     task, leaked = register(jobs, lambda limit, calls: calls.append(limit), Limit.per_second(9))
     jobs.run(task())

@@ -222,7 +222,7 @@ def test_a_lock_is_kept_if_the_worker_dies_before_it_releases_the_job(shop, jobs
 
 
 @pytest.mark.parametrize("call", range(4))
-def test_a_lock_is_kept_if_the_reply_to_a_hand_over_is_lost(shop, jobs, start, monkeypatch, call):
+def test_a_lock_is_kept_if_the_reply_to_a_hand_over_is_lost(shop, jobs, start, travel, monkeypatch, call):
     store, calls = shop.driver().store, iter(range(100))
     hand_over = store.hand_over
 
@@ -235,7 +235,7 @@ def test_a_lock_is_kept_if_the_reply_to_a_hand_over_is_lost(shop, jobs, start, m
     monkeypatch.setattr(store, "hand_over", lose_reply)
     start()
     if call >= 2:
-        jobs.work_one().assert_released()
+        travel(jobs.work_one().delay + 1)
 
     assert len(store.holds()) == 2
     finish(jobs, try_rival(jobs))

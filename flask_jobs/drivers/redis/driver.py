@@ -20,7 +20,6 @@ from ...driver.validation import queue_name
 from ...errors import ConfigurationError, StoreRefused
 from ..maintenance import Maintenance
 from ..transitions import chunked, dump_progress
-from . import EVICTION_CHECK
 from .admin import RedisAdminQueries
 from .client import Server
 from .failed import RedisFailedJobs
@@ -286,7 +285,7 @@ def _eviction_problem(info: Mapping[str, str]) -> str | None:
     return (
         f"Redis deletes {_evicted_data(policy)} when it reaches its maxmemory, because its maxmemory-policy is "
         f"{policy}. Set maxmemory-policy to noeviction, and use another server for caches. If you cannot, add "
-        f"{EVICTION_CHECK!r} to JOBS_SILENCED_CHECKS."
+        "'eviction-policy' to JOBS_SILENCED_CHECKS."
     )
 
 
