@@ -308,7 +308,8 @@ class AppState:
             read_stored_meta=partial(read_stored_meta, self.records),
             remember_skip=partial(endings.remember_skip, self.records),
         )
-        return Executor(loader=loader, scope=scope, app=app, events=self.events(connection))
+        remember = partial(endings.remember_progress, self.records)
+        return Executor(loader=loader, scope=scope, app=app, events=self.events(connection), remember_progress=remember)
 
     def reload_rows(self, envelope: Envelope, reload: LoadRows | None = None) -> None:
         """Reload the job's rows, and expire the session's other instances. `reload` replaces the default loader."""

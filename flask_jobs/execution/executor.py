@@ -69,7 +69,15 @@ class AttemptScope:
 class Executor:
     """Runs attempts, each in its own app context and `contextvars.Context`."""
 
-    def __init__(self, *, loader: JobLoader, scope: AttemptScope, app: AppRuntime, events: JobEvents) -> None:
+    def __init__(
+        self,
+        *,
+        loader: JobLoader,
+        scope: AttemptScope,
+        app: AppRuntime,
+        events: JobEvents,
+        remember_progress: Callable[[JobRun], None] = lambda run: None,
+    ) -> None:
         self.holds_sqlite_lock = scope.holds_sqlite_lock
         self.on_hook_error: Callable[[BaseException], None] = lambda error: None
         """Called with the error that a job's `failed()` has raised."""
@@ -77,6 +85,7 @@ class Executor:
         self._scope = scope
         self._app = app
         self._events = events
+        self._remember_progress = remember_progress
         self._resolve = Resolver()
 
     def run(
@@ -114,6 +123,8 @@ class Executor:
         assert run.outcome is not None
         if isinstance(run.outcome, Skipped):
             self._app.remember_skip(run, run.outcome)
+        elif run.progress is not None:
+            self._remember_progress(run)
         seconds, undo = clock.monotonic() - began, run.undo_calls()
         return Attempt(
             run.outcome, options, run.job, seconds, undo, now, run.redactor, run.checkpoints, scope, run.line_limit

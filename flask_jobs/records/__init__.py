@@ -35,5 +35,5 @@ Invariants:
 - A job does not resume from the record of an earlier job with the same id: the claim empties it.
 - Once `RecordWriter` has ended an attempt, the job cannot change the outcome by catching the exception.
 
-Why a job was skipped, cancelled or forgotten is stored in a note instead (see `endings`).
+Why a job was skipped, cancelled or forgotten is stored in a note instead (see `endings`), as is its last progress.
 """

@@ -1,4 +1,4 @@
-"""Remembers why a job ended without running to completion.
+"""Remembers why a job ended without running to completion, and the last progress that a job reported.
 
 Such a job may have no record, and only its worker can write one. The same content is therefore stored in a note.
 """
@@ -7,15 +7,16 @@ from __future__ import annotations
 
 import logging
 from contextlib import suppress
+from dataclasses import replace
 
 from .. import clock
 from .._internal import log
 from ..driver import Driver, KeepsNotes
-from ..driver.envelope import Reservation
+from ..driver.envelope import Progress, Reservation
 from ..driver.notes import Note
 from ..driver.stored import FailedJob, StoredJob, StoredRecord
-from ..errors import MalformedEnvelope, NewerVersion, SchemaMissing, StoreError
-from ..execution.outcome import Skipped
+from ..errors import MalformedEnvelope, NewerVersion, SchemaMissing
+from ..execution.outcome import Done, Skipped, Yielded
 from ..execution.pipeline import JobRun
 from ..serializer.metadata import options_of
 from ..serializer.records import RecordData, load_record
@@ -29,11 +30,29 @@ _KIND = "ended-jobs"
 
 _MAX_STORED, _MAX_IN_MEMORY = 10_000, 1_000
 
+# The characters of a progress message that are kept. Even if all need escaping, they fit into a note.
+_MAX_MESSAGE = 2_000
+
 
 def remember_skip(records: AppRecords, run: JobRun, skipped: Skipped) -> None:
     """Store why the job was skipped. A plain job is left to the list of finished jobs, which costs no statement."""
-    if skipped.has_expired or not run.driver.durable or records.options_for(run.reservation.envelope) is not None:
-        _remember(records, run.driver, run.reservation, "expired" if skipped.has_expired else "skipped")
+    has_details = run.progress is not None or records.options_for(run.reservation.envelope) is not None
+    if skipped.has_expired or not run.driver.durable or has_details:
+        reason = "expired" if skipped.has_expired else "skipped"
+        _remember(records, run.driver, run.reservation, reason, progress=run.progress)
+
+
+def remember_progress(records: AppRecords, run: JobRun) -> None:
+    """Store the attempt's last progress, which its settlement clears. A result or a yield has stored it already."""
+    if isinstance(run.outcome, Yielded) or (isinstance(run.outcome, Done) and run.outcome.has_result):
+        return
+    _remember(records, run.driver, run.reservation, None, progress=run.progress)
+
+
+def find_progress(records: AppRecords, driver: Driver, job: Reservation | StoredJob | FailedJob) -> Progress | None:
+    """Return the last progress of the job's earlier attempts, or None."""
+    ending = find_ending(records, driver, job.envelope.id)
+    return ending.progress if ending is not None and ending.belongs_to(job) else None
 
 
 def remember_removal(records: AppRecords, driver: Driver, job: StoredJob | FailedJob, reason: str) -> None:
@@ -43,7 +62,7 @@ def remember_removal(records: AppRecords, driver: Driver, job: StoredJob | Faile
 
 
 def find_ending(records: AppRecords, driver: Driver, job_id: str) -> RecordData | None:
-    """Return what was stored when the job was skipped or removed, or None."""
+    """Return what was stored when the job was skipped or removed, or None. Mere progress has no `end_reason`."""
     with suppress(SchemaMissing, MalformedEnvelope, NewerVersion):
         if isinstance(driver, KeepsNotes) and (note := driver.find_note(_KIND, job_id)) is not None:
             return records.load(StoredRecord(job_id, job_id, None, "", note.text))
@@ -60,16 +79,28 @@ def was_noted_as_expired(driver: Driver, job: Reservation) -> bool:
     return False
 
 
-def _remember(records: AppRecords, driver: Driver, job: Reservation | StoredJob | FailedJob, reason: str) -> None:
+def _remember(
+    records: AppRecords,
+    driver: Driver,
+    job: Reservation | StoredJob | FailedJob,
+    reason: str | None,
+    *,
+    progress: Progress | None = None,
+) -> None:
     if not isinstance(driver, KeepsNotes):
         return
     envelope, options = job.envelope, records.options_for(job.envelope)
     meta, now = records.meta_of(envelope), clock.now()
     data = RecordData(envelope.name, job.pushed_at, queue=envelope.queue, ended_at=now, meta=meta, end_reason=reason)
-    text = records.dump(StoredRecord(envelope.id, envelope.id, None, "", ""), data)
-    note = Note(_KIND, envelope.id, text, (options and options.keep_result) or STATUS_RETENTION)
     try:
+        if progress is None and job.history:
+            progress = find_progress(records, driver, job)
+        if progress is not None:
+            data = replace(data, progress=replace(progress, message=progress.message[:_MAX_MESSAGE]))
+        text = records.dump(StoredRecord(envelope.id, envelope.id, None, "", ""), data)
+        note = Note(_KIND, envelope.id, text, (options and options.keep_result) or STATUS_RETENTION)
         with suppress(SchemaMissing):  # reported by `flask jobs status` and at worker startup
             driver.write_notes([note], keep=_MAX_STORED if driver.durable else _MAX_IN_MEMORY)
-    except StoreError:  # the job has ended either way
-        log.exception(logger, "Could not store that job %s was %s.", envelope.id, reason, level=logging.WARNING)
+    except Exception:  # the attempt has ended either way, and a third-party driver may raise anything
+        what = f"the last progress of job {envelope.id}" if reason is None else f"that job {envelope.id} was {reason}"
+        log.exception(logger, "Could not store %s.", what, level=logging.WARNING)

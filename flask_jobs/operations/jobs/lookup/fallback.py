@@ -1,7 +1,7 @@
 """Reads the notes about jobs that have left the store.
 
-They stand in for the history where it has no entry. They also have three details that it lacks: when a job started, the
-metadata of a removed job, and the operator who removed it.
+They stand in for the history where it has no entry. They also have four details that it lacks: when a job started, its
+last progress, the metadata of a removed job, and the operator who removed it.
 """
 
 from __future__ import annotations
@@ -39,7 +39,9 @@ class FallbackReader:
         """Complete the record of a job that is no longer stored with whatever else is known about its end."""
         if data.finished:
             return data if data.ended_at else replace(data, ended_at=ended_at(self._driver, job_id))
-        if (ending := find_ending(self._records, self._driver, job_id)) is not None:
+        ending = find_ending(self._records, self._driver, job_id) or RecordData()
+        data = replace(data, progress=ending.progress or data.progress)
+        if ending.end_reason is not None:
             known = ("name", "pushed_at", "queue", "ended_at", "meta", "end_reason")
             return replace(data, **{field: getattr(ending, field) for field in known})
         if (at := ended_at(self._driver, job_id)) is None or self._driver.was_cancelled(job_id):

@@ -18,10 +18,11 @@ from ....driver import (
 )
 from ....driver.digests import digests_in
 from ....driver.pushes import BATCH_PARTS
-from ....driver.stored import StoredOutcome
+from ....driver.stored import FailedJob, StoredOutcome
 from ....driver.traces import JobTraces, read_traces
 from ....drivers.transitions import chunked
 from ....errors import CapabilityMissing, MalformedEnvelope, NewerVersion
+from ....records.endings import find_progress
 from ....records.info import JobInfo, JobState
 from ....records.service import AppRecords
 from ....serializer.records import RecordData
@@ -164,7 +165,9 @@ class JobFinder:
 
     def _describe_known(self, job_id: str, traces: JobTraces) -> FoundJob | None:
         if (job := traces.jobs.get(job_id)) is not None:
-            info = infos.describe_stored(self._records, job, traces.records.get(job_id))
+            needs_progress = isinstance(job, FailedJob) and not self._is_brief
+            progress = find_progress(self._records, self._driver, job) if needs_progress else None
+            info = infos.describe_stored(self._records, job, traces.records.get(job_id), last_progress=progress)
             if info.state is JobState.RUNNING and info.started_at is None and not self._is_brief:
                 info = replace(info, started_at=infos.as_time(running_since(self._driver, job_id)))
             return FoundJob(info, job)

@@ -14,7 +14,7 @@ from ....app_state import current_state
 from ....driver import (
     history,
 )
-from ....driver.envelope import Ending, Envelope, Ties
+from ....driver.envelope import Ending, Envelope, Progress, Ties
 from ....driver.stored import FailedJob, State, StoredOutcome, StoredRecord
 from ....driver.traces import JobTraces
 from ....errors import MalformedEnvelope, NewerVersion
@@ -61,7 +61,9 @@ def describe_envelope(
     )
 
 
-def describe_stored(records: AppRecords, job: AnyJob, record: StoredRecord | None) -> JobInfo[Any]:
+def describe_stored(
+    records: AppRecords, job: AnyJob, record: StoredRecord | None, *, last_progress: Progress | None = None
+) -> JobInfo[Any]:
     """Describe a waiting, running or failed job."""
     data = RecordData()
     with suppress(MalformedEnvelope, NewerVersion):  # the job's worker reports this
@@ -71,11 +73,12 @@ def describe_stored(records: AppRecords, job: AnyJob, record: StoredRecord | Non
     info = describe_envelope(records, job.envelope, data.meta_updates)
     info = replace(info, attempt=job.counters.attempts, dispatched_at=as_time(job.pushed_at))
     if isinstance(job, FailedJob):
+        checkpointed = data.progress if data.steps or data.cursors else None  # a retry resumes from there
         return replace(
             info,
             state=JobState.FAILED,
             outcome="failed",
-            progress=data.progress,
+            progress=checkpointed or last_progress or data.progress,
             error=f"{job.error.type}: {job.error.message}".splitlines()[0][:500],
             started_at=as_time(started_at),
             ended_at=as_time(job.failed_at),
