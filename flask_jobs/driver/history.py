@@ -12,6 +12,7 @@ from itertools import takewhile
 from .._internal.log import application_frames, needs_traceback
 from .._internal.redaction import redact, redact_error
 from .envelope import Entry, ErrorRecord, Event, Reservation
+from .error_codes import format_code_line
 from .holds import held_entries
 from .stored import FailedJob, StoredJob
 
@@ -110,7 +111,8 @@ def storable(text: str) -> str:
 
 
 def summary(error: BaseException) -> str:
-    """Return the error in one line: its type and message."""
+    """Return the error in one line: its type and message. For an exception group, describe the error inside."""
+    error = _unwrap(error)
     return storable(f"{_type_name(error)}: {_message(error)}").splitlines()[0][:500]
 
 
@@ -167,13 +169,29 @@ def latest_traceback(error: BaseException) -> str:
 
 
 def describe(error: BaseException) -> ErrorRecord:
-    """Return the error in storable form. Never raises, even if the error's own methods raise."""
+    """Return the error in storable form. Never raises, even if the error's own methods raise.
+
+    An exception group gets the type, message and causes of the error inside. Its traceback shows the whole group.
+    """
+    inner = _unwrap(error)
     return ErrorRecord(
-        type=storable(_type_name(error)),
-        message=storable(_message(error)),
+        type=storable(_type_name(inner)),
+        message=storable(_message(inner)),
         traceback=storable(_traceback(error)),
-        causes=tuple(summary(cause) for cause in _causes(error)),
+        causes=tuple(summary(cause) for cause in _causes(inner) or _causes(error)),
     )
+
+
+def _unwrap(error: BaseException) -> BaseException:
+    """Return the first error in an exception group, or else the error itself. Control flow is not an `Exception`."""
+    pending = [error]
+    while pending:
+        member = pending.pop()
+        if isinstance(member, BaseExceptionGroup):
+            pending += reversed(member.exceptions)
+        elif isinstance(member, Exception):
+            return member
+    return error
 
 
 def _type_name(error: BaseException) -> str:
@@ -189,11 +207,13 @@ def _message(error: BaseException) -> str:
 
 
 def _traceback(error: BaseException) -> str:
+    inner = _unwrap(error)
+    code_line = _call_or(lambda: format_code_line(map(_unwrap, [inner, *_causes(inner)])), "")
     error = redact_error(error)
     # Formatting calls str() of every cause.
     frames = application_frames(error.__traceback__) or error.__traceback__
     formatted = _call_or(lambda: "".join(traceback.format_exception(type(error), error, frames, limit=60)), "")
-    return formatted or "".join(traceback.format_tb(frames, limit=60))
+    return (formatted or "".join(traceback.format_tb(frames, limit=60))) + code_line
 
 
 def _call_or(method: Callable[[], str], default: str) -> str:

@@ -10,6 +10,7 @@ from dataclasses import replace
 from ...driver import history
 from ...driver.causes import innermost_of, library_of, place_of
 from ...driver.envelope import ErrorRecord, Event
+from ...driver.error_codes import code_of
 from ...driver.stored import StoredJob
 from ..findings import Finding
 
@@ -24,6 +25,9 @@ _LISTED_NAMES = 5
 _NETWORK_ERRORS = {"ConnectionRefusedError", "ConnectionResetError", "TimeoutError", "socket.gaierror"}
 _ADDRESS = re.compile(r"host='[^']+', port=\d+")
 
+# A full or read-only disk fails every job that writes, each in a different place and with a different file name.
+_DISK_CODES = {"ENOSPC", "EDQUOT", "EROFS", "SQLSTATE 53100"}
+
 
 def latest_error(job: StoredJob) -> ErrorRecord | None:
     """Return the error of the job's latest failed attempt, or None if it has reached a wait since."""
@@ -37,9 +41,10 @@ def latest_error(job: StoredJob) -> ErrorRecord | None:
 
 
 def name_error(error: ErrorRecord) -> str:
-    """Return the types of the error and its innermost cause. Messages are omitted, as they may contain arguments."""
+    """Return the types of the error and its innermost cause, and its code. Messages may contain arguments."""
     outer, inner = (each.type.rpartition(".")[2] for each in (error, innermost_of(error)))
-    return outer if outer == inner else f"{outer} (caused by {inner})"
+    name = outer if outer == inner else f"{outer} (caused by {inner})"
+    return f"{name} [{code}]" if (code := code_of(error)) else name
 
 
 def key_of_error(error: ErrorRecord) -> str:
@@ -48,7 +53,11 @@ def key_of_error(error: ErrorRecord) -> str:
     if inner.type.startswith(_LIBRARY) or not inner.traceback:
         return ""
     parts = [inner.type, re.sub(r"\b\d+\b", "", inner.message)]
-    if inner.type in _NETWORK_ERRORS and (client := library_of(error)):
+    if (code := code_of(error)).startswith("HTTP"):
+        parts.append(code)
+    if code.partition(":")[0] in _DISK_CODES:
+        parts = [code]
+    elif inner.type in _NETWORK_ERRORS and (client := library_of(error)):
         parts += [client, *_ADDRESS.findall(error.message)[:1]]
     elif "." not in inner.type or not inner.message:  # unrelated code raises the same built-in errors
         parts.append(place_of(error))
