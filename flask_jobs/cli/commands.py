@@ -10,6 +10,7 @@ import click
 
 _NAMES = {
     "admin": ("dispatch", "init-db", "restart"),
+    "alerts": ("test-alert",),
     "check": ("check",),
     "dashboard": ("dashboard",),
     "failed": ("failed", "flush", "forget", "retry"),
@@ -33,7 +34,7 @@ SECTIONS = {
     "Monitoring": ("status", "dashboard", "workers", "list", "show", "explain", "batches", "locks", "log"),
     "Failed jobs": ("failed", "retry", "retries", "forget", "flush"),
     "Queued and running jobs": ("run-now", "cancel", "stop", "pause", "resume", "clear"),
-    "Setup and maintenance": ("check", "init-db", "prune", "push-again"),
+    "Setup and maintenance": ("check", "test-alert", "init-db", "prune", "push-again"),
 }
 """The commands by purpose, in the order of the help."""
 

@@ -18,7 +18,7 @@ from ..errors import ConfigurationError, InvalidArgument
 from ..job import Middleware, checked_middleware, find_async_middleware
 from .job_defaults import JobDefaults, apply_pool, read_job_option
 from .normalize import COMMON_OPTIONS, SETTINGS, DriverKeys, available_job_options, normalize
-from .urls import masked_repr, resolve_relative_sqlite
+from .urls import WEBHOOK_URL, is_webhook_url, masked_repr, resolve_relative_sqlite
 
 Clock = Literal["store", "local"]
 
@@ -26,7 +26,7 @@ OnMissingCommit = Literal["discard", "store", "raise"]
 
 KEYS = tuple(SETTINGS)
 
-_MISSPELLING_WARNS = ("JOBS_ON_MISSING_COMMIT", "JOBS_LOCK_REFRESH", "JOBS_SILENCED_CHECKS")
+_MISSPELLING_WARNS = ("JOBS_ON_MISSING_COMMIT", "JOBS_LOCK_REFRESH", "JOBS_SILENCED_CHECKS", "JOBS_ALERT_URL")
 
 # Likely guesses by users of other libraries, without the "JOBS_" or "JOBS_DEFAULT_" prefix. Generic words are omitted,
 # because the app may use them for its own keys.
@@ -131,6 +131,7 @@ class Config:
     - `on_missing_commit`: what happens to deferred jobs if their session is closed without a commit or rollback.
     - `lock_refresh`: which rows of a job a database lock refreshes; None if the app has not chosen.
     - `pools`: `JOBS_POOLS`, unvalidated. Only `work` and `check` reject it, so a bad edit breaks no running worker.
+    - `alert_url`: the webhook that receives alerts, which is a secret; None if it is unset or invalid.
     - `guessed`: a warning for each key that looks like a setting but is not one.
     """
 
@@ -154,6 +155,7 @@ class Config:
     pools: object = field(default_factory=dict)
     guessed: tuple[str, ...] = ()
     silenced_checks: frozenset[str] = frozenset()
+    alert_url: str | None = field(default=None, repr=False)
 
     def queue_is_late_after(self, queue: str) -> float:
         """Return the latency, in seconds, above which this queue is late."""
@@ -238,6 +240,7 @@ def read(source: Mapping[str, Any], driver_keys: DriverKeys) -> Config:
         pools=source.get("JOBS_POOLS", {}),
         guessed=tuple(_find_guessed(source, default)),
         silenced_checks=_check_names(source.get("JOBS_SILENCED_CHECKS", ())),
+        alert_url=source["JOBS_ALERT_URL"] if is_webhook_url(source.get("JOBS_ALERT_URL")) else None,
     )
 
 
@@ -273,6 +276,8 @@ def _find_guessed(source: Mapping[str, Any], default: str) -> Iterator[str]:
             yield f"{key} is not a setting of flask_jobs. {advice[name]}"
         elif key not in KEYS and (meant := [known for known in _MISSPELLING_WARNS if _is_misspelling(key, known)]):
             yield f"{key} is not a setting of flask_jobs. Did you mean {meant[0]}?"
+        elif key == "JOBS_ALERT_URL" and value and not is_webhook_url(value):  # it may be the app's own key
+            yield f"{key} is ignored, so no alerts are posted. Set it to {WEBHOOK_URL}."
 
 
 def _store(value: object, connections: Mapping[str, ConnectionSettings]) -> str | None:

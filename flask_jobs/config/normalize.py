@@ -249,6 +249,7 @@ SETTINGS: _Converters = {
     "JOBS_VERSION": _version,
     "JOBS_TRACE": _trace,
     "JOBS_TRACE_URL": _url,
+    "JOBS_ALERT_URL": _url,
     "JOBS_POOLS": _mapping,
     "JOBS_SILENCED_CHECKS": _text,
 }

@@ -8,6 +8,13 @@ from urllib.parse import urlsplit
 
 ENCODE_PASSWORD = "percent-encode special characters in the password with urllib.parse.quote(password, safe='')"
 
+WEBHOOK_URL = "an https:// or http:// URL in ASCII, without spaces or a user name"
+
+
+def is_webhook_url(url: object) -> bool:
+    """Whether the value is a URL that `urllib` can post to."""
+    return isinstance(url, str) and re.fullmatch(r"https?://[\w.:\[\]-]+([/?][!-~]*)?", url, re.ASCII) is not None
+
 
 def mask_password(url: object) -> str:
     """Return the URL as text without its passwords, even if it is malformed."""

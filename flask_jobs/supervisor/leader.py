@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager, nullcontext, suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from dataclasses import replace
 from functools import partial
 
@@ -27,6 +27,7 @@ from ..operations.notes.stats import roll_up
 from ..operations.rate_limits import RaisedLimitWatch
 from ..scheduling.scheduler import expire_removed
 from .alerts import FindingWatch
+from .webhook import posting_alerts
 
 ROUND_EVERY = 10.0
 """Seconds between maintenance rounds. Alerts must fire within 15 seconds, and their data may be 3 seconds late."""
@@ -122,8 +123,13 @@ class LeaderTasks:
         """The latest status of the store, or None unless this supervisor is the leader."""
         return self._status if clock.monotonic() < self._status_expires else None
 
-    def join_election(self) -> AbstractContextManager[object]:
+    @contextmanager
+    def join_election(self) -> Iterator[None]:
         """Join the leader election during the `with` block. While elected, run the tasks that the driver supports."""
+        with posting_alerts(self._bound), self._create_election():
+            yield
+
+    def _create_election(self) -> AbstractContextManager[object]:
         bound, driver = self._bound, self._bound.driver
         if not (isinstance(driver, KeepsNotes) and isinstance(driver, KeepsLocks)):
             return nullcontext()

@@ -118,7 +118,8 @@ def test_an_unreachable_sqs_endpoint_is_reported_without_its_password(sqs_settin
 
 
 def test_url_under_the_wrong_config_key_does_not_leak_its_password() -> None:
-    for key in set(KEYS) - {"JOBS_VERSION", "JOBS_POOLS"}:  # only `work` and `check` validate pools
+    # Only `work` and `check` validate pools. An invalid alert URL is a warning, which `test_webhook.py` checks.
+    for key in set(KEYS) - {"JOBS_VERSION", "JOBS_POOLS", "JOBS_ALERT_URL"}:
         assert_refused_without_password({key: MISPLACED})
     for key in [*COMMON, "driver"]:
         assert_refused_without_password({"JOBS_CONNECTIONS": {"database": {key: MISPLACED}}})

@@ -1,0 +1,108 @@
+"""Posts alerts to `JOBS_ALERT_URL`, in a format that Slack and Mattermost accept."""
+
+from __future__ import annotations
+
+import json
+import logging
+import re
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
+from http import HTTPStatus
+from typing import Any
+
+from .. import clock
+from .._internal import log
+from .._internal.threads import CallThread
+from ..app_state import BoundConnection
+from ..errors import JobsError
+from ..events import finding_closed, finding_opened
+
+logger = logging.getLogger(__name__)
+
+# In seconds. Dropping old messages bounds the backlog while the endpoint is unavailable.
+_TIMEOUT, _STOP_TIMEOUT, _MAX_AGE = 10.0, 1.0, 600.0
+_RETRY_DELAYS = (1.0, 10.0, 60.0)
+
+# Slack rejects a section of more than 3,000 characters.
+_MAX_TEXT = 2_900
+
+# Backticks could end the code block. Angle brackets mark mentions and links, and a code block would display "&lt;".
+_LOOKALIKES = str.maketrans("`<>", "'\u2039\u203a")
+_LINK_START = re.compile(r"@|:(?=//)|www(?=\.)", re.IGNORECASE)
+
+
+class AlertNotPosted(JobsError):
+    """The webhook did not accept a message. The error never contains the URL."""
+
+    def __init__(self, cause: str, *, is_transient: bool) -> None:
+        super().__init__(f"Could not post to JOBS_ALERT_URL: {cause}. Check the URL, and that the webhook is enabled.")
+        self.is_transient = is_transient
+
+
+@contextmanager
+def posting_alerts(bound: BoundConnection) -> Iterator[None]:
+    """Post the connection's first alerts and their resolutions from a background thread, if the app has a webhook."""
+    app, url = bound.state.app, bound.state.config.alert_url
+    if url is None:
+        yield
+        return
+    thread = CallThread("alerts", blocks_signals=True)
+
+    def enqueue(label: str, sender: object, **facts: Any) -> None:
+        if facts["connection"] == bound.name and not facts["is_follow_up"]:
+            text = f"{label} ({app.name}, {bound.name}): {facts['problem']}\n{facts.get('advice', '')}"
+            thread.call(partial(_deliver, url, text, clock.monotonic() + _MAX_AGE))
+
+    thread.start()
+    try:
+        with (
+            finding_opened.connected_to(partial(enqueue, "Alert"), app),
+            finding_closed.connected_to(partial(enqueue, "Resolved"), app),
+        ):
+            yield
+    finally:
+        thread.stop(_STOP_TIMEOUT)
+
+
+def post_message(url: str, text: str) -> None:
+    """Post the text once, or raise `AlertNotPosted`."""
+    from http.client import HTTPException  # deferred, so that workers start faster
+    from urllib import request
+
+    # The default opener would follow a redirect without the body, and report success.
+    opener = request.OpenerDirector()
+    for handler in (request.ProxyHandler(), request.HTTPHandler(), request.HTTPSHandler(), request.UnknownHandler()):
+        opener.add_handler(handler)
+    headers = {"Content-Type": "application/json", "User-Agent": "flask_jobs"}
+    try:
+        with opener.open(request.Request(url, _encode(text), headers), timeout=_TIMEOUT) as response:
+            status = response.status
+    except (OSError, HTTPException, ValueError) as error:  # their messages may quote the URL
+        raise AlertNotPosted(type(error.__context__ or error).__name__, is_transient=True) from None
+    if status >= HTTPStatus.MULTIPLE_CHOICES:
+        is_transient = status == HTTPStatus.TOO_MANY_REQUESTS or status >= HTTPStatus.INTERNAL_SERVER_ERROR
+        raise AlertNotPosted(f"HTTP {status}", is_transient=is_transient)
+
+
+def _deliver(url: str, text: str, deadline: float) -> None:
+    for delay in (0.0, *_RETRY_DELAYS):
+        if clock.monotonic() + delay > deadline:
+            break
+        time.sleep(delay)
+        try:
+            post_message(url, text)
+            return
+        except AlertNotPosted as error:
+            log.write(logger, logging.WARNING, "%s", str(error))
+            if not error.is_transient:
+                break
+    log.write(logger, logging.WARNING, "Dropped a message for JOBS_ALERT_URL: %s", text.partition("\n")[0])
+
+
+def _encode(text: str) -> bytes:
+    plain = _LINK_START.sub("\\g<0>\N{ZERO WIDTH SPACE}", text.strip().translate(_LOOKALIKES))[:_MAX_TEXT]
+    # Mattermost always renders `text` as Markdown. Slack displays `blocks` instead, and would link domains in `text`.
+    section = {"type": "section", "text": {"type": "plain_text", "text": plain, "emoji": False}}
+    return json.dumps({"text": f"```\n{plain}\n```", "blocks": [section]}).encode()

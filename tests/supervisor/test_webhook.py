@@ -1,0 +1,139 @@
+"""`JOBS_ALERT_URL`, against an endpoint on the loopback interface."""
+
+from __future__ import annotations
+
+import json
+import threading
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from queue import SimpleQueue
+
+import pytest
+from flask import Flask
+
+from flask_jobs import Jobs
+from flask_jobs.app_state import BoundConnection, current_state
+from flask_jobs.cli import jobs_cli
+from flask_jobs.supervisor.leader import LeaderTasks
+
+
+class Handler(BaseHTTPRequestHandler):
+    def do_POST(self):
+        assert self.headers["Content-Type"] == "application/json"
+        self.server.posts.put(json.loads(self.rfile.read(int(self.headers["Content-Length"]))))
+        self.server.may_respond.wait(30)
+        if (status := self.server.statuses.pop(0) if self.server.statuses else 200) is None:
+            self.wfile.write(self.path.encode())  # not HTTP
+            return
+        self.send_response(status, self.path)
+        self.send_header("Location", self.path)
+        self.end_headers()
+
+    def log_message(self, *args):
+        pass
+
+
+@pytest.fixture
+def endpoint(monkeypatch):
+    monkeypatch.setenv("no_proxy", "*")
+    with HTTPServer(("127.0.0.1", 0), Handler) as server:
+        server.posts, server.statuses, server.may_respond = SimpleQueue(), [], threading.Event()
+        server.may_respond.set()
+        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+        yield server
+        server.may_respond.set()
+        server.shutdown()
+
+
+def create_app(folder, url):
+    app = Flask("shop", instance_path=str(folder))
+    app.config.update(SECRET_KEY="key", JOBS_ALERT_URL=url)
+    app.jobs = Jobs(app)
+    return app
+
+
+@pytest.fixture
+def bound(endpoint, tmp_path):
+    with create_app(tmp_path, f"http://127.0.0.1:{endpoint.server_port}/hooks/s3cret").app_context():
+        state = current_state()
+        driver = state.connections.driver("database")
+        yield BoundConnection(state, state.connections.settings(None), driver)
+        driver.close()
+
+
+def alert(bound, problem, *, is_follow_up=False):
+    bound.events.of_connection.finding_opened("store", None, problem, "Fix it.", key="k", is_follow_up=is_follow_up)
+
+
+def next_text(endpoint):
+    return endpoint.posts.get(timeout=30)["text"].removeprefix("```\n").removesuffix("\n```")
+
+
+def test_the_leader_posts_a_finding(bound, endpoint, monkeypatch):
+    monkeypatch.setattr("flask_jobs.supervisor.leader.ROUND_EVERY", 0.01)
+    jobs = bound.state.app.jobs
+    divide = jobs.task("divide", max_attempts=1)(lambda: 1 / 0)
+    jobs.dispatch_many(divide() for _ in range(11))
+    list(iter(jobs.work_one, None))
+
+    with LeaderTasks(bound).join_election():
+        assert "ZeroDivisionError" in next_text(endpoint)
+
+
+def test_first_alerts_and_resolutions_are_posted_in_order_without_waiting_for_the_endpoint(bound, endpoint):
+    endpoint.may_respond.clear()
+    with LeaderTasks(bound).join_election():
+        alert(bound, "Full.")
+        alert(bound, "Symptom.", is_follow_up=True)
+        bound.events.of_connection.finding_closed("store", None, "Symptom.", key="k", is_follow_up=True)
+        bound.events.of_connection.finding_closed("store", None, "Full.", key="k", is_follow_up=False)
+    endpoint.may_respond.set()
+
+    assert next_text(endpoint) == "Alert (shop, database): Full.\nFix it."
+    assert next_text(endpoint) == "Resolved (shop, database): Full."
+
+
+def test_only_transient_errors_are_retried(bound, endpoint, caplog):
+    endpoint.statuses += [429, 404]
+    with LeaderTasks(bound).join_election():
+        alert(bound, "One")
+        alert(bound, "Two")
+
+        assert ["One" in next_text(endpoint) for _ in range(3)] == [True, True, False]
+    assert "Dropped a message" in caplog.text
+    assert "s3cret" not in caplog.text + repr(bound.state.config)
+
+
+def test_text_cannot_mention_or_link(bound, endpoint):
+    markup = ["```", "<!channel>", "@here", "<@U1>", "https://a.example", "www.a.example"]
+    with LeaderTasks(bound).join_election():
+        alert(bound, "\n".join(markup) * 100)
+        post = endpoint.posts.get(timeout=30)
+
+    text = post["blocks"][0]["text"]["text"]
+    assert post["text"] == f"```\n{text}\n```"
+    assert len(text) <= 3_000
+    assert [each for each in markup if each in text] == []
+
+
+@pytest.mark.parametrize(
+    ("status", "said"), [(200, "Posted"), (302, "HTTP 302"), (404, "HTTP 404"), (None, "BadStatus")]
+)
+def test_the_command_reports_the_response_without_the_url(bound, endpoint, status, said):
+    endpoint.statuses.append(status)
+
+    result = bound.state.app.test_cli_runner().invoke(jobs_cli, ["test-alert"])
+
+    assert (result.exit_code, said in result.output, "s3cret" in result.output) == (status != 200, True, False)
+    assert next_text(endpoint).startswith("Test (shop, database)")
+
+
+@pytest.mark.parametrize("url", ["s3cret", "https:///s3cret", "redis://shop:s3cret@127.0.0.1/0", ["s3cret"]])
+def test_an_invalid_url_is_ignored_with_a_warning(tmp_path, url):
+    app = create_app(tmp_path, url)
+    with app.app_context():
+        [warning] = current_state().config.warnings()
+
+    result = app.test_cli_runner().invoke(jobs_cli, ["test-alert"])
+
+    assert (result.exit_code, "missing or invalid" in result.output) == (1, True)
+    assert "s3cret" not in warning + result.output
