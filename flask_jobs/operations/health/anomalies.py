@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from ...driver.causes import place_of
+from ...driver.stop_requests import was_stopped
 from ...driver.stored import FailureCause
 from ...execution.attempt_log import DONE
 from ..findings import Finding
@@ -14,7 +15,7 @@ from ..formatting import duration
 from ..notes.heartbeats import LONG_RUN, SupervisorReport
 from ..notes.stats import HOUR, MINUTE, Stats, sum_stats
 from ..queues import DATABASE_LOCK_ADVICE
-from .failures import IN_A_ROW, is_deliberate, key_of_error, name_error, was_stopped
+from .failures import IN_A_ROW, is_deliberate, key_of_error, name_error
 from .snapshot import RECENT, Snapshot
 
 MANY_FAILURES, TIMES_USUAL = 10, 5

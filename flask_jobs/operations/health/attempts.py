@@ -7,10 +7,11 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from ...driver.envelope import ErrorRecord
+from ...driver.stop_requests import was_stopped
 from ...execution.attempt_log import DONE, RETRIED
 from ..findings import Finding
 from ..notes.stats import MINUTE, OTHERS
-from .failures import key_of_error, latest_error, name_error, was_stopped
+from .failures import key_of_error, latest_error, name_error
 from .snapshot import Snapshot
 
 MIN_ATTEMPTS = 10

@@ -64,11 +64,6 @@ def key_of_error(error: ErrorRecord) -> str:
     return hashlib.sha256("\0".join(parts).encode("utf-8", "replace")).hexdigest()[:16]
 
 
-def was_stopped(error: ErrorRecord) -> bool:
-    """Whether a user or an operator stopped the job."""
-    return error.type.startswith(_LIBRARY) and error.type.endswith(".JobStopped")
-
-
 def is_deliberate(error: ErrorRecord) -> bool:
     """Whether the job called `fail()` with a message."""
     return error.type.startswith(_LIBRARY) and error.type.endswith(".JobFailed")

@@ -9,6 +9,7 @@ from itertools import groupby, islice
 
 from ...app_state import BoundConnection
 from ...driver import KeepsHistory
+from ...driver.stop_requests import was_stopped
 from ...driver.stored import FailedJob
 from ...serializer.codec import InvalidValue, Reference
 from ...serializer.decoding import references_in
@@ -18,7 +19,7 @@ from ..findings import Finding
 from ..jobs.lookup.finder import JobFinder
 from ..jobs.scheduled_runs import read_row_failures
 from ..schedules import ScheduleStatus
-from .failures import IN_A_ROW, name_error, was_stopped
+from .failures import IN_A_ROW, name_error
 from .snapshot import RowRuns, Snapshot
 
 # How many failed jobs and rows of a schedule are examined, and how many jobs of any name for each row.

@@ -11,12 +11,13 @@ from typing import NamedTuple
 from ...driver import history
 from ...driver.envelope import Event
 from ...driver.holds import OUTAGES, hold_of
+from ...driver.stop_requests import was_stopped
 from ...driver.stored import State, StoredJob
 from ..findings import UNSUCCESSFUL, Finding
 from ..formatting import duration
 from ..notes.last_outcomes import NameOutcomes
 from ..notes.stats import HOUR
-from .failures import IN_A_ROW, is_deliberate, key_of_error, latest_error, name_error, was_stopped
+from .failures import IN_A_ROW, is_deliberate, key_of_error, latest_error, name_error
 from .snapshot import Snapshot
 
 GRACE = HOUR
