@@ -11,7 +11,7 @@ import threading
 import time
 from collections import defaultdict
 from functools import cached_property
-from typing import Protocol
+from typing import NoReturn, Protocol
 
 from .. import clock
 from ..control import CallLimit, JobStopped, ReleaseJob, Run
@@ -28,6 +28,7 @@ _TICK = 0.02
 
 class _Attempt(Run, Protocol):
     has_made_calls: bool
+    refused_call: BaseException | None
 
     def has_advanced(self) -> bool: ...
     def is_over(self) -> bool: ...
@@ -70,7 +71,7 @@ class AttemptCallLimit(CallLimit):
         """Count one call and return 0, or return how long to sleep before trying again."""
         with self._lock:
             if self._run.is_over():
-                raise JobStopped("The job was stopped, or its attempt has ended.")
+                self._refuse(JobStopped("The job was stopped, or its attempt has ended."))
             if (left := self._due_at - clock.monotonic()) > 0:
                 return min(left, _LONGEST_SLEEP)
             result, booked_at = self._book(), clock.monotonic()
@@ -79,9 +80,13 @@ class AttemptCallLimit(CallLimit):
                 self._run.has_made_calls = True
                 return 0.0
             if result.wait >= self._run.seconds_left():
-                raise self._release_until(result)
+                self._refuse(self._release_until(result))
             self._due_at = booked_at + result.wait + CLOCK_MARGIN
             return CLOCK_MARGIN
+
+    def _refuse(self, error: JobStopped | ReleaseJob) -> NoReturn:
+        self._run.refused_call = error
+        raise error
 
     def _book(self) -> Granted | Turn:
         if not self._limits:

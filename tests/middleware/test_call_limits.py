@@ -111,6 +111,30 @@ def test_a_job_with_checkpoints_spreads_its_calls_over_days(jobs, travel, runnin
     assert (counts, jobs.find_job(sent).outcome) == ([2, 4, 5], "succeeded")
 
 
+@pytest.mark.parametrize("checkpoint", [None, "step", "cursor", "atomic"])
+def test_a_job_that_swallows_the_release_is_released_without_skipping_its_call(jobs, travel, running_clock, checkpoint):
+    def call_and_ignore_errors(limit, calls):
+        with ThreadPoolExecutor(1) as pool:
+            pool.submit(call, limit, calls)
+
+    def shape(limit, calls):
+        if checkpoint == "step":
+            current_job.step("call", call_and_ignore_errors, limit, calls)
+        elif checkpoint != "cursor":
+            call_and_ignore_errors(limit, calls)
+        elif not (done := current_job.cursor("calls", start=0)).value:
+            call_and_ignore_errors(limit, calls)
+            done.commit(1)
+
+    task, calls = register(jobs, shape, Limit.per_day(1), atomic=checkpoint == "atomic")
+    jobs.dispatch_many([task(), task()])
+
+    drain(jobs)[1].assert_released()
+    travel(DAY)
+    jobs.work_one().assert_done()
+    assert len(calls) == 2
+
+
 def test_calls_queue_behind_booked_jobs(jobs, running_clock):
     task, _ = register(jobs, in_a_loop, Limit.per_day(1))
     mail = jobs.task("mail", middleware=[RateLimited("api")])(lambda: None)
