@@ -10,6 +10,7 @@ from typing import Any
 from flask import Flask, current_app, request_finished, request_started
 
 from .._internal import log
+from .._internal.app_warnings import configure_warnings
 from ..control import current_job
 from ..dispatch.missing_commit import check_response
 from ..drivers import DriverFactory
@@ -38,6 +39,7 @@ def attach(app: Flask, *, registry: Registry, session: Any, factories: Mapping[s
         )
     state = AppState(app, registry, session, factories=factories, surroundings=build_surroundings)
     app.extensions[EXTENSION] = state
+    configure_warnings(app, state.config.silenced_checks)
     app.extensions[REFRESH_RULE] = RefreshRule(state.config.lock_refresh, _find_job_name)
     watch_request_errors(app, lambda: state.sessions.existing())
     if state.config.on_missing_commit != "discard":
