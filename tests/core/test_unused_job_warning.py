@@ -1,6 +1,6 @@
-"""A task's job that is dropped unused in a request, job or command causes a warning."""
+"""A task's job that is dropped unused causes a warning if that is certainly a mistake, and else a log line."""
 
-import gc
+import threading
 import warnings
 from contextlib import nullcontext
 
@@ -50,8 +50,9 @@ def caught():
 
 @pytest.mark.parametrize("mistake", MISTAKES)
 @pytest.mark.parametrize("place", ["request", "job", "step", "command", "script"])
-def test_a_dropped_job_warns_where_it_was_created(shop, jobs, remind, caught, place, mistake):
+def test_an_unused_job_is_logged_once_with_its_place(shop, jobs, remind, caught, caplog, place, mistake):
     def forget():
+        MISTAKES[mistake](remind)
         MISTAKES[mistake](remind)
 
     match place:
@@ -60,37 +61,63 @@ def test_a_dropped_job_warns_where_it_was_created(shop, jobs, remind, caught, pl
         case "step":
             jobs.run(jobs.task("outer")(lambda: current_job.step("forget", forget))())
         case "command":
+            shop.app.testing = False
             shop.app.test_cli_runner().invoke(shop.app.cli.command("forget")(forget))
         case _:
             shop.app.testing = place == "request"
             with shop.app.test_request_context() if place == "request" else nullcontext():
                 forget()
 
-    (warning,) = caught
-    assert (warning.filename, warning.lineno) == (__file__, MISTAKES[mistake].__code__.co_firstlineno)
-    assert "Write jobs.dispatch(remind(...))" in str(warning.message)
+    (line,) = [line for line in caplog.messages if line.endswith("[unused-job]")]
+    assert line.startswith(f"{__file__}:{MISTAKES[mistake].__code__.co_firstlineno}: ")
+    assert "Write jobs.dispatch(remind(...))" in line
+    assert caught == []
+
+
+@pytest.mark.parametrize("place", ["test", "thread"])
+def test_a_bare_call_warns_at_its_line(remind, caught, place):
+    def forget():
+        for _ in range(100):  # enough for the interpreter to specialise the call
+            remind("Ada")
+
+    if place == "thread":
+        (thread := threading.Thread(target=forget)).start()
+        thread.join()
+    else:
+        forget()
+
+    expected = RuntimeWarning, __file__, forget.__code__.co_firstlineno + 2
+    assert [(each.category, each.filename, each.lineno) for each in caught] == [expected] * 100
+
+
+def test_a_statement_that_keeps_its_jobs_does_not_warn(remind, caught):
+    found = []
+    found.extend(map(remind, "ab"))
+    found.pop()
+
+    assert caught == []
 
 
 def test_a_task_that_is_also_a_command_warns(shop, remind, caught):
     shop.app.test_cli_runner().invoke(shop.app.cli.command("remind")(remind))
-    gc.collect()  # the runner keeps the traceback of the command's exit
 
     assert [warning.category for warning in caught] == [RuntimeWarning]
 
 
 @pytest.mark.parametrize("use", USES)
-def test_a_job_that_is_used_does_not_warn(shop, jobs, remind, caught, use):
+def test_a_job_that_is_used_does_not_warn(shop, jobs, remind, caught, caplog, use):
     with shop.app.test_request_context():
         USES[use](jobs, remind)
 
     assert caught == []
+    assert "unused-job" not in caplog.text
 
 
-def test_a_test_may_inspect_a_job(remind, caught):
-    assert (remind("Ada").tags(), caught) == ((), [])
+def test_a_test_may_inspect_a_job(remind, caught, caplog):
+    assert (remind("Ada").tags(), caught, caplog.text) == ((), [], "")
 
 
-def test_a_replay_or_a_pause_may_drop_the_job_of_a_step(jobs, remind, caught):
+def test_a_replay_or_a_pause_may_drop_the_job_of_a_step(jobs, remind, caught, caplog):
     @jobs.task("outer")
     def outer():
         later = remind("later")
@@ -101,3 +128,4 @@ def test_a_replay_or_a_pause_may_drop_the_job_of_a_step(jobs, remind, caught):
     wake(jobs, jobs.dispatch(outer()), 2)
 
     assert caught == []
+    assert "unused-job" not in caplog.text
