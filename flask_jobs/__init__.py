@@ -1,4 +1,7 @@
-"""Reliable background jobs for Flask."""
+"""Reliable background jobs for Flask.
+
+PYTEST_DONT_REWRITE keeps `pytest.main()` from warning that the app has already imported this plugin's package.
+"""
 
 from importlib import import_module
 from importlib.util import find_spec

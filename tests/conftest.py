@@ -6,9 +6,12 @@ import shutil
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, cast
 
 import pytest
 
+from flask_jobs._internal.app_warnings import configure_warnings
 from flask_jobs.drivers.database import schema
 from tests.support import properties
 from tests.support.apps import KINDS, InProcessShop, build_template_database
@@ -182,3 +185,9 @@ def databases(all_databases: Databases) -> Databases:
     """Like `all_databases`, but each database is emptied when the test first uses it."""
     all_databases.begin_test()
     return all_databases
+
+
+@pytest.fixture(autouse=True)
+def _forget_warnings() -> None:
+    """Outside an app context, the latest app decides what is silenced or a repetition. It may be an earlier test's."""
+    configure_warnings(cast("Any", SimpleNamespace(extensions={})), ())

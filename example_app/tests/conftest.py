@@ -13,14 +13,9 @@ from example_app import create_app
 from example_app.extensions import db
 
 
-def pytest_configure(config: pytest.Config) -> None:
-    """Fail a test that may pass although production would fail."""
-    config.addinivalue_line("filterwarnings", "error::flask_jobs.UnreliableTestWarning")
-
-
 @pytest.fixture
 def app(tmp_path: Path) -> Iterator[Flask]:
-    """An app with temporary files and database. The `jobs_fake` fixture requires the name `app`."""
+    """An app with temporary files and database."""
     app = create_app({"TESTING": True, "SHOP_FOLDER": str(tmp_path)})
     yield app
     with app.app_context():

@@ -9,8 +9,8 @@ from typing import Any
 
 from flask import Flask, current_app, request_finished, request_started
 
-from .._internal import log
-from .._internal.app_warnings import configure_warnings
+from .._internal.app_warnings import configure_warnings, warn
+from ..config import read_silenced_checks
 from ..control import current_job
 from ..dispatch.missing_commit import check_response
 from ..drivers import DriverFactory
@@ -37,9 +37,9 @@ def attach(app: Flask, *, registry: Registry, session: Any, factories: Mapping[s
         raise ConfigurationError(
             f"The app {app.name!r} is already initialised: call init_app once, on one Jobs object."
         )
+    configure_warnings(app, read_silenced_checks(app.config))  # reading the other settings may warn
     state = AppState(app, registry, session, factories=factories, surroundings=build_surroundings)
     app.extensions[EXTENSION] = state
-    configure_warnings(app, state.config.silenced_checks)
     app.extensions[REFRESH_RULE] = RefreshRule(state.config.lock_refresh, _find_job_name)
     watch_request_errors(app, lambda: state.sessions.existing())
     if state.config.on_missing_commit != "discard":
@@ -57,13 +57,22 @@ def attach(app: Flask, *, registry: Registry, session: Any, factories: Mapping[s
         if app.testing or state.config.connection(None).driver == "fake":
             watch_requests(app)
             begin_request(app)
-        for message in () if app.testing else (*state.config.warnings(), *state.idle_schedules()):
-            log.write(logger, logging.WARNING, "%s", message)
+        if not app.testing:
+            _warn_of_settings(state)
 
     state.stop_session_discovery = watch_from_first_context(app, lambda: state.sessions, also=begin)
     # Warn at the first request rather than in every CLI command, since many commands are unrelated to jobs.
     state.on_first_request = on_first_request
     request_started.connect(on_first_request, app)
+
+
+def _warn_of_settings(state: AppState) -> None:
+    for message in state.config.guessed:
+        warn(logger, "unknown-setting", message)
+    for message in state.config.find_relative_paths():
+        warn(logger, "relative-path", message)
+    for message in state.idle_schedules():
+        warn(logger, "idle-schedule", message)
 
 
 def _find_job_name() -> str | None:

@@ -9,10 +9,11 @@ from typing import TYPE_CHECKING
 
 from flask import Flask, request, request_started, request_tearing_down
 
-from .._internal.app_warnings import warn_test
+from .._internal.app_warnings import warn
 from ..dispatch import missing_commit
 from ..dispatch.cancellation import Pending
 from ..dispatch.pusher import PendingPush, leading_pushes
+from ..errors import UnreliableTestWarning
 from ..sessions import transactions
 from ..sessions.internals import shares_app_context
 from .state import EXTENSION, AppState
@@ -49,10 +50,12 @@ def _check_request(app: Flask, **_: object) -> None:
         return
     names = ", ".join(dict.fromkeys(map(_name_of, deferred)))
     production = _predict(state, session, had_written=had_written)
-    warn_test(
+    warn(
+        UnreliableTestWarning,
+        "shared-context",
         f"A request to {request.endpoint!r} ended with jobs still deferred: {names}. {production} This test holds an "
         "app context, so the session stays open and any later commit stores them. Make the request outside the "
-        "context."
+        "context.",
     )
 
 

@@ -13,8 +13,7 @@ from typing import TYPE_CHECKING, Any
 from flask import Flask, current_app, has_app_context
 
 from .. import config, drivers
-from .._internal import log
-from .._internal.app_warnings import warn_test
+from .._internal.app_warnings import warn, warn_test
 from .._internal.cron import Timing
 from .._internal.job_scope import job_connection
 from ..config import ConnectionSettings
@@ -389,7 +388,7 @@ class AppState:
     def check_job(self, job: Job, connection: NamedConnection) -> Sequence[Middleware]:
         """Raise if a worker of this connection could not run the job. Return the job's middleware, if known."""
         if self._dispatch_warnings and (warning := self._dispatch_warnings.pop(connection.settings.name, None)):
-            log.write(logger, logging.WARNING, "%s [local-file]", warning)
+            warn(logger, "local-file", warning)
         cls = type(job)
         layers = self.check_limiters(job) if cls.middleware is not Job.middleware or self.config.middleware else ()
         if record_options(cls) is not None:
@@ -417,7 +416,7 @@ class AppState:
         return Signer(key, self.app.config.get("SECRET_KEY_FALLBACKS") or (), salt=salt)
 
     def _create_driver(self, settings: ConnectionSettings, answer_within: float | None) -> Driver:
-        if "local-file" not in self.config.silenced_checks and (warning := self.check_local_file(settings)):
+        if warning := self.check_local_file(settings):
             self._dispatch_warnings[settings.name] = warning
         surroundings = replace(self._surroundings(self, settings), answer_within=answer_within)
         return drivers.factory(settings.driver, self._factories)(settings, surroundings)

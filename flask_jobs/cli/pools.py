@@ -13,6 +13,7 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
+from .._internal.app_warnings import warn
 from ..app_state import current_state
 from ..config.job_defaults import POOL_KEYS, find_owners
 from ..config.normalize import POOL_OPTIONS
@@ -132,8 +133,12 @@ def select_pools(work: click.Command, options: Options) -> list[Options]:
             message = f"The pool {name} uses connection {other}, so it needs its own `flask jobs work --pool {name}`."
             if names:
                 raise click.UsageError(message)
-            click.echo(f"Warning: {message}", err=True)
+            warn(_print_warning, "pool-connection", message)
     return [pools[name] for name in names or pools if pools[name]["connection"] == connection]
+
+
+def _print_warning(text: str) -> None:
+    click.echo(f"Warning: {text}", err=True)
 
 
 def _warn_of_ignored_options(pools: Mapping[str, Options], options: Options) -> None:
@@ -146,10 +151,11 @@ def _warn_of_ignored_options(pools: Mapping[str, Options], options: Options) -> 
         differing = [key for key in POOL_KEYS.values() if pools[name].get(key, used[key]) != used[key]]
         if ignored := [key for key in differing if not _is_on_command_line(key)]:
             flags = " ".join(f"--{key} {_as_text(pools[name][key])}" for key in ignored)
-            click.echo(
-                f"Warning: With --queue, this worker ignores these settings of JOBS_POOLS[{name!r}]: "
+            warn(
+                _print_warning,
+                "ignored-pool",
+                f"With --queue, this worker ignores these settings of JOBS_POOLS[{name!r}]: "
                 f"{', '.join(ignored)}. Use --pool {name} instead, or pass {flags}.",
-                err=True,
             )
 
 

@@ -16,6 +16,7 @@ import click
 from flask import current_app
 from flask.cli import FlaskGroup, ScriptInfo
 
+from .._internal.app_warnings import warn
 from .._internal.portability import block_signals, can_supervise
 from ..app_state import current_state
 from ..errors import JobsError
@@ -83,7 +84,8 @@ def serve(arguments: Sequence[str]) -> None:
     if server and shutil.which(server[0], path=environment.get("PATH")) is None:
         raise click.UsageError(f"Cannot find the executable {server[0]!r}. Install it, or pass its full path.")
     if {"--debug", "--reload"} & {*server} and not (current_app.debug or {"--reload", "--no-reload"} & {*options}):
-        say("Warning: Only the server reloads. To reload the workers too, use `flask jobs serve --debug`.", err=True)
+        message = "Warning: Only the server reloads. To reload the workers too, use `flask jobs serve --debug`."
+        warn(lambda text: say(text, err=True), "server-reload", message)
     server = server or _find_default_server(context, group)
     _prepare_stores(connection)
     environment["PWD"] = directory = _find_linked_directory(environment)

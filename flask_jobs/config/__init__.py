@@ -183,11 +183,6 @@ class Config:
         """Return the URL of this trace, or None if JOBS_TRACE_URL is not set."""
         return None if self.trace_url is None else self.trace_url.replace("{trace}", trace_id)
 
-    def warnings(self) -> list[str]:
-        """Return a warning for each setting that is valid but probably a mistake, unless its check is silenced."""
-        checks = {"unknown-setting": self.guessed, "relative-path": self.find_relative_paths()}
-        return [warning for name, found in checks.items() if name not in self.silenced_checks for warning in found]
-
     def find_relative_paths(self) -> list[str]:
         """Return a warning for each connection with a relative SQLite path."""
         return [
@@ -242,6 +237,12 @@ def read(source: Mapping[str, Any], driver_keys: DriverKeys) -> Config:
         silenced_checks=_check_names(source.get("JOBS_SILENCED_CHECKS", ())),
         alert_url=source["JOBS_ALERT_URL"] if is_webhook_url(source.get("JOBS_ALERT_URL")) else None,
     )
+
+
+def read_silenced_checks(source: Mapping[str, Any]) -> frozenset[str]:
+    """Read only `JOBS_SILENCED_CHECKS`."""
+    own = {key: value for key, value in source.items() if key.upper() == "JOBS_SILENCED_CHECKS"}
+    return _check_names(normalize(own, {}, lambda driver: ()).get("JOBS_SILENCED_CHECKS", ()))
 
 
 def _pool_connections(pools: object) -> list[str]:

@@ -9,11 +9,13 @@ import logging
 from collections.abc import Callable, Container, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, cast
 
 from flask import Flask, has_request_context, request
 
 from .._internal import log
+from .._internal.app_warnings import warn
 from ..config import OnMissingCommit
 from ..control import running
 from ..driver import Driver, KeepsHistory
@@ -25,7 +27,7 @@ from ..errors import JobsError, MissingCommit
 from ..serializer.index_keys import DISCARDED_TAG, tag_key
 from ..serializer.serializer import Serializer
 from ..sessions import transactions
-from ..sessions.commit_queue import QueuedItem, Uncommitted
+from ..sessions.commit_queue import QueuedItem, Reason, Uncommitted
 from .cancellation import Pending, find_withdrawn
 from .pusher import PendingPush
 
@@ -114,7 +116,14 @@ def log_stored(uncommitted: Uncommitted, logger: logging.Logger) -> None:
     if uncommitted.inserted_rows is not None:
         level = logging.WARNING
         message += " SQLite reuses the ids of the unsaved rows, so a job that was given one can load the wrong row."
-    log.write(logger, level, message, describe(uncommitted))
+    warn(partial(log.write, logger, level), "stored-without-commit", message, describe(uncommitted))
+
+
+def report_mistake(explanation: str, reason: Reason) -> str | None:
+    """Return the warning for the log line of the discarded jobs, or None if the app has silenced it."""
+    texts: list[str] = []
+    warn(texts.append, "dropped-session" if reason is Reason.DROPPED else "missing-commit", explanation)
+    return texts[0] if texts else None
 
 
 def new_error(uncommitted: Uncommitted) -> MissingCommit:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from itertools import chain
 
 from .._internal import log
-from .._internal.app_warnings import warn_test
+from .._internal.app_warnings import warn
 from .._internal.ids import new_id
 from ..app_state import AppState
 from ..config.job_defaults import list_queues
@@ -118,9 +118,11 @@ class Drain:
         for queue in queues:
             if (connection, queue) not in self._unserved:
                 self._unserved.add((connection, queue))
-                warn_test(
+                warn(
+                    UnreliableTestWarning,
+                    "unserved-queue",
                     f"No pool serves the queue {queue!r} of the connection {connection!r}, so in production its jobs "
-                    "run only if you start a worker with --queue. Add the queue, or *, to a pool in JOBS_POOLS."
+                    "run only if you start a worker with --queue. Add the queue, or *, to a pool in JOBS_POOLS.",
                 )
 
 

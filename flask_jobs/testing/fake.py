@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, nullcontext
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from datetime import datetime, timedelta
 from functools import wraps
 from typing import Any, ClassVar, Concatenate, ParamSpec, Protocol, TypeVar, cast
 
-from flask import current_app, has_app_context
+from flask import Flask, current_app, has_app_context
 
-from .._internal.app_warnings import warn_test
+from .._internal.app_warnings import is_wanted, warn, warn_test
 from ..app_state import EXTENSION, AppState
 from ..app_state.shared_context import watch_requests
 from ..dispatch.pusher import PendingPush, leading_pushes
@@ -21,7 +21,9 @@ from ..driver.stored import FailedJob
 from ..driver.validation import queue_name, when
 from ..driver.validation import seconds as as_seconds
 from ..drivers.fake import FakeDriver, Recorded, Recording
-from ..errors import ConfigurationError
+from ..errors import ConfigurationError, NotRegistered, UnreliableTestWarning
+from ..events import job_dispatched
+from ..job import Job, Task
 from ..registry.options import read_or_default
 from ..sessions.transactions import queued_for
 from .draining import Drain
@@ -99,6 +101,7 @@ class FakeQueue:
         self._state = state
         self._recording = Recording() if recording is None else recording
         self._replacement: FakeScope | None = None
+        self._others: list[FakeQueue] = []  # the fakes of a test's other apps, whose jobs count as this one's
 
     @classmethod
     @contextmanager
@@ -115,6 +118,7 @@ class FakeQueue:
                 yield queue
         finally:
             cls._active.remove(queue)
+            queue._recording.has_ended = True
 
     @classmethod
     def _find_active(cls) -> FakeQueue:
@@ -122,7 +126,7 @@ class FakeQueue:
         state = current_app.extensions.get(EXTENSION) if has_app_context() else None
         for queue in reversed(cls._active):
             if state is None or queue._state is state:
-                return queue
+                return next((first for first in cls._active if queue in first._others), queue)
         if state is not None and state.connections.settings(None).driver == "fake":
             return queue_of(state, None)
         raise _NoActiveFake(
@@ -137,12 +141,13 @@ class FakeQueue:
     @_hybrid
     def duplicates(self, job: ExpectedJob | None = None, where: Condition | None = None) -> list[PushedJob]:
         """Return the jobs dropped as duplicates, in order. `holder` identifies the job that held the unique key."""
-        return self._matching(self._recorded(self._recording.duplicates), job, where)
+        return [push for fake in self._fakes(job) for push in fake._matching(fake._recording.duplicates, job, where)]
 
     @_hybrid
     def cancelled(self, job: ExpectedJob | None = None, where: Condition | None = None) -> list[PushedJob]:
         """Return the jobs that were pushed and then cancelled, in order. They also appear in `pushed`."""
-        return [push for push in self._find(job, where) if push.id in self._recording.cancelled_ids]
+        ids = {id_ for fake in self._fakes() for id_ in fake._recording.cancelled_ids}
+        return [push for push in self._find(job, where) if push.id in ids]
 
     @_hybrid
     def has_pushed(self, job: ExpectedJob, where: Condition | None = None) -> bool:
@@ -273,8 +278,9 @@ class FakeQueue:
     def batches(self) -> list[PushedBatch]:
         """The dispatched batches, in order."""
         return [
-            PushedBatch(one.package, tuple(self._push(member, one) for member in one.package.members))
-            for one in self._recording.pushed
+            PushedBatch(one.package, tuple(fake._push(member, one) for member in one.package.members))
+            for fake in self._fakes()
+            for one in fake._recording.pushed
             if isinstance(one.package, BatchPush)
         ]
 
@@ -282,8 +288,9 @@ class FakeQueue:
     def chains(self) -> list[PushedChain]:
         """The dispatched chains, in order."""
         return [
-            PushedChain(tuple(self._push(link, one) for link in one.package.links))
-            for one in self._recording.pushed
+            PushedChain(tuple(fake._push(link, one) for link in one.package.links))
+            for fake in self._fakes()
+            for one in fake._recording.pushed
             if isinstance(one.package, ChainPush)
         ]
 
@@ -304,7 +311,8 @@ class FakeQueue:
     @_hybrid_property
     def failed(self) -> list[FailedJob]:
         """The jobs that failed permanently in `drain()`, oldest first."""
-        failed = [job for driver in self._drivers.values() for job in driver.failed(limit=driver.count_failed())]
+        drivers = [driver for fake in self._fakes() for driver in fake._drivers.values()]
+        failed = [job for driver in drivers for job in driver.failed(limit=driver.count_failed())]
         return sorted(failed, key=lambda job: job.failed_at)
 
     @_hybrid
@@ -338,11 +346,15 @@ class FakeQueue:
             seconds = instant(when(until, what="until"), now) - now
         names = queue.split(",") if isinstance(queue, str) else queue
         queues = None if names is None else [queue_name(name) for name in names]
-        accepts = None if only is None else match_any(self._state, only)
-        drain = Drain(self._state, self._recording, queues=queues, accepts=accepts, seconds=seconds)
-        # Follow-up dispatches must not reach a real store, even after the `jobs.fake()` block has exited.
-        with nullcontext() if self._replacement is None else self._state.connections.diverted(self._replacement):
-            return drain.run(limit=limit, resume=resume, raise_errors=raise_errors, list_waiting=self._waiting)
+        selected = [only] if isinstance(only, str | type | Task | Job) else list(only or ())
+        results: list[Result] = []
+        for fake in self._fakes():
+            own = [job for job in selected if fake in self._fakes(job)]
+            accepts = None if only is None else match_any(fake._state, own)
+            drain = Drain(fake._state, fake._recording, queues=queues, accepts=accepts, seconds=seconds)
+            with fake._reinstalled():
+                results += drain.run(limit=limit, resume=resume, raise_errors=raise_errors, list_waiting=fake._waiting)
+        return results
 
     @_hybrid
     def travel(self, to: float | timedelta | datetime) -> None:
@@ -353,13 +365,16 @@ class FakeQueue:
         """
         now = self._recording.now()
         seconds = instant(when(to, what="to"), now) - now
-        with nullcontext() if self._replacement is None else self._state.connections.diverted(self._replacement):
+        with self._reinstalled():
             FakeScheduler(self._state, self._recording, self._replacement).travel(seconds)
+        for other in self._others:  # variants of an app have the same schedules, which must fire only once
+            other._recording.seconds_ahead += seconds
 
     @_hybrid
     def reset(self) -> None:
         """Delete all recorded and waiting jobs."""
-        self._recording.reset()
+        for fake in self._fakes():
+            fake._recording.reset()
         if self._replacement is not None:
             self._replacement.bypassed.clear()
 
@@ -367,25 +382,44 @@ class FakeQueue:
     def _drivers(self) -> Mapping[str, FakeDriver]:
         return self._recording.drivers
 
-    def _recorded(self, entries: Iterable[Recorded]) -> list[PushedJob]:
-        return [self._push(entry.package, entry) for entry in entries if isinstance(entry.package, Push)]
+    @contextmanager
+    def _reinstalled(self) -> Iterator[None]:
+        """Keep follow-up dispatches from a real store, even after the `jobs.fake()` block has exited."""
+        had_ended, self._recording.has_ended = self._recording.has_ended, False
+        try:
+            with nullcontext() if self._replacement is None else self._state.connections.diverted(self._replacement):
+                yield
+        finally:
+            self._recording.has_ended = had_ended
+
+    def _fakes(self, job: ExpectedJob | None = None) -> list[FakeQueue]:
+        """Return the fakes of the apps that have registered the job, or else this one."""
+        if job is None or not self._others:
+            return [self, *self._others]
+        found = []
+        for fake in self._fakes():
+            with suppress(NotRegistered):
+                JobPattern(fake._state, job)
+                found.append(fake)
+        return found or [self]
 
     def _push(self, push: Push, entry: Recorded) -> PushedJob:
         return PushedJob(push, entry.connection, entry.at, self._state, entry.holder)
 
     def _pattern(self, job: ExpectedJob) -> JobPattern:
-        return JobPattern(self._state, job)
+        return JobPattern(self._fakes(job)[0]._state, job)
 
     def _matching(
-        self, found: Sequence[PushedJob], job: ExpectedJob | None, where: Condition | None
+        self, entries: Iterable[Recorded], job: ExpectedJob | None, where: Condition | None
     ) -> list[PushedJob]:
+        found = [self._push(entry.package, entry) for entry in entries if isinstance(entry.package, Push)]
         if job is not None:
             pattern = self._pattern(job)  # built even if no job was pushed, so that a wrong name always raises
             found = [push for push in found if pattern.matches(push.push.envelope)]
         return [push for push in found if where is None or push.satisfies(where)]
 
     def _find(self, job: ExpectedJob | None, where: Condition | None = None) -> list[PushedJob]:
-        return self._matching(self._recorded(self._recording.pushed), job, where)
+        return [push for fake in self._fakes(job) for push in fake._matching(fake._recording.pushed, job, where)]
 
     def _find_or_warn(self, job: ExpectedJob, where: Condition | None) -> list[PushedJob]:
         """Like `_find`, but warn if an empty result does not prove that no such job was dispatched."""
@@ -448,6 +482,38 @@ class FakeQueue:
     def _waiting(self) -> str:
         ids = {job.envelope.id for driver in self._drivers.values() for q in driver.queues() for job in driver.jobs(q)}
         return pushed_text([push for push in self.pushed() if push.id in ids])
+
+
+class AppFakes(ExitStack):
+    """Fakes the apps of one test, and warns at its end if another app has dispatched. `queue` sees the jobs of all."""
+
+    def __init__(self, first: Flask) -> None:
+        super().__init__()
+        self.queue = self.enter_context(FakeQueue.installed(first.extensions[EXTENSION]))
+        self._unfaked: set[str] = set()
+        self.callback(self._warn_of_unfaked)
+        self.enter_context(job_dispatched.connected_to(self._check_dispatch))
+
+    def add(self, app: Flask) -> Callable[[], None]:
+        """Fake this app too, and return a function that ends its fake early."""
+        stack, state = self.enter_context(ExitStack()), app.extensions[EXTENSION]
+        if all(fake._state is not state for fake in self.queue._fakes()):
+            self.queue._others.append(stack.enter_context(FakeQueue.installed(state)))
+        return stack.close
+
+    def _check_dispatch(self, app: Flask, *, connection: str, **_: object) -> None:
+        state = app.extensions[EXTENSION]
+        has_fake = any(fake._state is state for fake in FakeQueue._active)
+        if not has_fake and state.connections.settings(connection).driver != "fake" and is_wanted("other-app"):
+            self._unfaked.add(app.name)  # if warnings are errors, one that a receiver issued would only be logged
+
+    def _warn_of_unfaked(self) -> None:
+        message = (
+            "Another app (%s) dispatched jobs, which jobs_fake did not record. Return that app from a fixture of the "
+            "test, or use jobs.fake() in its context."
+        )
+        for name in sorted(self._unfaked):
+            warn(UnreliableTestWarning, "other-app", message, name)
 
 
 def queue_of(state: AppState, connection: str | None) -> FakeQueue:

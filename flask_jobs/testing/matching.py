@@ -118,9 +118,9 @@ class _PatternEncoder(Encoder):
         return super()._object(value, depth, scope)
 
 
-def match_any(state: AppState, jobs: ExpectedJob | Iterable[ExpectedJob]) -> Callable[[Envelope], bool]:
-    """Return a predicate for the envelopes that match this job, or any of these jobs."""
-    patterns = [JobPattern(state, job) for job in ([jobs] if isinstance(jobs, str | type | Task | Job) else jobs)]
+def match_any(state: AppState, jobs: Iterable[ExpectedJob]) -> Callable[[Envelope], bool]:
+    """Return a predicate for the envelopes that match any of these jobs."""
+    patterns = [JobPattern(state, job) for job in jobs]
     return lambda envelope: any(pattern.matches(envelope) for pattern in patterns)
 
 

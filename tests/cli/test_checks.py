@@ -16,7 +16,7 @@ from flask_sqlalchemy import SQLAlchemy
 
 from flask_jobs import Job, Jobs
 from flask_jobs.cli import jobs_cli
-from flask_jobs.operations.checks.catalog import PROBLEMS, WARNINGS
+from flask_jobs.operations.checks.catalog import PROBLEMS
 from tests.support.database_users import restricted_database
 from tests.support.databases import MARIADB, POSTGRESQL, required_server, run_statements
 from tests.support.servers import redis_server
@@ -116,10 +116,10 @@ def test_check_names_every_cause_for_which_work_refuses_to_start(deploy, monkeyp
     assert found.keys() & {*PROBLEMS, "no-store"}
 
 
-def test_the_reference_has_a_line_for_each_check():
+def test_the_reference_has_a_line_for_each_problem():
     text = (Path(__file__).parents[2] / "docs/reference/cli.md").read_text().partition("\n## check")[2]
 
-    assert re.findall(r"^\| `([a-z-]+)` \|", text, re.MULTILINE) == [*PROBLEMS, *WARNINGS]
+    assert re.findall(r"^\| `([a-z-]+)` \|", text, re.MULTILINE) == [*PROBLEMS]
 
 
 @pytest.mark.parametrize("silenced", [[], ["pool-size"], "grace, Pool-Size"])

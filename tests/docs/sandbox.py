@@ -153,7 +153,7 @@ class Sandbox:
     def _pytest(self, arguments: list[str]) -> str:
         # Loading the plugins that only our own tests need would take longer than the tests of a page.
         plain = ("-q", "-p", "no:cacheprovider", "-c", "/dev/null", "--rootdir", ".", "-p", "flask_jobs")
-        return self._process("pytest", *plain, *arguments, PYTEST_DISABLE_PLUGIN_AUTOLOAD="1")
+        return self._process("pytest", *plain, "-o", "jobs_strict=true", *arguments, PYTEST_DISABLE_PLUGIN_AUTOLOAD="1")
 
     def _process(self, module: str, *arguments: str, **environment: str) -> str:
         done = subprocess.run(

@@ -268,7 +268,6 @@ def test_each_of_many_rows_is_read_only_under_its_own_lock(shop, caplog):
         shop.session.execute(sa.select(Order.id).with_for_update())
         seen.extend(order.state for order in orders[:2])
 
-    row_refresh.warn_once.cache_clear()
     run(shop, body, orders).assert_done()
 
     assert seen == ["paid", "new"]
@@ -277,7 +276,6 @@ def test_each_of_many_rows_is_read_only_under_its_own_lock(shop, caplog):
 
 @on(*SQL)
 def test_a_streamed_locking_query_returns_all_its_rows_and_reports_that_it_refreshes_none(shop, caplog):
-    row_refresh.warn_once.cache_clear()
     seen, query = [], sa.select(Order).with_for_update().execution_options(yield_per=1)
     shop.add_order()
 
@@ -479,7 +477,6 @@ def test_a_value_that_cannot_be_compared_is_kept_and_reported(shop, invoice, cap
         credit = invoice.account.credit
         assert shop.session.get(Account, invoice.account_id, with_for_update=True).credit is credit
 
-    row_refresh.warn_once.cache_clear()
     run(shop, body, invoice).assert_done()
 
     assert "could not refresh Account.credit" in caplog.text

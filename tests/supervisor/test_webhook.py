@@ -131,7 +131,7 @@ def test_the_command_reports_the_response_without_the_url(bound, endpoint, statu
 def test_an_invalid_url_is_ignored_with_a_warning(tmp_path, url):
     app = create_app(tmp_path, url)
     with app.app_context():
-        [warning] = current_state().config.warnings()
+        [warning] = current_state().config.guessed
 
     result = app.test_cli_runner().invoke(jobs_cli, ["test-alert"])
 

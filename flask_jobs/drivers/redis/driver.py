@@ -10,7 +10,7 @@ from typing import Any
 from redis import Redis, RedisCluster
 
 from ... import clock as time
-from ..._internal import log
+from ..._internal.app_warnings import warn
 from ...config import Clock
 from ...driver import PORTION, KeepsLocks, Renewable, TracksProgress
 from ...driver.envelope import Exchange, Popped, Progress, Reservation, Room, Settled, Settlement
@@ -268,7 +268,7 @@ def check_server(server: Server, *, allow_eviction: bool = False) -> None:
     if problem := _version_problem(info):
         raise ConfigurationError(problem)
     if not allow_eviction and (problem := _eviction_problem(info)):
-        log.write(logger, logging.WARNING, "%s", problem)
+        warn(logger, "eviction-policy", "%s", problem)
 
 
 def _version_problem(info: Mapping[str, str]) -> str | None:

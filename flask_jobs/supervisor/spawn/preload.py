@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 
-from ..._internal import log
+from ..._internal.app_warnings import warn
 from ...errors import ConfigurationError
 from ...worker.process import SupervisorHandle
 from .fork_safety import close_idle_connections, find_obstacles, find_shared_resources
@@ -26,7 +26,7 @@ def start_fork_server() -> tuple[ForkServer, SupervisorHandle | None]:
         )
     if shared := dict.fromkeys(find_shared_resources()):
         message = "With --preload, all workers share these: %s. If each worker needs its own, open it on first use."
-        log.write(logger, logging.WARNING, message, ", ".join(shared))
+        warn(logger, "preload", message, ", ".join(shared))
     try:
         adopt_descendants()
     except (OSError, AttributeError) as error:
@@ -47,6 +47,6 @@ def renew_fork_server(handle: SupervisorHandle) -> SupervisorHandle:
     if obstacles := list(find_obstacles(own=handle.descriptors)):
         connection.close()
         message = "--preload is disabled and each worker loads the app itself, because the app left these open: %s."
-        log.write(logger, logging.WARNING, message, ", ".join(obstacles))
+        warn(logger, "preload", message, ", ".join(obstacles))
         return handle
     return spawn_fork_server(connection, release=handle.close) or handle

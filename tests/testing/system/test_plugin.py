@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -41,14 +42,18 @@ def run(folder: Path, *arguments: str, **files: str) -> str:
     for name, text in files.items():
         (folder / f"{name}.py").write_text(dedent(text).replace("{folder}", str(folder)))
     (folder / "pytest.ini").write_text("[pytest]\nfilterwarnings = error\n")
+    return run_module(folder, "pytest", "-q", "-p", "flask_jobs", "-p", "no:cacheprovider", *arguments)
+
+
+def run_module(folder: Path, *arguments: str) -> str:
     done = subprocess.run(
         # Autoload is off because loading the other installed plugins takes longer than the tests.
-        [sys.executable, "-m", "pytest", "-q", "-p", "flask_jobs", "-p", "no:cacheprovider", *arguments],
+        [sys.executable, "-m", *arguments],
         env={**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
         cwd=folder,
         capture_output=True,
         text=True,
-        timeout=60,
+        timeout=110,
         check=False,
     )
     return done.stdout + done.stderr
@@ -128,3 +133,202 @@ def test_unused_plugin_imports_no_heavy_modules(tmp_path: Path) -> None:
     )
 
     assert "1 passed" in output
+
+
+def list_failures(output: str) -> set[str]:
+    return set(re.findall(r"^(?:FAILED|ERROR) \S+::(\w+)", output, re.MULTILINE))
+
+
+def test_the_apps_of_all_fixtures_are_faked(tmp_path: Path) -> None:
+    output = run(
+        tmp_path,
+        shop=APP,
+        conftest="""
+            import pytest
+            from shop import create_app
+
+            @pytest.fixture
+            def site():
+                site = create_app()
+                site.secret_key = "other"
+                return site
+
+            @pytest.fixture
+            def browser():
+                return create_app().test_client()
+
+            @pytest.fixture
+            def seeded(jobs_fake, site):
+                site.test_client().post("/greet/seed")
+        """,
+        test_without_app="""
+            def test_fake_first(jobs_fake, seeded):
+                jobs_fake.assert_count(1)
+
+            def test_fake_in_a_fixture(seeded, jobs_fake):
+                jobs_fake.assert_count(1)
+
+            def test_client(browser, jobs_fake):
+                browser.post("/greet/ada")
+                jobs_fake.assert_count(1)
+        """,
+        test_with_app="""
+            import pytest
+            from flask_jobs import FakeQueue
+            from shop import Greet, create_app, jobs
+
+            @pytest.fixture
+            def app():
+                return create_app()
+
+            def test_several(app, browser, jobs_fake, site):
+                for client in app.test_client(), browser, site.test_client():
+                    client.post("/greet/ada")
+                FakeQueue.assert_pushed_times(Greet("ada"), 3)
+                assert len(jobs_fake.drain(raise_errors=True)) == 3
+
+            def test_unknown_app(jobs_fake):
+                with create_app().app_context():
+                    jobs.dispatch(Greet("ada"), connection="sync")
+
+            def test_app_with_its_own_fake(jobs_fake):
+                with create_app().app_context(), jobs.fake():
+                    jobs.dispatch(Greet("ada"))
+        """,
+    )
+
+    assert list_failures(output) == {"test_unknown_app"}, output
+    assert "[other-app]" in output
+    assert not (tmp_path / "jobs.sqlite").exists()
+
+
+def test_strict_mode_fails_only_the_tests_that_cause_a_warning(tmp_path: Path) -> None:
+    output = run(
+        tmp_path,
+        "-ojobs_strict=true",
+        test_strict="""
+            import flask, flask_jobs, flask_sqlalchemy, pytest
+
+            db, jobs = flask_sqlalchemy.SQLAlchemy(), flask_jobs.Jobs()
+
+            class User(db.Model):
+                id = db.Column(db.Integer, primary_key=True)
+
+            @jobs.task("forget")
+            def forget():
+                db.session.add(User())
+
+            @pytest.fixture
+            def app(request):
+                app = flask.Flask("shop")
+                app.config.update(TESTING=True, SECRET_KEY="x", SQLALCHEMY_DATABASE_URI="sqlite://")
+                app.config.update(getattr(request, "param", {}))
+                db.init_app(app)
+                jobs.init_app(app)
+                with app.app_context():
+                    db.create_all()
+                    yield app
+                    db.session.remove()
+                    db.engine.dispose()
+
+            def setting(**config):
+                return pytest.mark.parametrize("app", [config], indirect=True)
+
+            @pytest.fixture
+            def before(app):
+                jobs.run(forget())
+
+            @pytest.fixture
+            def after(app):
+                yield
+                jobs.run(forget())
+
+            def test_bad_job(jobs_fake):
+                jobs.dispatch(forget())
+                jobs_fake.drain(raise_errors=True)
+
+            def test_bad_setup(before): ...
+            def test_bad_teardown(after): ...
+            def test_innocent(): ...
+
+            @pytest.mark.jobs_allow("uncommitted-changes")
+            def test_allowed(before, after): ...
+
+            @setting(JOBS_SILENCED_CHECKS=["uncommitted-changes"])
+            def test_silenced(before): ...
+
+            @setting(JOBS_ON_MISSING_COMMIT="raise")
+            def test_caller_commits(app, jobs_fake):
+                db.session.add(User())
+                jobs.dispatch(forget())
+
+            @pytest.mark.jobs_allow("minutes")
+            def test_bad_commit(app, jobs_fake):
+                test_caller_commits(app, jobs_fake)
+                db.session.remove()
+
+            @setting(JOBS_ON_MISSING_COMMIT="store")
+            def test_bad_store(app, jobs_fake):
+                test_bad_commit(app, jobs_fake)
+
+            def test_unused(app, caplog):
+                with app.test_request_context():
+                    str(forget())
+                assert "[unused-job]" in caplog.text
+
+            def test_bad_first():
+                from flask_jobs.driver.validation import parse_duration
+                parse_duration("1M")
+
+            def test_bad_repetition():
+                test_bad_first()
+        """,
+    )
+
+    expected = {"job", "setup", "teardown", "commit", "store", "first", "repetition"}
+    assert list_failures(output) == {f"test_bad_{name}" for name in expected}, output
+    assert output.count("\nIf this is intended, mark the test with @pytest.mark.jobs_allow(") >= len(expected)
+
+
+def test_pytest_in_a_flask_command_causes_no_warning(tmp_path: Path) -> None:
+    (tmp_path / "test_it.py").write_text("def test_it(): ...")
+    (tmp_path / "app.py").write_text(
+        dedent("""
+            import flask, flask_jobs, pytest
+
+            app = flask.Flask("shop")
+            flask_jobs.Jobs(app)
+            app.cli.command("test")(lambda: pytest.main(["-q", "-p", "flask_jobs"]))
+        """)
+    )
+
+    assert "1 passed in" in run_module(tmp_path, "flask", "test")
+
+
+def test_the_shop_passes_in_strict_mode(tmp_path: Path) -> None:
+    shop = Path(__file__).parents[3] / "example_app"
+
+    output = run_module(shop, "pytest", "-q", "-p", "flask_jobs", "-p", "no:cacheprovider", f"--basetemp={tmp_path}")
+
+    assert "jobs_strict = true" in (shop / "pytest.ini").read_text()
+    assert re.search(r"^\d+ passed in", output, re.MULTILINE), output
+
+
+def test_the_first_app_of_the_readme_passes_in_strict_mode(tmp_path: Path) -> None:
+    readme = (Path(__file__).parents[3] / "README.md").read_text("utf-8")
+    output = run(
+        tmp_path,
+        "-ojobs_strict=true",
+        hello=readme.split("<!-- file: hello.py -->\n```python\n")[1].split("```")[0],
+        test_hello="""
+            from hello import app, jobs
+
+            def test_it():
+                app.test_client().get("/greet/Ada")
+                with app.app_context():
+                    jobs.work_one().assert_done()
+                    jobs.close()
+        """,
+    )
+
+    assert "1 passed in" in output
