@@ -307,8 +307,14 @@ class AppState:
             read_stored_meta=partial(read_stored_meta, self.records),
             remember_skip=partial(endings.remember_skip, self.records),
         )
-        remember = partial(endings.remember_progress, self.records)
-        return Executor(loader=loader, scope=scope, app=app, events=self.events(connection), remember_progress=remember)
+        return Executor(
+            loader=loader,
+            scope=scope,
+            app=app,
+            events=self.events(connection),
+            remember_progress=partial(endings.remember_progress, self.records),
+            report_swallowed=partial(endings.report_swallowed, self.records),
+        )
 
     def reload_rows(self, envelope: Envelope, reload: LoadRows | None = None) -> None:
         """Reload the job's rows, and expire the session's other instances. `reload` replaces the default loader."""

@@ -77,6 +77,7 @@ class Executor:
         app: AppRuntime,
         events: JobEvents,
         remember_progress: Callable[[JobRun], None] = lambda run: None,
+        report_swallowed: Callable[[JobRun], None] = lambda run: None,
     ) -> None:
         self.holds_sqlite_lock = scope.holds_sqlite_lock
         self.on_hook_error: Callable[[BaseException], None] = lambda error: None
@@ -86,6 +87,7 @@ class Executor:
         self._app = app
         self._events = events
         self._remember_progress = remember_progress
+        self._report_swallowed = report_swallowed
         self._resolve = Resolver()
 
     def run(
@@ -125,6 +127,8 @@ class Executor:
             self._app.remember_skip(run, run.outcome)
         elif run.progress is not None:
             self._remember_progress(run)
+        if run.swallowed is not None:
+            self._report_swallowed(run)
         seconds, undo = clock.monotonic() - began, run.undo_calls()
         return Attempt(
             run.outcome, options, run.job, seconds, undo, now, run.redactor, run.checkpoints, scope, run.line_limit

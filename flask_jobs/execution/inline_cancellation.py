@@ -34,10 +34,11 @@ class InlineCancellation:
     def __contains__(self, receipt: object) -> bool:
         return receipt == self.reservation.receipt and bool(read_cancel_request(self.worker.driver, self.reservation))
 
-    def _run_timed(self, limit: float, body: Callable[[], None], *, grace: float = 0) -> None:
+    def _run_timed(self, limit: float, body: Callable[[], None], *, grace: float = 0) -> BaseException | None:
         self._raise_if_cancelled()
-        self.worker.timer(limit, body, grace=grace)
+        swallowed = self.worker.timer(limit, body, grace=grace)
         self._raise_if_cancelled()
+        return swallowed
 
     def _is_stopping(self) -> bool:
         self._raise_if_cancelled()

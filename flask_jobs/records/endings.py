@@ -6,16 +6,19 @@ Such a job may have no record, and only its worker can write one. The same conte
 from __future__ import annotations
 
 import logging
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
 
 from .. import clock
 from .._internal import log
+from .._internal.app_warnings import warn
 from ..driver import Driver, KeepsNotes
 from ..driver.envelope import Progress, Reservation
 from ..driver.notes import Note
 from ..driver.stored import FailedJob, StoredJob, StoredRecord
 from ..errors import MalformedEnvelope, NewerVersion, SchemaMissing
+from ..events import log_fields
 from ..execution.outcome import Done, Skipped, Yielded
 from ..execution.pipeline import JobRun
 from ..serializer.metadata import options_of
@@ -47,6 +50,21 @@ def remember_progress(records: AppRecords, run: JobRun) -> None:
     if isinstance(run.outcome, Yielded) or (isinstance(run.outcome, Done) and run.outcome.has_result):
         return
     _remember(records, run.driver, run.reservation, None, progress=run.progress)
+
+
+def report_swallowed(records: AppRecords, run: JobRun) -> None:
+    """Warn about a job that succeeded by swallowing its interruption, and store the warning for the job's page."""
+    if not isinstance(run.outcome, Done):
+        return
+    job, name = run.reservation, "swallowed-interruption"
+    message = (
+        f"It caught {type(run.swallowed).__name__} and returned, so it counts as succeeded and will not run again, "
+        "although its work may be incomplete. Replace a bare `except:` with `except Exception:`, and do not `return` "
+        "in a `finally` block."
+    )
+    if warn(logger, name, "Job %s (%s): %s", job.envelope.id, job.envelope.name, message, fields=log_fields(job)):
+        # Not in the job's record: a failure to write that would change the outcome.
+        _remember(records, run.driver, job, None, progress=run.progress, warnings={name: message})
 
 
 def find_progress(records: AppRecords, driver: Driver, job: Reservation | StoredJob | FailedJob) -> Progress | None:
@@ -86,12 +104,15 @@ def _remember(
     reason: str | None,
     *,
     progress: Progress | None = None,
+    warnings: Mapping[str, str] | None = None,
 ) -> None:
     if not isinstance(driver, KeepsNotes):
         return
     envelope, options = job.envelope, records.options_for(job.envelope)
     meta, now = records.meta_of(envelope), clock.now()
     data = RecordData(envelope.name, job.pushed_at, queue=envelope.queue, ended_at=now, meta=meta, end_reason=reason)
+    if warnings:
+        data = replace(data, warnings=dict(warnings))
     try:
         if progress is None and job.history:
             progress = find_progress(records, driver, job)
@@ -102,5 +123,6 @@ def _remember(
         with suppress(SchemaMissing):  # reported by `flask jobs status` and at worker startup
             driver.write_notes([note], keep=_MAX_STORED if driver.durable else _MAX_IN_MEMORY)
     except Exception:  # the attempt has ended either way, and a third-party driver may raise anything
-        what = f"the last progress of job {envelope.id}" if reason is None else f"that job {envelope.id} was {reason}"
+        detail = "warning" if warnings else "last progress"
+        what = f"the {detail} of job {envelope.id}" if reason is None else f"that job {envelope.id} was {reason}"
         log.exception(logger, "Could not store %s.", what, level=logging.WARNING)

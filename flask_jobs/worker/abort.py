@@ -52,11 +52,11 @@ class AbortingTimer:
         self._subprocesses: list[subprocesses.Process] = []
         timer.on_interrupt = self._on_interrupt
 
-    def __call__(self, limit: float, body: Callable[[], None], *, grace: float = 0) -> None:
+    def __call__(self, limit: float, body: Callable[[], None], *, grace: float = 0) -> BaseException | None:
         """Call `body`, and interrupt it if it exceeds the time limit."""
         self._began = clock.monotonic()
         try:
-            self._timer(limit, body, grace=grace)
+            return self._timer(limit, body, grace=grace)
         except (JobTimeout, JobInterrupted):
             self._collect_subprocesses(subprocesses.is_child_of_this_thread)
             self._abort()

@@ -13,6 +13,7 @@ from ...driver import UNFINISHED_RECORD, Driver, Inspectable, KeepsRecords, Stor
 from ...driver.envelope import Envelope, Progress
 from ...driver.stored import StoredRecord
 from ...errors import MalformedEnvelope, NewerVersion, UnknownJob
+from ...records.endings import find_ending
 from ...serializer.codec import JSON
 from ...serializer.describing import readable
 from ...serializer.records import WAIT_PREFIX, RecordData
@@ -75,10 +76,12 @@ def summarize_record(bound: BoundConnection, job: AnyJob | str, *, hide_values: 
         return RecordSummary(problem=str(error))
     if isinstance(job, str):
         data = FallbackReader(bound.state.records, bound.require(Inspectable)).read_ending(job, data)
+        if (ending := find_ending(bound.state.records, bound.driver, job)) is not None:
+            data = replace(data, warnings={**data.warnings, **ending.warnings})
     else:
         data = replace(data if data.belongs_to(job) else RecordData(), meta=bound.state.records.meta_of(job.envelope))
     if (name := data.name if isinstance(job, str) else job.name) is None:
-        return RecordSummary(end_reason=data.end_reason)
+        return RecordSummary(end_reason=data.end_reason, warnings=data.warnings)
     is_sensitive = data.is_sensitive or _may_be_sensitive(bound, name)
     redact = _name_redactor(bound, job, record=record, name=name) if is_sensitive else str
     show: Callable[[JSON], str] = (lambda _: HIDDEN) if hide_values or is_sensitive else readable
