@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import logging
 import uuid
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 
 from .. import clock
+from .._internal.app_warnings import warn
 from .._internal.ids import MAX_PART, derived_id, new_id, new_workflow_id, part_id
 from ..config import ConnectionSettings
 from ..driver import Driver, HoldsKeys, KeepsRecords, RunsLines, RunsPartitions
@@ -29,12 +31,15 @@ from ..registry.options import (
     record_options,
     unique_key_of,
 )
+from ..registry.unique_ids import describe_missing_unique_id
 from ..serializer.metadata import JobTick, Metadata, options_of, tick_of
 from ..serializer.serializer import Serializer
 from .results import Options
 
 MEMBER_PARTS = range(FIRST_MEMBER_PART, FIRST_MEMBER_PART + 20)
 """The numbers of the first members of a batch with metadata. Added members copy it from one that was not skipped."""
+
+logger = logging.getLogger(__name__)
 
 
 @fast_dataclass
@@ -248,6 +253,8 @@ class EnvelopeBuilder:
             connection.require_keys()
             scope = serializer.carried_values(Envelope(id_, name, queue, body), scope=True)
             ties = replace(ties or Ties(), key=unique_key_of(job, name, redactor or str, scope=scope))
+            if ties.key is not None and (message := describe_missing_unique_id(type(job), name)):  # type: ignore[arg-type]  # classes are hashable
+                warn(logger, "unique-id", message, once=name)
         if (partition := partition_of(job, queue, redactor or str)) is not None:
             connection.require_partitions()
             ties = replace(ties or Ties(), partition=partition)

@@ -19,6 +19,7 @@ from ...errors import (
 from ...job import Job
 from ...registry import options
 from ...registry.hints import find_misspellings
+from ...registry.unique_ids import describe_missing_unique_id
 from ...sessions.base import NoSessions
 from ..findings import Finding
 from .deployment import Deployment, Skipped
@@ -48,6 +49,13 @@ def check_ignored_options(deployment: Deployment) -> Iterator[Finding]:
     for name, cls in deployment.state.registry.jobs().items():
         messages = (*find_misspellings(cls), *options.find_shadowed(cls), *options.find_invalid(cls, only_ignored=True))
         yield from (Finding("options", message, subject=name) for message in messages)
+
+
+def check_unique_ids(deployment: Deployment) -> Iterator[Finding]:
+    """Warn about unique jobs whose key ignores their arguments."""
+    for name, cls in deployment.state.registry.jobs().items():
+        if options.read_or_default(cls, "unique") and (message := describe_missing_unique_id(cls, name)):  # type: ignore[arg-type]  # classes are hashable
+            yield Finding("options", message, subject=name)
 
 
 def check_session(deployment: Deployment) -> Iterator[Finding]:
