@@ -81,14 +81,16 @@ def is_stream_open(context: ExecutionContext | None) -> bool:
     return cursor is not None and not getattr(cursor, "closed", False) and bool(getattr(cursor, "connection", True))
 
 
-def begin_on_sqlite(cursor: object) -> None:
-    """Send the BEGIN that sqlite3 postpones until the first INSERT, UPDATE or DELETE."""
+def begin_on_sqlite(cursor: object) -> bool:
+    """Send the BEGIN that sqlite3 postpones until the first INSERT, UPDATE or DELETE. Return whether it was sent."""
     if not isinstance(cursor, sqlite3.Cursor):
-        return
+        return False
     connection = cursor.connection
     legacy = getattr(connection, "autocommit", -1) == -1  # sqlite3.LEGACY_TRANSACTION_CONTROL, from Python 3.12 on
     if legacy and connection.isolation_level is not None and not connection.in_transaction:
         connection.execute(f"BEGIN {connection.isolation_level}")
+        return True
+    return False
 
 
 @contextmanager

@@ -20,9 +20,9 @@ from sqlalchemy.orm import InstanceState, Session, SessionTransaction, scoped_se
 
 from ..errors import CheckpointError, StoreRefused
 from .commit_queue import QUEUE, CommitQueue, QueuedItem
-from .connections import begin_on_sqlite
 from .internals import intercept_session_method, is_flushing, listen_for_disposal
 from .own_reads import execute_own_read
+from .sqlite_savepoints import begin_if_savepoint, warn_of_lost_savepoint
 from .statement_events import context_id, on_error, on_execute, queues_on
 from .unflushed import count_changes, describe_changes
 from .write_tracker import WriteTracker, current_tracker, rolled_back, tracker_of
@@ -135,7 +135,7 @@ def begin_before_savepoint(engine: object) -> None:
     with _installing:
         # Avoid `event.contains`: SQLAlchemy keys listeners by the engine's memory address, which may have been reused.
         if _BEGINS not in vars(engine.dialect):
-            event.listen(engine, "do_execute", _begin_before_savepoint)
+            event.listen(engine, "do_execute", begin_if_savepoint)
             setattr(engine.dialect, _BEGINS, True)
 
 
@@ -304,6 +304,8 @@ def _on_transaction_end(session: Session, transaction: SessionTransaction) -> No
     queue.state.count_hidden_writes()
     if (tracker := tracker_of(session)) is not None:
         tracker.on_transaction_end(session, queue)
+    elif queue.state.released_writes:  # a job's tracker reports the loss itself
+        warn_of_lost_savepoint(queue)
     root, checks = queue.state.frames[0], queue.state.deletion_checks
     queue.end()
     if checks and root.is_committed and root.deleted_rows:
@@ -352,8 +354,3 @@ def _on_connection_commit(connection: sa.Connection) -> None:
 def _on_connection_prepare(connection: sa.Connection, xid: object) -> None:
     for queue in queues_on(connection):
         queue.store_within(connection)
-
-
-def _begin_before_savepoint(cursor: object, statement: object, *_: object) -> None:
-    if isinstance(statement, str) and statement.startswith("SAVEPOINT"):
-        begin_on_sqlite(cursor)

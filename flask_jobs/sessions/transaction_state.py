@@ -66,6 +66,8 @@ class TransactionState:
     - `has_merged_deleted_row`: a commit would recreate a row that was deleted while the job waited.
     - `is_committing`: the app has called `commit()`.
     - `deletion_checks`: the functions that receive the deleted rows after the commit.
+    - `begun_for_savepoint`: the SQLite connection on which the library has sent BEGIN ahead of a savepoint.
+    - `released_writes`: the writes that releasing a savepoint would have committed without that BEGIN.
     """
 
     app_context: int | None = None
@@ -77,6 +79,8 @@ class TransactionState:
     inserted_rows: InsertedRows | None = None
     has_merged_deleted_row = False
     is_committing = False
+    begun_for_savepoint: sa.Connection | None = None
+    released_writes: frozenset[str] = frozenset()
     deletion_checks: deque[DeletionCheck] | None = None
     _write_awaiting_row_count: tuple[sa.Engine, DefaultExecutionContext] | None = None
     _connections_with_hidden_writes: Sequence[sa.Connection] = ()
@@ -288,10 +292,22 @@ class TransactionState:
         frame.expunged_changes = 0
         self._write_awaiting_row_count = None
 
+    def record_begin_for_savepoint(self, connection: sa.Connection) -> None:
+        """Record that the library has begun SQLite's transaction, which the savepoint would otherwise have done."""
+        self.begun_for_savepoint = connection
+
+    def forget_released_writes(self) -> None:
+        """Expect no commit of the released savepoints, because the request has failed."""
+        self.released_writes = frozenset()
+
     def end_savepoint(self) -> Frame:
         """Move the innermost frame's work to the enclosing frame, and return the ended frame."""
         self._check_row_count()
         frame, outer = self.frames.pop(), self.frames[-1]
+        if self.begun_for_savepoint is not None and frame.is_committed and len(self.frames) == 1:
+            engine = self.begun_for_savepoint.engine
+            if frame.write_counts.get(engine) and not outer.write_counts.get(engine):
+                self.released_writes = frozenset(write for each, write in frame.write_statements if each is engine)
         # If the savepoint was neither released nor rolled back, it ends with its transaction and loses its writes.
         outer.deferring_engines |= frame.deferring_engines
         outer.write_statements |= frame.write_statements

@@ -104,6 +104,8 @@ def mark_failed(session: Session | None) -> None:
     queue: CommitQueue | None = None if session is None else session.info.get(QUEUE)
     if queue is not None and queue.has_jobs:
         queue.record_failure()
+    if queue is not None and queue.state.released_writes:
+        queue.state.forget_released_writes()
 
 
 def has_failed(session: Session) -> bool:
