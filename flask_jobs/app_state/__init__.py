@@ -37,6 +37,8 @@ def attach(app: Flask, *, registry: Registry, session: Any, factories: Mapping[s
         raise ConfigurationError(
             f"The app {app.name!r} is already initialised: call init_app once, on one Jobs object."
         )
+    if is_in_job():
+        _warn_of_app_in_job()
     configure_warnings(app, read_silenced_checks(app.config))  # reading the other settings may warn
     state = AppState(app, registry, session, factories=factories, surroundings=build_surroundings)
     app.extensions[EXTENSION] = state
@@ -73,6 +75,15 @@ def _warn_of_settings(state: AppState) -> None:
         warn(logger, "relative-path", message)
     for message in state.idle_schedules():
         warn(logger, "idle-schedule", message)
+
+
+def _warn_of_app_in_job() -> None:
+    name = _find_job_name()
+    message = (
+        "%s created a Flask app. A worker runs many jobs, and each new app can leave database connections open until "
+        "the server has none left. Remove the call to your app factory: a job already has an app context."
+    )
+    warn(logger, "app-in-job", message, f"The job {name}" if name else "A job", once=name or "")
 
 
 def _find_job_name() -> str | None:

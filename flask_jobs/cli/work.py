@@ -417,10 +417,11 @@ def _log_checks(target: CommandTarget, plan: Sequence[WorkSettings], pools: Sequ
     from ..operations.checks.deployment import Deployment, WorkerPlan
 
     options = click.get_current_context().params
+    is_plain = not pools and not options["queues"]
     deployment = Deployment(
         target.state,
         [target.name],
-        {target.name: WorkerPlan(plan, pools, has_all_pools=not options["pools"])},
+        {target.name: WorkerPlan(plan, pools, has_all_pools=not options["pools"], is_plain=is_plain)},
         grace=options["grace"],
         is_grace_explicit=parameters.is_given("grace"),
         is_starting=True,

@@ -334,3 +334,30 @@ def test_the_eviction_policy_can_be_silenced_everywhere(deploy, tmp_path, caplog
 
 def test_the_checks_of_a_misconfigured_connection_are_listed_as_skipped(deploy):
     assert "could not run on connection database: clock" in deploy(SECRET_KEY=None).invoke("check").output
+
+
+@pytest.mark.parametrize(("variables", "warnings"), [({}, 1), ({"QUEUES": "default"}, 0)])
+def test_only_a_plain_worker_names_the_queues_that_it_leaves_unserved(deploy, caplog, variables, warnings):
+    site = deploy()
+    site.jobs.task("welcome", queue="outbox")(lambda: None)
+    site.jobs.task("tidy")(lambda: None)
+
+    assert site.work(**variables).exit_code == 0
+    assert caplog.text.count("[unserved-queue]") == caplog.text.count("--queue default,outbox") == warnings
+    assert site.check() == {}
+
+
+@pytest.mark.parametrize(
+    ("options", "config", "arguments"),
+    [
+        ({"timeout": 0}, {}, []),
+        ({}, {"JOBS_POOLS": {"default": {"timeout": 0}}}, []),
+        ({}, {}, ["--timeout", "0"]),
+    ],
+)
+def test_no_time_limit_exceeds_the_default_grace_period(deploy, options, config, arguments):
+    site = deploy(**config)
+    site.jobs.task("convert", **options)(lambda: None)
+
+    assert "has no time limit" in site.check("--no-store", *arguments)["grace"]
+    assert site.check("--no-store", *arguments, "--grace", "600") == {}

@@ -20,11 +20,15 @@ from ..health.checks import check_server
 
 
 class WorkerPlan(NamedTuple):
-    """The workers of one connection. `pools` are its parsed `JOBS_POOLS`, and `settings` has one entry per pool."""
+    """The workers of one connection. `pools` are its parsed `JOBS_POOLS`, and `settings` has one entry per pool.
+
+    `is_plain` means that they were started with neither pools nor `--queue`.
+    """
 
     settings: Sequence[WorkSettings]
     pools: Sequence[Mapping[str, Any]]
     has_all_pools: bool = True
+    is_plain: bool = False
 
 
 class Skipped(NamedTuple):

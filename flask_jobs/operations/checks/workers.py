@@ -41,6 +41,8 @@ def check_grace(deployment: Deployment) -> Iterator[Finding]:
         for name, settings in state.config.connections.items():
             if settings.driver not in WITHOUT_STORE:
                 limits[f"A job of connection {name}"] = settings.job_defaults.timeout
+        if deployment.timeout == 0:  # `check_time_limits` reports any other value
+            limits["A job under --timeout 0"] = 0
         yield from _compare_with_grace(deployment, limits)
     if not (deployment.is_starting and deployment.is_grace_explicit):
         for plan in deployment.plans.values():
@@ -88,9 +90,9 @@ def check_connection_limits(deployment: Deployment) -> Iterator[Finding | Skippe
 
 
 def check_served_queues(deployment: Deployment) -> Iterator[Finding]:
-    """Warn about the queues that jobs use, but no pool serves."""
+    """Warn about the queues that jobs use, but that no pool serves, or that a plain worker does not."""
     for name, plan in deployment.plans.items():
-        if plan.pools and plan.has_all_pools:
+        if plan.is_plain or (plan.pools and plan.has_all_pools):
             yield from _find_unserved_queues(deployment.bind(name), plan.pools)
 
 
@@ -106,11 +108,24 @@ def _compare_with_grace(deployment: Deployment, limits: Mapping[str, float | Non
     for found in check_timeouts(None, limits, retry_after=0, renew=True, grace=deployment.grace):
         subject = found.job if found.job in deployment.state.registry.jobs() else found.setting
         yield Finding("timeout", found.problem, found.advice, subject)
+    unlimited = [name for name, limit in limits.items() if limit == 0]
+    if unlimited and not deployment.is_grace_explicit:
+        name = unlimited[0]
+        problem = (
+            f"{name} has no time limit, but a shutdown interrupts running jobs after {deployment.grace:g} s, and they "
+            "restart from their last checkpoint or from the beginning."
+        )
+        advice = f"Give workers a --grace that lets them finish, or --grace {deployment.grace:g} if that is intended."
+        yield Finding("timeout", problem, advice, name if name in deployment.state.registry.jobs() else "--grace")
 
 
 def _find_unserved_queues(bound: BoundConnection, pools: Sequence[Mapping[str, Any]]) -> Iterator[Finding]:
-    """Yield warnings that list the connection's jobs whose queue none of these pools serves, scheduled jobs first."""
+    """Yield warnings that list the connection's jobs whose queue none of these pools serves, scheduled jobs first.
+
+    Without pools, only the connection's own queue is served.
+    """
     registry, queues = bound.state.registry, {pool["name"]: pool["queues"] for pool in pools}
+    queues = queues or {bound.name: [bound.settings.queue]}
     schedules = registry.schedules.by_name.values()
     scheduled = {cls for schedule in schedules for cls in (schedule.kind, schedule.job_class)}
     uses = [("scheduled job", each.job_class, each.connection, each.queue) for each in schedules]
@@ -122,8 +137,14 @@ def _find_unserved_queues(bound: BoundConnection, pools: Sequence[Mapping[str, A
         queue = chosen or read_or_default(cls, "queue") or bound.settings.queue
         if (connection or bound.state.config.default) == bound.name and not find_owners(queue, queues):
             unserved.setdefault((noun, queue), []).append(registry.name_of(cls))
+    if pools:
+        reason, advice = f"no pool of connection {bound.name} serves", "Add the queue to a pool in JOBS_POOLS."
+    else:
+        used = ",".join(dict.fromkeys([bound.settings.queue, *(queue for _, queue in unserved)]))
+        reason = "this worker does not serve"
+        advice = f"Pass --queue {used}, or --queue {bound.settings.queue} if other workers serve the rest."
     for (noun, queue), (first, *others) in unserved.items():
-        problem = f"The {noun} {first} uses queue {queue}, which no pool of connection {bound.name} serves."
+        problem = f"The {noun} {first} uses queue {queue}, which {reason}."
         if others:
             problem += f" Other {noun}s on this queue: {', '.join(others)}."
-        yield Finding("queue", problem, "Add the queue to a pool in JOBS_POOLS.", first, bound.name)
+        yield Finding("queue", problem, advice, first, bound.name)

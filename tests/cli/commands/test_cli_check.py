@@ -28,11 +28,11 @@ def run_check(app: Flask, *options: str) -> Any:
 def test_check_finds_no_problems_in_a_healthy_app(shop: Any) -> None:
     shop.dispatch(shop.module.Note("x"))
 
-    result = shop.invoke("check")
+    result = shop.invoke("check", "--grace", "30")  # shop.tidy has no time limit
 
     assert (result.exit_code, result.stdout) == (0, "No problems found.\n")
     stores = {"database": f"sqlite:///{shop.folder}/shop.sqlite"}
-    assert shop.json("check") == {"connections": ["database"], "stores": stores, "findings": []}
+    assert shop.json("check", "--grace", "30") == {"connections": ["database"], "stores": stores, "findings": []}
 
 
 def test_check_reports_a_duplicate_job_name(shop: Any) -> None:
