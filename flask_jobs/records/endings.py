@@ -56,15 +56,15 @@ def report_swallowed(records: AppRecords, run: JobRun) -> None:
     """Warn about a job that succeeded by swallowing its interruption, and store the warning for the job's page."""
     if not isinstance(run.outcome, Done):
         return
-    job, name = run.reservation, "swallowed-interruption"
+    job, names = run.reservation, (run.reservation.envelope.id, run.reservation.envelope.name)
     message = (
         f"It caught {type(run.swallowed).__name__} and returned, so it counts as succeeded and will not run again, "
         "although its work may be incomplete. Replace a bare `except:` with `except Exception:`, and do not `return` "
         "in a `finally` block."
     )
-    if warn(logger, name, "Job %s (%s): %s", job.envelope.id, job.envelope.name, message, fields=log_fields(job)):
+    if warn(logger, "swallowed-interruption", "Job %s (%s): %s", *names, message, fields=log_fields(job)):
         # Not in the job's record: a failure to write that would change the outcome.
-        _remember(records, run.driver, job, None, progress=run.progress, warnings={name: message})
+        _remember(records, run.driver, job, None, progress=run.progress, warnings={"swallowed-interruption": message})
 
 
 def find_progress(records: AppRecords, driver: Driver, job: Reservation | StoredJob | FailedJob) -> Progress | None:
