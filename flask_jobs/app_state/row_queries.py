@@ -12,7 +12,7 @@ from functools import cached_property
 from typing import Any
 
 import sqlalchemy as sa
-from sqlalchemy.orm import Mapper, Session, load_only
+from sqlalchemy.orm import Mapper, Query, Session, load_only
 from sqlalchemy.sql import visitors
 
 from .. import clock
@@ -36,9 +36,11 @@ class RowQuery:
     def __init__(self, for_each: object, columns: Mapping[str, Any]) -> None:
         if isinstance(for_each, type) and isinstance(sa.inspect(for_each, raiseerr=False), Mapper):
             for_each = sa.select(for_each)
+        elif isinstance(for_each, Query):
+            for_each = for_each.statement
         if not isinstance(for_each, sa.Select):
             raise InvalidArgument(
-                f"for_each must be a model or a select() of one, or a function that returns either, not "
+                f"for_each must be a model, a select() or query of one, or a function that returns any of these, not "
                 f"{type(for_each).__name__}."
             )
         if not for_each.compare(for_each.limit(None).offset(None)):

@@ -97,6 +97,25 @@ def test_a_joined_row_fires_for_all_its_timings_even_if_a_page_ends_among_them(o
     assert office.run(3 * MINUTE) == ["1 08:00", "1 08:01", "1 08:02", "2 08:00", "2 08:01", "2 08:02"]
 
 
+@pytest.mark.parametrize("is_function", [False, True])
+def test_a_legacy_query_selects_the_rows(office, monkeypatch, is_function):
+    def active():
+        return office.session.query(Report).filter_by(is_active=True).order_by(Report.cron)
+
+    monkeypatch.setattr(row_queries, "PAGE_SIZE", 2)
+    office.declare(for_each=active if is_function else active())
+    office.add(0).is_active = False
+    for number in (1, 2, 3):
+        office.add(number)
+
+    assert office.run() == ["1 08:00", "2 08:00", "3 08:00"]
+
+
+def test_a_legacy_query_with_a_limit_is_rejected(office):
+    with pytest.raises(InvalidArgument, match="read in pages"):
+        office.declare(for_each=office.session.query(Report).limit(1))
+
+
 @on("postgresql")
 def test_rows_fire_after_a_migration_has_widened_a_column(office):
     sa.event.listen(office.shop.engine, "checkout", lambda raw, *_: setattr(raw, "prepare_threshold", 0))
