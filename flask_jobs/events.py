@@ -314,10 +314,10 @@ class ConnectionEvents:
         """Report that a worker process is about to start its threads. Sends a signal and logs nothing."""
         self._report(worker_process_started, {"queues": tuple(queues)}, None)
 
-    def started(self, queues: Sequence[str]) -> None:
+    def started(self, queues: Sequence[str], *, logs: bool = True) -> None:
         """Report that a worker is starting to fetch jobs from these queues."""
-        details = {"queues": tuple(queues)}
-        self._report(worker_started, details, "worker started on %s (queues %s)", self.connection, ",".join(queues))
+        message = "worker started on %s (queues %s)" if logs else None
+        self._report(worker_started, {"queues": tuple(queues)}, message, self.connection, ",".join(queues))
 
     def idle(self, queues: Sequence[str]) -> None:
         """Report that a worker has found no job. Sends a signal and logs nothing."""

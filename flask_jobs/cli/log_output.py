@@ -1,4 +1,4 @@
-"""Log and event output of `flask jobs work`. Leaves the application's logging configuration unchanged."""
+"""Log and event output of `flask jobs work`. Only `--verbose` overrides the application's logging configuration."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from typing import Any
 
 import click
@@ -23,25 +24,41 @@ from .output import is_terminal, iso, plain, wrap_text
 
 @contextmanager
 def log_to_stderr(*, verbose: bool, name: str) -> Iterator[None]:
-    """Within the block, write the library's log to stderr, unless the application has set up logging."""
+    """Within the block, write the library's log to stderr, unless the application has set up logging.
+
+    `verbose` overrides the levels of the loggers, and writes to stderr what is below the levels of all handlers.
+    """
     logger = logging.getLogger("flask_jobs")
-    if _is_configured(logger):
+    is_configured = _is_configured(logger)
+    if is_configured and not verbose:
         yield
         return
     handler = logging.StreamHandler(sys.stderr)
     duplicates = DuplicateLogFilter()
-    handler.addFilter(duplicates.install)
+    handler.addFilter(partial(_is_unhandled, own=handler) if is_configured else duplicates.install)
     handler.setFormatter(WorkerLogFormatter(name, is_for_terminal=is_terminal(sys.stderr)))
-    level = logger.level
+    levels = {each: each.level for each in ([logger, events.lifecycle] if verbose else [logger])}
     logger.addHandler(handler)
-    if level == logging.NOTSET:
-        logger.setLevel(logging.DEBUG if verbose else logging.INFO)
+    for each, level in levels.items():
+        each.setLevel(logging.DEBUG if verbose else level or logging.INFO)
     try:
         yield
     finally:
         logger.removeHandler(handler)
-        logger.setLevel(level)
+        for each, level in levels.items():
+            each.setLevel(level)
         duplicates.uninstall()
+
+
+def _is_unhandled(record: logging.LogRecord, *, own: logging.Handler) -> bool:
+    """Whether none of the application's handlers accepts the record's level."""
+    logger: logging.Logger | None = logging.getLogger(record.name)
+    while logger is not None:
+        for handler in logger.handlers:
+            if handler is not own and not isinstance(handler, logging.NullHandler) and handler.level <= record.levelno:
+                return False
+        logger = logger.parent if logger.propagate else None
+    return True
 
 
 def _is_configured(logger: logging.Logger) -> bool:

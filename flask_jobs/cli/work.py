@@ -235,7 +235,7 @@ def _check_preload(context: click.Context, parameter: click.Parameter, enabled: 
 @click.option("--force", is_flag=True, help="Run jobs even in maintenance mode.")
 @click.option("--in-process", is_flag=True, help="Run jobs in this process, without a supervisor, for a debugger.")
 @click.option("--name", metavar="NAME", help="Name of the worker in the log, instead of worker-1.")
-@click.option("--verbose", "-v", is_flag=True, help="Log more detail, unless the app configures logging.")
+@click.option("--verbose", "-v", is_flag=True, help="Log every job in detail, whatever the app's log levels.")
 @click.option("--json", "as_json", is_flag=True, help="Write each event to stdout as a line of JSON.")
 def work(**options: Any) -> None:
     """Run jobs until told to stop.

@@ -55,7 +55,7 @@ class WorkerThreads:
         signals = StopSignals(self._on_stop_signal, self._stop_now, self._context.must_interrupt)
         with signals:
             for number, thread in enumerate(self._threads, 1):
-                thread.start(f"{name}-{number}")
+                thread.start(f"{name}-{number}", logs_start=number == 1)
             while any(thread.thread.is_alive() for thread in self._threads):
                 signals.reinstall()
                 time.sleep(_CHECK_EVERY)
@@ -120,13 +120,13 @@ class _WorkerThread:
     reason: StopReason | None = None
     error: BaseException | None = None
 
-    def start(self, name: str) -> None:
-        self.thread = threading.Thread(target=self._run, name=name, daemon=True)
+    def start(self, name: str, *, logs_start: bool) -> None:
+        self.thread = threading.Thread(target=self._run, args=(logs_start,), name=name, daemon=True)
         # Signals are not blocked here: programs that jobs start would inherit the blocked signals.
         self.thread.start()
 
-    def _run(self) -> None:
+    def _run(self, logs_start: bool) -> None:
         try:
-            self.reason = self.worker.run()
+            self.reason = self.worker.run(logs_start=logs_start)
         except BaseException as error:  # `WorkerThreads` raises the error again in the main thread
             self.error = error

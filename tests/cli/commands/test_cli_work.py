@@ -199,7 +199,7 @@ def test_worker_does_not_change_the_apps_logging_configuration(shop: Any) -> Non
     shop.dispatch(shop.module.loggers())
     shop.environment["SHOP_LOGGING"] = json.dumps(JSON_LOGGING)
 
-    result = shop.flask("work", "--stop-when-empty", "--tries", "1", "-v")
+    result = shop.flask("work", "--stop-when-empty", "--tries", "1")
 
     before, _, _, in_job = shop.notes  # the supervisor and its worker each create the app
     assert json.loads(in_job) == json.loads(before)
@@ -226,9 +226,39 @@ def test_worker_keeps_the_log_level_set_by_the_app(shop: Any) -> None:
     shop.dispatch(shop.module.Note("x"))
     shop.environment["SHOP_LOGGING"] = json.dumps({"version": 1, "loggers": {"flask_jobs": {"level": "ERROR"}}})
 
-    result = shop.flask("work", "--in-process", "--stop-when-empty", "-v")
+    result = shop.flask("work", "--in-process", "--stop-when-empty")
 
     assert len(result.stderr.splitlines()) == 1
+
+
+@pytest.mark.parametrize(
+    ("handler", "loggers", "is_apps_format"),
+    [
+        ({}, {}, True),
+        ({}, {"flask_jobs": {"level": "ERROR"}, "flask_jobs.lifecycle": {"level": "ERROR"}}, True),
+        ({"level": "ERROR"}, {}, False),
+        ({"class": "logging.NullHandler"}, {}, False),
+    ],
+)
+def test_a_verbose_worker_logs_each_job_once_whatever_the_apps_levels(
+    shop: Any, handler: dict[str, str], loggers: dict[str, Any], is_apps_format: bool
+) -> None:
+    shop.dispatch(shop.module.Note("x"))
+    handlers = {"own": {"class": "logging.StreamHandler", **handler}}
+    config = {"version": 1, "handlers": handlers, "loggers": loggers, "root": {"handlers": ["own"]}}
+    shop.environment["SHOP_LOGGING"] = json.dumps(config)
+
+    result = shop.flask("work", "--in-process", "--stop-when-empty", "-v")
+
+    assert result.stderr.count(") running") == result.stderr.count(") succeeded") == 1
+    assert ("\n[job:" in result.stderr) is is_apps_format
+
+
+def test_a_worker_logs_one_start_line_and_signals_the_start_of_each_thread(shop: Any) -> None:
+    result = shop.work("--threads", "3", "--json")
+
+    assert result.stderr.count("worker started") == 1
+    assert result.stdout.count('"worker-started"') == 3
 
 
 @pytest.mark.parametrize(

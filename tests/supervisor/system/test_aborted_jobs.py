@@ -145,7 +145,7 @@ def test_new_jobs_keep_running_while_a_replaced_process_finishes_a_long_job(site
         site.command("stop", job_id)
     else:
         os.kill(long["pid"], signal.SIGTERM)
-    wait_until(lambda: supervisor.log.count("worker started") == 4)
+    wait_until(lambda: supervisor.log.count("worker started") == 2)
 
     site.dispatch(*(Brief("short", 0.1) for _ in range(4)))
     wait_until(lambda: len(site.ledger("end", label="short")) == 4)

@@ -51,9 +51,9 @@ def test_a_worker_is_recycled_after_every_job_if_the_app_alone_exceeds_the_memor
         wait_until(lambda number=number: site.ledger("end", label=str(number)))
         done_by = site.ledger("end", label=str(number))[0]["pid"]
         wait_until(lambda gone=done_by: worker.children and gone not in worker.children)
-        wait_until(lambda number=number: worker.log.count("worker started") >= (number + 2) * int(threads))
+        wait_until(lambda number=number: worker.log.count("worker started") >= number + 2)
 
     assert len({line["pid"] for line in site.ledger("begin")}) == 2
     assert site.sizes() == (0, 0, 0, 0)
     assert worker.log.count("memory limit was exceeded") == 2 * int(threads)
-    assert worker.log.count("worker started") == 3 * int(threads)
+    assert worker.log.count("worker started") == 3
