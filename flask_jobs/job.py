@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Generic, Literal, ParamSpec, Pr
 
 from ._internal.introspection import signature_of
 from ._internal.redaction import sensitive_names
-from ._internal.task_calls import VARIADIC, Parameters
+from ._internal.task_calls import VARIADIC, Parameters, explain_mismatch
 from ._internal.unused_jobs import unused, warn_if_dropped
 from .errors import InvalidArgument, UnrebuildableJob
 
@@ -238,7 +238,8 @@ class Task(Generic[P, R_co]):
         try:
             job = self.job(self.job.parameters.bind(args, kwargs))
         except TypeError as error:
-            raise TypeError(f"{self.__name__}(): {error}") from None
+            problem, cause = f"{self.__name__}(): {error}", explain_mismatch(self.__wrapped__, args, kwargs)
+            raise TypeError(f"{problem}. {cause}" if cause else problem) from None
         warn_if_dropped(job, self.__name__)
         return job
 

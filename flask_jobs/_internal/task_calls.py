@@ -3,10 +3,35 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
+from .introspection import signature_of
+
 VARIADIC = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
+
+METHOD_ADVICE = (
+    "A task is not bound to an instance or class. Put @jobs.task on a function that calls the method, or write a Job "
+    "class."
+)
+
+
+def explain_mismatch(function: Callable[..., Any], args: Sequence[object], kwargs: Mapping[str, object]) -> str:
+    """Return the likely reason why a call does not match a task's signature, or an empty string."""
+    signature = signature_of(function)
+    try:
+        signature.bind_partial(*args, **kwargs)
+    except TypeError:  # an argument is unexpected, not missing
+        return ""
+    owner = function.__qualname__.rpartition(".")[0]
+    if owner and not owner.endswith("<locals>") and next(iter(signature.parameters), None) in ("self", "cls"):
+        return f"{function.__qualname__} is a method. {METHOD_ADVICE}"
+    if hasattr(function, "__wrapped__"):
+        return (
+            "A task takes the parameters of the function below its decorators. If a decorator supplies one of them, "
+            "put @jobs.task on a plain function that calls the decorated one."
+        )
+    return ""
 
 
 class Parameters:

@@ -11,6 +11,7 @@ from typing import Any, Protocol, TypeVar
 
 from .._internal.cron import UTC, Cron, Interval, Timing, cron_text, time_zone
 from .._internal.introspection import path_of, signature_of
+from .._internal.task_calls import explain_mismatch
 from ..driver.envelope import When
 from ..driver.validation import did_you_mean, job_name, queue_name, seconds
 from ..errors import ConfigurationError, InvalidArgument, NotRegistered
@@ -185,15 +186,19 @@ class Schedules:
                 f"above @jobs.register or @jobs.task. This is {_shown(job)}."
             )
         self._require_name(kind)
+        args = [None] if takes_row else []
         try:
-            signature.bind(*([None] if takes_row else []))
+            signature.bind(*args)
         except TypeError as error:
             if takes_row:
-                raise InvalidArgument(f"{kind.__qualname__} must take the row as its only argument: {error}.") from None
-            raise InvalidArgument(
-                f"{kind.__qualname__} cannot be scheduled without arguments: {error}. Give them to an instance: "
-                f"jobs.schedule(..., job={kind.__qualname__}(...), name=...)."
-            ) from None
+                problem = f"must take the row as its only argument: {error}."
+            else:
+                problem = (
+                    f"cannot be scheduled without arguments: {error}. Give them to an instance: "
+                    f"jobs.schedule(..., job={kind.__qualname__}(...), name=...)."
+                )
+            cause = explain_mismatch(job.__wrapped__, args, {}) if isinstance(job, Task) else ""
+            raise InvalidArgument(f"{kind.__qualname__} {problem} {cause}".rstrip()) from None
         return job, kind, ()
 
     def _require_name(self, kind: type[Job]) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import astuple, dataclass, field
@@ -18,7 +19,7 @@ from .codec import JSON, InvalidValue, LoadRows
 from .decoding import Decoder, references_in
 from .encoding import Encoder
 from .late_references import LateReferences
-from .signing import Signing, Unsigned
+from .signing import SAME_KEY_ADVICE, Signing, Unsigned
 
 RECORD_FORMAT = 1
 """The version of the record format."""
@@ -183,7 +184,7 @@ def load_record(record: StoredRecord, signer: Signing) -> RecordData:
     except (ValueError, TypeError, KeyError, RecursionError, MalformedEnvelope):
         is_key_known = True
     if not is_key_known:
-        message = f"{subject} is signed with an unknown key. Add that key to SECRET_KEY_FALLBACKS."
+        message = f"{subject} is signed with an unknown key. {SAME_KEY_ADVICE}"
         raise MalformedEnvelope(message, has_unknown_key=True)
     raise MalformedEnvelope(
         f"{subject} is damaged or was modified. `flask jobs retry --from-start` discards it and reruns every step."
@@ -227,7 +228,8 @@ class ValueSerializer:
                 return encoded
         except InvalidValue as invalid:
             if not encoder.is_over_limit:
-                raise UnserializableJob(f"Cannot store {what}: {_explain(invalid)}") from invalid.__cause__
+                cause = _explain_generator(value, source) or _explain(invalid)
+                raise UnserializableJob(f"Cannot store {what}: {cause}") from invalid.__cause__
         raise UnserializableJob(
             f"Cannot store {what}: it exceeds JOBS_MAX_PAYLOAD ({self._max_payload} bytes). Save the data in the "
             "database or a file, and return its key or path."
@@ -242,6 +244,14 @@ class ValueSerializer:
             return decoder.fields(ReturnAnnotation, {RETURN: encoded})[RETURN]
         except InvalidValue as invalid:
             raise UnrebuildableJob(f"Cannot restore {what}: {_explain(invalid)}") from invalid.__cause__
+
+
+def _explain_generator(value: object, source: object) -> str | None:
+    if inspect.isfunction(source) and (inspect.isgenerator(value) or inspect.isasyncgen(value)):
+        body = inspect.unwrap(source)
+        if inspect.isgeneratorfunction(body) or inspect.isasyncgenfunction(body):
+            return f"{source.__name__}() is a generator function, so none of its code ran. Remove the yield."
+    return None
 
 
 def _explain(invalid: InvalidValue) -> str:

@@ -16,6 +16,11 @@ ENVELOPE_SALT = b"flask_jobs.envelope"
 
 _SIGNATURE_LENGTH = 43  # SHA-256 in base64 without padding
 
+SAME_KEY_ADVICE = (
+    "Every process needs the same SECRET_KEY, so it cannot be generated at startup. If you have replaced it, add the "
+    "old key to SECRET_KEY_FALLBACKS."
+)
+
 Key = str | bytes
 
 
@@ -40,12 +45,11 @@ class Signer:
         for prepared in self._hmacs:
             if hmac.compare_digest(_signature(prepared, signed), signature):
                 return signed
-        raise MalformedEnvelope(
-            "The payload is not signed with this app's SECRET_KEY, nor with one of SECRET_KEY_FALLBACKS: it was "
-            "truncated or changed, written by another app, or SECRET_KEY was replaced without adding the old key to "
-            "SECRET_KEY_FALLBACKS.",
-            has_unknown_key=signed.endswith("}") and len(signature) == _SIGNATURE_LENGTH,
-        )
+        problem = "The payload is not signed with this app's SECRET_KEY, nor with one of SECRET_KEY_FALLBACKS"
+        if signed.endswith("}") and len(signature) == _SIGNATURE_LENGTH:
+            message = f"{problem}. {SAME_KEY_ADVICE} Otherwise, the payload was changed or written by another app."
+            raise MalformedEnvelope(message, has_unknown_key=True)
+        raise MalformedEnvelope(f"{problem}: it was truncated or changed, or written without a signature.")
 
 
 class Unsigned:
