@@ -129,3 +129,15 @@ def test_a_worker_with_another_key_says_that_all_need_the_same(
         jobs.work_one()
 
     assert "Every process needs the same SECRET_KEY" in caplog.text
+
+
+def test_only_a_generator_task_warns_that_its_code_never_ran(jobs, caplog):
+    @jobs.task("yields")
+    def yields():
+        yield
+
+    jobs.run(jobs.task("returns")(lambda: (letter for letter in "ab"))()).assert_done()
+    jobs.run(yields()).assert_done()
+
+    assert caplog.text.count("[generator-task]") == 1
+    assert "The task yields is a generator function" in caplog.text
