@@ -10,7 +10,7 @@ from ...drivers.database import DatabaseDriver
 from ...drivers.database.servers.connection_cache import MAX_CONNECTIONS
 from ...sessions.internals import count_allowed_connections
 from ..findings import Finding
-from .deployment import Deployment, Skipped
+from .deployment import Deployment, SkippedCheck
 
 _SUPERVISOR_CONNECTIONS = 3
 
@@ -27,7 +27,7 @@ _MYSQL = "SELECT @@max_connections AS server, @@max_user_connections AS user"
 _QUERIES = {"postgresql": _POSTGRESQL, "mysql": _MYSQL, "mariadb": _MYSQL}
 
 
-def find_exceeded_limits(deployment: Deployment, *, pool_size: int | None = None) -> Iterator[Finding | Skipped]:
+def find_exceeded_limits(deployment: Deployment, *, pool_size: int | None = None) -> Iterator[Finding | SkippedCheck]:
     """Yield a finding for each limit that the workers can exceed. `pool_size` replaces that of the app's engines."""
     counts = [each for each in _count_connections(deployment, pool_size) if each[0].dialect.name in _QUERIES]
     seen = set()
@@ -35,7 +35,7 @@ def find_exceeded_limits(deployment: Deployment, *, pool_size: int | None = None
     for engine in {(_identify(each.url, "user"), each.url.database): each for each, _ in counts}.values():
         where = engine.url.set(query={}).render_as_string()
         if not deployment.reads_data or (limits := _read_limits(engine)) is None:
-            yield Skipped(where)
+            yield SkippedCheck(where)
             continue
         for scope, limit in limits.items():
             key = _identify(engine.url, scope)

@@ -31,7 +31,7 @@ class WorkerPlan(NamedTuple):
     is_plain: bool = False
 
 
-class Skipped(NamedTuple):
+class SkippedCheck(NamedTuple):
     """What a check yields for a connection or database that it could not examine."""
 
     target: str
@@ -90,19 +90,19 @@ class Deployment:
         self,
         check: Callable[[BoundConnection], Iterable[Finding]],
         where: Callable[[BoundConnection], bool] | None = None,
-    ) -> Iterator[Finding | Skipped]:
+    ) -> Iterator[Finding | SkippedCheck]:
         """Run a check on each store that responds, even if it has other problems."""
         if self.uses_stores and where is None:
             valid = {bound.name for bound in self.configured}
-            yield from (Skipped(f"connection {name}") for name in self.connections if name not in valid)
+            yield from (SkippedCheck(f"connection {name}") for name in self.connections if name not in valid)
         for bound in filter(where, (each for each in self.configured if each.name in self.store_problems)):
             if bound.name in self._unreachable:
-                yield Skipped(f"connection {bound.name}")
+                yield SkippedCheck(f"connection {bound.name}")
                 continue
             try:
                 yield from check(bound)
             except JobsError as error:
-                yield Skipped(f"connection {bound.name}")
+                yield SkippedCheck(f"connection {bound.name}")
                 if not self.store_problems[bound.name]:  # which would be the likely cause
                     yield Finding("store", str(error), connection=bound.name)
 

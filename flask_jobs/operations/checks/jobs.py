@@ -22,7 +22,7 @@ from ...registry.hints import find_misspellings
 from ...registry.unique_ids import describe_missing_unique_id
 from ...sessions.base import NoSessions
 from ..findings import Finding
-from .deployment import Deployment, Skipped
+from .deployment import Deployment, SkippedCheck
 
 
 def check_jobs(deployment: Deployment) -> Iterator[Finding]:
@@ -65,7 +65,7 @@ def check_session(deployment: Deployment) -> Iterator[Finding]:
         yield Finding("settings", problem, "Use Flask-SQLAlchemy, or Jobs(session=scoped_session(...)).")
 
 
-def check_record_options(deployment: Deployment) -> Iterator[Finding | Skipped]:
+def check_record_options(deployment: Deployment) -> Iterator[Finding | SkippedCheck]:
     """Check that each connection supports `keep_result` and `atomic` if jobs that default to it use these options."""
     state, connections = deployment.state, {bound.name: bound for bound in deployment.configured}
     for name, cls in state.registry.jobs().items():
@@ -76,7 +76,7 @@ def check_record_options(deployment: Deployment) -> Iterator[Finding | Skipped]:
             with suppress(InvalidArgument):  # reported by `check_jobs`
                 state.records.check(cls, bound.settings, bound.driver, connect=problems == [])
                 if problems and (chosen := options.record_options(cls)) and chosen.atomic:
-                    yield Skipped(f"connection {bound.name}")
+                    yield SkippedCheck(f"connection {bound.name}")
         except (CapabilityMissing, ConfigurationError) as error:
             yield Finding("options", f"The job {name} cannot be dispatched. {error}", "", name, bound.name)
 

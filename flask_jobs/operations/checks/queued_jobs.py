@@ -19,7 +19,7 @@ from ...errors import (
 from ...job import Job, TaskJob, advice_on_missing_field
 from ...serializer.codec import Reference
 from ..findings import Finding
-from .deployment import Deployment, Skipped
+from .deployment import Deployment, SkippedCheck
 
 _PAGE = 20
 
@@ -27,24 +27,24 @@ _SEARCHED_JOBS = 1_000
 """How many of each queue's oldest jobs are checked."""
 
 
-def check_names(deployment: Deployment) -> Iterator[Finding | Skipped]:
+def check_names(deployment: Deployment) -> Iterator[Finding | SkippedCheck]:
     """Check that a class is registered for each stored job."""
     return _report(deployment, "name", _find_unknown_name)
 
 
-def check_arguments(deployment: Deployment) -> Iterator[Finding | Skipped]:
+def check_arguments(deployment: Deployment) -> Iterator[Finding | SkippedCheck]:
     """Check that the stored arguments fit each job's class."""
     return _report(deployment, "arguments", _find_misfit)
 
 
-def check_doubtful_jobs(deployment: Deployment) -> Iterator[Finding | Skipped]:
+def check_doubtful_jobs(deployment: Deployment) -> Iterator[Finding | SkippedCheck]:
     """Warn about jobs that lack an attribute of their class, or that only another deployment can read."""
     return _report(deployment, "arguments", _find_doubt)
 
 
 def _report(
     deployment: Deployment, kind: str, find_fault: Callable[[AppState, Envelope], tuple[str, str] | None]
-) -> Iterator[Finding | Skipped]:
+) -> Iterator[Finding | SkippedCheck]:
     """Yield a finding for each queue, job name and fault. A fault is a problem and its advice."""
 
     def check(bound: BoundConnection) -> Iterator[Finding]:

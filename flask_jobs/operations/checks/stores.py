@@ -9,7 +9,7 @@ from ...app_state import BoundConnection
 from ...errors import ConfigurationError
 from ..findings import Finding
 from ..health.checks import check_clock
-from .deployment import Deployment, Skipped
+from .deployment import Deployment, SkippedCheck
 
 
 @runtime_checkable
@@ -35,12 +35,12 @@ def check_stores(deployment: Deployment) -> Iterator[Finding]:
         yield from problems
 
 
-def check_clocks(deployment: Deployment) -> Iterator[Finding | Skipped]:
+def check_clocks(deployment: Deployment) -> Iterator[Finding | SkippedCheck]:
     """Check that each store's clock agrees with this host's."""
     return deployment.check_each_store(lambda bound: check_clock(bound.name, bound.driver))
 
 
-def check_grants(deployment: Deployment) -> Iterator[Finding | Skipped]:
+def check_grants(deployment: Deployment) -> Iterator[Finding | SkippedCheck]:
     """Check the database user's privileges. Missing ones may be the cause of a store's other problems."""
     return deployment.check_each_store(_find_missing_grants, _is_database)
 
@@ -65,7 +65,7 @@ def check_local_files(deployment: Deployment) -> Iterator[Finding]:
             yield Finding("settings", warning, connection=bound.name)
 
 
-def check_poolers(deployment: Deployment) -> Iterator[Finding | Skipped]:
+def check_poolers(deployment: Deployment) -> Iterator[Finding | SkippedCheck]:
     """Warn if the app could exhaust a pooler that the driver needs too."""
 
     def check(bound: BoundConnection) -> Iterator[Finding]:
@@ -75,7 +75,7 @@ def check_poolers(deployment: Deployment) -> Iterator[Finding | Skipped]:
     return deployment.check_each_store(check, _is_database)
 
 
-def check_brokers(deployment: Deployment) -> Iterator[Finding | Skipped]:
+def check_brokers(deployment: Deployment) -> Iterator[Finding | SkippedCheck]:
     """Warn about a broker's delivery limit or missing queues."""
 
     def check(bound: BoundConnection) -> Iterator[Finding]:

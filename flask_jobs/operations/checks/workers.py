@@ -14,7 +14,7 @@ from ...registry.options import read_or_default
 from ...sessions.internals import count_allowed_connections
 from ...worker.settings import check_timeouts, job_timeouts
 from ..findings import Finding
-from .deployment import Deployment, Skipped
+from .deployment import Deployment, SkippedCheck
 
 
 def check_time_limits(deployment: Deployment) -> Iterator[Finding]:
@@ -81,7 +81,7 @@ def _advise_on_pool_size(deployment: Deployment, threads: int) -> str:
     return f"Set the engine's pool_size to {threads}, as in SQLALCHEMY_ENGINE_OPTIONS, or use fewer threads."
 
 
-def check_connection_limits(deployment: Deployment) -> Iterator[Finding | Skipped]:
+def check_connection_limits(deployment: Deployment) -> Iterator[Finding | SkippedCheck]:
     """Warn if the workers can open more connections than a database allows."""
     if deployment.reads_data:
         from .connection_limits import find_exceeded_limits  # imports SQLAlchemy

@@ -119,6 +119,7 @@ def test_missing_app_fixture_is_reported(tmp_path: Path) -> None:
     output = run(tmp_path, test_it="def test_it(jobs_fake): pass")
 
     assert "fixture 'app' not found" in output
+    assert "jobs.fake()" in output
 
 
 def test_unused_plugin_imports_no_heavy_modules(tmp_path: Path) -> None:
