@@ -17,7 +17,8 @@ from .._internal.introspection import signature_of
 from ..app_state import BoundConnection
 from ..driver.envelope import Envelope
 from ..errors import JobsError
-from ..job import Job, TaskJob, fields_of
+from ..job import Job, TaskJob
+from ..job.fields import fields_of
 from ..operations.jobs.fields import FieldText, converted
 from ..registry.options import read_option
 from ..serializer.codec import JSON

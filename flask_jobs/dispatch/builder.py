@@ -19,7 +19,8 @@ from ..driver.validation import job_id, queue_name, when
 from ..drivers.connections import Connections, Subject
 from ..drivers.fake import FakeDriver
 from ..errors import CapabilityMissing, InvalidArgument
-from ..job import Job, Middleware, require_body, require_job
+from ..job import Job, Middleware
+from ..job.validation import require_body, require_job
 from ..middleware.locks import line_at_dispatch
 from ..registry.options import (
     Checker,

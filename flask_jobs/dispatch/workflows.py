@@ -11,7 +11,8 @@ from ..driver import Driver, RunsBatches, RunsChains
 from ..driver.pushes import BatchPush, Push, Pushed, Role
 from ..errors import CapabilityMissing, InvalidArgument
 from ..events import JobEvents
-from ..job import Job, require_job
+from ..job import Job
+from ..job.validation import require_job
 from ..serializer.metadata import Metadata
 from . import results
 from .builder import NamedConnection

@@ -15,7 +15,8 @@ from ..driver.envelope import Envelope
 from ..driver.stored import StoredRecord
 from ..drivers.sync import SyncDriver
 from ..errors import CapabilityMissing, ModelNotFound, NoResult, StoreError, UnknownJob
-from ..job import Job, body_of
+from ..job import Job
+from ..job.tasks import body_of
 from ..registry.options import RecordOptions, record_options
 from ..registry.registry import ValueCodec
 from ..serializer import metadata

@@ -15,7 +15,8 @@ from .._internal.task_calls import explain_mismatch
 from ..driver.envelope import When
 from ..driver.validation import did_you_mean, job_name, queue_name, seconds
 from ..errors import ConfigurationError, InvalidArgument, NotRegistered
-from ..job import Job, Task, fields_of
+from ..job import Job, Task
+from ..job.fields import fields_of
 from .options import expiry, read_or_default
 
 S = TypeVar("S", bound="type[Job] | Task[..., Any]")

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 
 from ..errors import UnrebuildableJob
-from ..job import rebuild
+from ..job.fields import rebuild
 from ..registry.registry import Registry, ValueCodec
 from . import pydantic_models
 from .annotations import Annotations, Scope

@@ -14,7 +14,9 @@ from typing import NoReturn, TypedDict
 from .._internal.redaction import HIDDEN, Redactor, sensitive_names
 from ..driver.envelope import Envelope
 from ..errors import MalformedEnvelope, ModelNotFound, NewerVersion, UnknownJob, UnrebuildableJob, UnserializableJob
-from ..job import Job, TaskJob, fields_of, is_set, rebuild
+from ..job import Job, TaskJob
+from ..job.base import is_set
+from ..job.fields import fields_of, rebuild
 from ..registry.carried import stored_values
 from ..registry.options import read_or_default
 from ..registry.registry import Registry

@@ -15,7 +15,8 @@ from ..app_state import AppState
 from ..driver.envelope import Envelope
 from ..driver.validation import did_you_mean
 from ..errors import InvalidArgument, UnknownJob
-from ..job import Job, Task, TaskJob, fields_of
+from ..job import Job, Task, TaskJob
+from ..job.fields import fields_of
 from ..registry.registry import OPTIONS, Registry
 from ..serializer.annotations import Annotations, Scope
 from ..serializer.codec import JSON, SCALAR_READERS, InvalidValue, read_key_part

@@ -16,7 +16,8 @@ from ..app_state import AppState
 from ..driver.envelope import After
 from ..driver.pushes import BatchPush, Push
 from ..errors import ModelNotFound
-from ..job import Job, fields_of
+from ..job import Job
+from ..job.fields import fields_of
 from ..serializer.codec import Reference
 from ..serializer.references import ModelReferences
 from .isolation import call_isolated

@@ -12,7 +12,8 @@ from typing import Any
 import pytest
 
 from flask_jobs.errors import ConfigurationError, InvalidArgument, NotRegistered, UnknownJob, UnrebuildableJob
-from flask_jobs.job import Job, Task, rebuild
+from flask_jobs.job import Job, Task
+from flask_jobs.job.fields import rebuild
 from flask_jobs.registry.registry import Registry
 
 

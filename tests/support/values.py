@@ -14,7 +14,8 @@ from zoneinfo import ZoneInfo
 
 from sqlalchemy.orm import Session
 
-from flask_jobs.job import Job, attributes_of
+from flask_jobs.job import Job
+from flask_jobs.job.fields import attributes_of
 
 BERLIN = ZoneInfo("Europe/Berlin")
 REPEATED_HOUR = dt.datetime(2024, 10, 27, 2, 30)

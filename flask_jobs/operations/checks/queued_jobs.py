@@ -16,7 +16,8 @@ from ...errors import (
     UnknownJob,
     UnrebuildableJob,
 )
-from ...job import Job, TaskJob, advice_on_missing_field
+from ...job import Job, TaskJob
+from ...job.fields import advice_on_missing_field
 from ...serializer.codec import Reference
 from ..findings import Finding
 from .deployment import Deployment, SkippedCheck

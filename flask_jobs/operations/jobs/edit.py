@@ -15,7 +15,8 @@ from ...driver.pushes import Push
 from ...driver.stored import FailedJob
 from ...drivers.transitions import key_held
 from ...errors import InvalidArgument
-from ...job import Job, TaskJob, advice_on_missing_field, fields_of, rebuild
+from ...job import Job, TaskJob
+from ...job.fields import advice_on_missing_field, fields_of, rebuild
 from ..notes.audit_log import Action, record_action
 from .fields import FieldText, converted, converted_like, is_annotated_as
 

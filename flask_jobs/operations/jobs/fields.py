@@ -22,7 +22,8 @@ from typing import TYPE_CHECKING, Any
 from ..._internal.introspection import annotations_of, signature_of
 from ...app_state import AppState
 from ...errors import InvalidArgument, ModelNotFound, UnknownJob, UnrebuildableJob
-from ...job import Job, TaskJob, attributes_of, rebuild
+from ...job import Job, TaskJob
+from ...job.fields import attributes_of, rebuild
 from ...registry.registry import Registry
 from ...serializer import pydantic_models
 
