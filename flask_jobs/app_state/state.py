@@ -266,13 +266,13 @@ class AppState:
     def new_executor(
         self,
         connection: str,
-        test_store: Callable[[str], Store] | None = None,
+        test_backend: Callable[[str], Store] | None = None,
         simulation: Simulation | None = None,
         *,
         decode: Callable[[Envelope], Job] | None = None,
         reload_rows: Callable[[Envelope], None] | None = None,
     ) -> Executor:
-        """Create an executor. `test_store` returns a test's store for locks and limits.
+        """Create an executor. `test_backend` returns a test's store for locks and limits.
 
         `decode` rebuilds a job, and `reload_rows` reads its rows again.
         """
@@ -296,7 +296,7 @@ class AppState:
                 registry=self.registry,
                 local=self._local_services,
                 find_session=lambda: self.sessions.current() if self.sessions.engines() else None,
-                test_store=test_store,
+                test_backend=test_backend,
             ),
             find_batch=partial(self.find_batch, connection),
             reload_rows=reload_rows or self.reload_rows,

@@ -10,7 +10,7 @@ from ..driver.validation import normalized_id
 from ..operations import documents
 from ..operations import schedules as operations
 from ..operations.checks.jobs import check_declared_schedules
-from ..operations.health.checks import check_store
+from ..operations.health.availability import check_store
 from ..operations.jobs.scheduled_runs import RunOutcome, read_outcomes, summarize_row_jobs
 from ..operations.schedules import ScheduleStatus, check_schedules, read_schedules
 from ..scheduling.state import KEPT_TICKS, Tick

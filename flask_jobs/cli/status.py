@@ -16,7 +16,7 @@ from ..execution.attempt_log import DONE, FAILED, RETRIED, SKIPPED
 from ..operations.advice import qualify_command
 from ..operations.findings import Finding
 from ..operations.formatting import duration, relative, short
-from ..operations.health.checks import check_server
+from ..operations.health.availability import check_server
 from ..operations.health.connections import describe_unreadable
 from ..operations.health.status import StoreStatus, read_status
 from ..operations.notes.queue_sizes import QueueRates

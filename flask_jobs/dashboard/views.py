@@ -14,7 +14,7 @@ from .. import clock
 from ..driver import Inspectable, KeepsNotes, Pausable, StoresFailedJobs, validation
 from ..driver.stored import State, StoredJob
 from ..operations import documents
-from ..operations.health.checks import check_server
+from ..operations.health.availability import check_server
 from ..operations.health.metrics import metrics_of_all_hosts
 from ..operations.health.snapshot import Snapshot
 from ..operations.health.status import STATUS_NOTES, read_queue_findings, read_status

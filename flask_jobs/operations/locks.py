@@ -12,8 +12,8 @@ from ..app_state import AppState, BoundConnection
 from ..config import MEMORY
 from ..driver import Inspectable, KeepsLocks, RunsLines
 from ..driver.locks import BookedTurn, Hold, InspectableStore, stored_key
+from ..driver.lookups import look_up_jobs
 from ..driver.stored import StoredJob, StoredLine
-from ..driver.traces import read_traces
 from ..errors import CapabilityMissing
 from ..job import Job
 from ..middleware.lock_holders import is_mirror, mirror_id
@@ -162,7 +162,7 @@ def _find_jobs(bound: BoundConnection, slots: Sequence[S]) -> list[StoredJob | N
     found: dict[str, StoredJob] = {}
     for each in (bound.driver,) if bound.name == default else (bound.driver, bound.state.connections.reader(default)):
         if isinstance(each, Inspectable):
-            jobs = read_traces(each, {slot.job_id for slot in slots}.difference(found)).jobs
+            jobs = look_up_jobs(each, {slot.job_id for slot in slots}.difference(found)).jobs
             found |= {job_id: job for job_id, job in jobs.items() if isinstance(job, StoredJob)}
     return [found.get(slot.job_id) for slot in slots]
 

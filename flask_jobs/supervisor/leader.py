@@ -16,7 +16,7 @@ from ..driver.locks import Held, Holder
 from ..driver.operator_capabilities import Promotable
 from ..errors import SchemaMissing, StoreError
 from ..operations.findings import Finding
-from ..operations.health.checks import check_server
+from ..operations.health.availability import check_server
 from ..operations.health.status import StoreStatus, read_findings
 from ..operations.jobs.browsing import group_new_failures
 from ..operations.locks import SUPERVISOR

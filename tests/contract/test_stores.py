@@ -5,7 +5,7 @@ import datetime as dt
 import pytest
 import time_machine
 
-from flask_jobs.drivers.memory.store import MemoryStore
+from flask_jobs.drivers.memory.lock_backend import MemoryLockBackend
 from flask_jobs.testing import contract
 
 
@@ -17,7 +17,7 @@ class TestMemoryStore(contract.StoreContract, contract.InspectableStoreContract)
 
     @pytest.fixture
     def store(self, advance):
-        return MemoryStore()
+        return MemoryLockBackend()
 
     @pytest.fixture
     def other(self, store):

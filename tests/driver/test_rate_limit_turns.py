@@ -14,7 +14,7 @@ from flask_jobs import clock
 from flask_jobs.driver.locks import Granted, Turn
 from flask_jobs.driver.rate_limits import SEEN_AT_ONCE, Line, Quota, earliest
 from flask_jobs.drivers.database import DatabaseDriver, open_engine
-from flask_jobs.drivers.memory.store import MemoryStore
+from flask_jobs.drivers.memory.lock_backend import MemoryLockBackend
 from flask_jobs.drivers.redis.driver import RedisDriver
 from tests.support.servers import own_prefix, required_redis
 from tests.support.stores import QUEUED, STORES, on
@@ -138,7 +138,7 @@ class Simulation:
 @given(limits=quotas, taken=steps)
 @settings(max_examples=150, deadline=None)
 def test_limits_are_never_exceeded_and_reserved_slots_are_honored(limits, taken):
-    simulation = Simulation([MemoryStore(now=lambda: clock.now())], limits)
+    simulation = Simulation([MemoryLockBackend(now=lambda: clock.now())], limits)
 
     for step in taken:
         simulation.take(step)
@@ -173,7 +173,7 @@ def sqlite_store(tmp_path_factory):
 @example(limits=[Quota("x", 1, 1.0, 4)], taken=[("book", "a"), ("book", "b"), ("wait", 7.0), ("book", "b")])
 @settings(max_examples=40, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 def test_redis_store_behaves_like_the_memory_store(redis_store, runs, limits, taken):
-    simulation = Simulation([MemoryStore(now=lambda: clock.now()), redis_store], limits, next(runs))
+    simulation = Simulation([MemoryLockBackend(now=lambda: clock.now()), redis_store], limits, next(runs))
 
     for step in taken:
         simulation.take(step)
@@ -184,7 +184,7 @@ def test_redis_store_behaves_like_the_memory_store(redis_store, runs, limits, ta
 @given(limits=quotas, taken=steps)
 @settings(max_examples=20, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 def test_sql_store_behaves_like_the_memory_store(sqlite_store, runs, limits, taken):
-    simulation = Simulation([MemoryStore(now=lambda: clock.now()), sqlite_store], limits, next(runs))
+    simulation = Simulation([MemoryLockBackend(now=lambda: clock.now()), sqlite_store], limits, next(runs))
 
     for step in taken:
         simulation.take(step)
@@ -233,7 +233,7 @@ def test_timestamp_lies_within_its_slice(timestamp, length):
 
 
 def test_search_cost_is_independent_of_the_number_of_reserved_slots():
-    store, now = MemoryStore(now=lambda: EPOCH), EPOCH
+    store, now = MemoryLockBackend(now=lambda: EPOCH), EPOCH
     quota = Quota("k", 1, 1.0)
     read = []
 
@@ -268,7 +268,7 @@ def test_refunds_do_not_thin_out_the_end_of_a_long_backlog(shop):
 @on(*STORES)
 @pytest.mark.parametrize("seed", range(3))
 def test_late_jobs_get_the_same_answers_from_every_store(shop, travel, seed):
-    rng, stores = random.Random(seed), [MemoryStore(), shop.driver().store]
+    rng, stores = random.Random(seed), [MemoryLockBackend(), shop.driver().store]
     travel(60 - clock.now() % 60)
     limits = [Quota("fixed", 3, 1.0), Quota("rolling", 6, 0.25, 11), Quota("long", 15, 10.0)][: seed + 1]
     agenda = [(clock.now() + rng.uniform(0, 8), str(number), "book") for number in range(40)]

@@ -17,8 +17,8 @@ from ..transitions import chunked
 from .chains import ends_of_removed
 from .compiler import Compiler, constant, limited, lowest, padded, parameter, placeholders
 from .deferred_renewals import with_renewals
-from .history.writer import HistoryWriter
 from .listing import Listing
+from .outcomes.writer import OutcomeWriter
 from .receipts import EndedJobs
 from .rows import JOB_COLUMNS, job_row
 from .schema import DELAYED, READY, RESERVED, WAITING, ended, jobs, paused
@@ -50,7 +50,7 @@ class AdminQueries(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promota
     """Administrative operations. Each is a single transaction of bounded size."""
 
     ended_jobs: EndedJobs
-    history: HistoryWriter
+    history: OutcomeWriter
     workflows: Workflows
 
     def size(self, queue: str) -> Sizes:

@@ -24,9 +24,11 @@ from ..transitions import check_names
 from .admin import AdminQueries
 from .compiler import parameter
 from .failed import FailedJobs
-from .history.pruning import HistoryPruner
 from .lines import provisional_heads
+from .lock_backend import DatabaseLockBackend
+from .lookups import LookupOperations
 from .notes import Notes
+from .outcomes.pruning import OutcomePruner
 from .partitions import Partitions
 from .pop import JobReserver, QueueSummary
 from .push import JobInserter, have_ties
@@ -39,17 +41,15 @@ from .servers.mysql.pop import MysqlJobReserver
 from .servers.mysql.push import MysqlJobInserter
 from .servers.postgresql.dialect import Postgresql
 from .servers.postgresql.exchange import PostgresqlJobReserver, PostgresqlSettlementWriter, SingleRoundTrip
+from .servers.postgresql.lock_backend import PostgresqlLockBackend
 from .servers.postgresql.partitions import PostgresqlPartitions
-from .servers.postgresql.pruning import PostgresqlHistoryPruner
+from .servers.postgresql.pruning import PostgresqlOutcomePruner
 from .servers.postgresql.push import PostgresqlJobInserter
-from .servers.postgresql.store import PostgresqlStore
 from .servers.postgresql.watch import NotificationWatch
 from .servers.sqlite import Sqlite
 from .settle import Leases, SettlementWriter
 from .statements import PARAMETER_STYLES
-from .store import DatabaseStore
 from .throttle import CheckThrottle
-from .traces import TraceOperations
 from .workflows import WorkflowOperations, Workflows, jobs_by_line, partitions_of
 
 PARTITION_SCAN_INTERVAL = 5.0
@@ -66,7 +66,7 @@ PAUSE_FACTOR = 50
 
 
 class TableDriver(
-    TraceOperations, Leases, WorkflowOperations, AdminQueries, FailedJobs, Notes, KeepsLocks, KeepsTables
+    LookupOperations, Leases, WorkflowOperations, AdminQueries, FailedJobs, Notes, KeepsLocks, KeepsTables
 ):
     """Stores jobs in tables, using its own engine (see `open_engine` and `engine_beside`).
 
@@ -175,7 +175,7 @@ class TableDriver(
             self._wait(names, deadline, stopping)
 
     @cached_property
-    def store(self) -> DatabaseStore:
+    def store(self) -> DatabaseLockBackend:
         """The store that keeps locks, rate limits and counters in the same database as the jobs."""
         return _PARTS[type(self.dialect)].store(self)
 
@@ -389,9 +389,9 @@ class _Parts(NamedTuple):
     reserver: type[JobReserver] = JobReserver
     settlement_writer: type[SettlementWriter] = SettlementWriter
     partitions: type[Partitions] = Partitions
-    store: type[DatabaseStore] = DatabaseStore
+    store: type[DatabaseLockBackend] = DatabaseLockBackend
     single_round_trip: type[SingleRoundTrip] | None = None
-    pruner: type[HistoryPruner] = HistoryPruner
+    pruner: type[OutcomePruner] = OutcomePruner
 
 
 _PARTS: Mapping[type[Dialect], _Parts] = {
@@ -402,9 +402,9 @@ _PARTS: Mapping[type[Dialect], _Parts] = {
         PostgresqlJobReserver,
         settlement_writer=PostgresqlSettlementWriter,
         partitions=PostgresqlPartitions,
-        store=PostgresqlStore,
+        store=PostgresqlLockBackend,
         single_round_trip=SingleRoundTrip,
-        pruner=PostgresqlHistoryPruner,
+        pruner=PostgresqlOutcomePruner,
     ),
 }
 

@@ -20,7 +20,7 @@ from ..transitions import key_held, moved_deadline, retried
 from .chains import ends_of_forgotten
 from .compiler import Compiler, constant, limited, padded, parameter, placeholders, update_columns
 from .diagnostics import Diagnostics
-from .history.writer import HistoryWriter
+from .outcomes.writer import OutcomeWriter
 from .push import MAX_KEY_ATTEMPTS, UniqueKeys, conflict_error, holds_key, key_until_parameters
 from .records import Records
 from .rows import FAILED_COLUMNS, FailedRow, load_ties
@@ -37,7 +37,7 @@ _ROW = failed.c.seq == parameter("row_seq", sa.BigInteger)
 class FailedJobs(Records, Diagnostics, GroupsFailedJobs, RetriesInPlace, SpreadsRetries):
     """Stores failed jobs until they are retried or deleted."""
 
-    history: HistoryWriter
+    history: OutcomeWriter
     keys: UniqueKeys
     workflows: Workflows
 

@@ -15,7 +15,7 @@ from ...driver.pushes import Push, Pushed
 from ..transitions import chunked
 from .base import DatabaseBase
 from .compiler import Compiler, column_parameters, constant, lowest, padded, parameter, placeholders
-from .history.writer import HistoryWriter
+from .outcomes.writer import OutcomeWriter
 from .receipts import EndedJobs
 from .rows import dump_ties, timestamp_parameters
 from .schema import DELAYED, READY, WAITING, ended, failed, jobs
@@ -31,7 +31,7 @@ class JobInserter:
         compile_ = database.compile
         self._database = database
         self.keys = UniqueKeys(compile_)
-        self.history = HistoryWriter(database)
+        self.history = OutcomeWriter(database)
         self._ended_jobs = ended_jobs
         # With concurrent writers, rows would stay locked until the app's transaction ends, and block other pushes.
         self._has_one_writer = compile_.dialect.has_one_writer

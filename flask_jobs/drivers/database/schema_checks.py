@@ -14,7 +14,7 @@ from ...driver import Driver
 from ...errors import ConfigurationError, JobsError, SchemaMissing, Stored, StoreRefused
 from . import schema
 from .direct_url import DirectUrl
-from .history.access import HistoryAccess
+from .outcomes.access import OutcomeAccess
 from .servers.dialect import Dialect
 from .servers.engines import dialect_of, engine_beside
 from .servers.errors import DIRECT_URL_WARNING, POOLER_WARNING, NotAllowed, Translation, describe_lagging_sequence
@@ -43,8 +43,8 @@ class SchemaChecks(Driver):
         self._is_complete = False
         self._required: set[str] = set()
         self._schema: str | None = None
-        self.own_access = HistoryAccess(self.dialect)
-        self.app_access = HistoryAccess(self.dialect)  # the app may connect as a different user
+        self.own_access = OutcomeAccess(self.dialect)
+        self.app_access = OutcomeAccess(self.dialect)  # the app may connect as a different user
 
     def prepare(self) -> None:
         """Create the tables, check their version, and enable SQLite's write-ahead log.

@@ -28,8 +28,8 @@ from ...driver.envelope import (
 from ...driver.pushes import Push, Pushed
 from ...driver.stored import FailedJob, PlaceInLine, State, StoredJob, StoredLine, StoredNote, StoredOutcome
 from ..transitions import first_of_each
+from .lock_backend import MemoryLockBackend
 from .outcomes import OutcomeLog
-from .store import MemoryStore
 
 
 class MemoryBase(KeepsHistory, KeepsLocks, RunsLines, RunsPartitions):
@@ -48,7 +48,7 @@ class MemoryBase(KeepsHistory, KeepsLocks, RunsLines, RunsPartitions):
         self._outcomes = OutcomeLog()
         self.paused_until: dict[str, float | None] = {}
         self.notes_of: dict[str, dict[str, StoredNote]] = {}
-        self._store = MemoryStore(now=lambda: self.now(), lease_of=self._lease_of, lock=self.lock)
+        self._store = MemoryLockBackend(now=lambda: self.now(), lease_of=self._lease_of, lock=self.lock)
         # The job that holds each unique key, and when the hold expires.
         self._keys: dict[str, tuple[str, float]] = {}
         # The head job of each partition, by partition number.
@@ -57,7 +57,7 @@ class MemoryBase(KeepsHistory, KeepsLocks, RunsLines, RunsPartitions):
         self._heads: dict[int, set[str]] = {}
 
     @property
-    def store(self) -> MemoryStore:
+    def store(self) -> MemoryLockBackend:
         """Return the store for locks, rate limits and counters."""
         return self._store
 

@@ -23,11 +23,11 @@ from ..transitions import chunked, dump_progress
 from .admin import RedisAdminQueries
 from .client import Server
 from .failed import RedisFailedJobs
+from .lock_backend import RedisLockBackend
+from .lookups import RedisLookups
 from .notes import RedisNotes
 from .records import RedisRecords
 from .scripts import SEPARATOR, KeyNames, Scripts, member
-from .store import RedisStore
-from .traces import RedisTraces
 from .values import decoded, followed, pop_arguments, push_one_arguments, reclaimed, reservation, settle_arguments
 from .workflows import RedisWorkflows, push_all, pushed_as
 
@@ -54,7 +54,7 @@ class RedisDriver(
     RedisFailedJobs,
     RedisNotes,
     RedisRecords,
-    RedisTraces,
+    RedisLookups,
     Renewable,
     TracksProgress,
     KeepsLocks,
@@ -84,13 +84,13 @@ class RedisDriver(
         key = self._keys.prefix
         self._server = Server.at(client, key=key) if isinstance(client, str) else Server.of(client, key=key)
         self._scripts = Scripts(self._server, key, remember_ids=remember_ids, retry_after=retry_after, clock=clock)
-        self._store = RedisStore(self._scripts)
+        self._store = RedisLockBackend(self._scripts)
         self._next_partition_scan_at = time.monotonic() + PARTITION_SCAN_INTERVAL
         self._partitions_cursor = "0"
         self._maintenance = Maintenance()
 
     @property
-    def store(self) -> RedisStore:
+    def store(self) -> RedisLockBackend:
         """Return the store for locks, rate limits and counters."""
         return self._store
 

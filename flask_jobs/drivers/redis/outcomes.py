@@ -13,14 +13,14 @@ from ...driver.stored import OutcomeSummary, StoredOutcome
 from ...errors import StoreRefused
 from ..transitions import chunked
 from .client import Server
-from .outcome_lines import entry_text, parse_outcome, summary_text
+from .outcome_format import entry_text, parse_outcome, summary_text
 from .scripts import Argument, KeyNames, Scripts
 from .values import decoded, planned_envelope
 
 _IDS_PER_SEARCH = 200
 
 
-class RedisHistory(KeepsHistory):
+class RedisOutcomes(KeepsHistory):
     """Keeps outcomes in a log, which is cheap to write and is searched in short steps."""
 
     _server: Server

@@ -43,7 +43,7 @@ from ...driver.stored import FailedJob, PlaceInLine, State, StoredBatch, StoredC
 from ...driver.validation import checked_queues
 from ...errors import InvalidArgument
 from ..transitions import End, load_progress, storable
-from .outcome_lines import entry_text, summary_text
+from .outcome_format import entry_text, summary_text
 from .scripts import SEPARATOR, Argument
 
 _LINE_SEPARATOR = "\x1e"

@@ -16,7 +16,7 @@ from ...errors import (
 )
 from ...worker.settings import WorkSettings
 from ..findings import Finding
-from ..health.checks import check_server
+from ..health.availability import check_server
 
 
 class WorkerPlan(NamedTuple):

@@ -8,7 +8,7 @@ from typing import Protocol, runtime_checkable
 from ...app_state import BoundConnection
 from ...errors import ConfigurationError
 from ..findings import Finding
-from ..health.checks import check_clock
+from ..health.availability import check_clock
 from .deployment import Deployment, SkippedCheck
 
 

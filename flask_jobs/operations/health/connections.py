@@ -9,7 +9,7 @@ from ...driver import Inspectable
 from ...errors import JobsError
 from ..advice import qualify_findings
 from ..findings import Finding
-from .checks import check_server
+from .availability import check_server
 from .status import read_findings
 
 

@@ -15,7 +15,7 @@ from ...app_state import BoundConnection
 from ...registry.options import read_or_default
 from ..notes.kinds import NoteStore
 from ..notes.stats import HOUR, MAX_JOBS, Stats, prefetch_limits, read_stats, sum_stats
-from .checks import check_server
+from .availability import check_server
 from .status import STATUS_NOTES, StoreStatus, read_status
 
 _DAY = 24 * HOUR

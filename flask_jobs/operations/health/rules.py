@@ -13,7 +13,7 @@ from ..queues import check_queues
 from ..schedules import check_schedules
 from .anomalies import check_anomalies
 from .attempts import check_attempts
-from .checks import compare_clocks
+from .availability import compare_clocks
 from .failures import join_by_error
 from .partitions import check_partitions
 from .schedule_rows import check_rows

@@ -7,9 +7,9 @@ from dataclasses import replace
 
 from ...driver import Inspectable, history
 from ...driver.holds import lock_holder
+from ...driver.lookups import look_up_jobs
 from ...driver.operator_capabilities import FindsStoppedPartitions
 from ...driver.stored import State, StoredJob
-from ...driver.traces import read_traces
 from ..jobs.browsing import PAGE, listed_jobs
 from ..notes.kinds import (
     NoteStore,
@@ -87,7 +87,7 @@ def _read_heads(
 
 
 def _find_stored(driver: Inspectable, job_ids: Collection[str]) -> dict[str, StoredJob]:
-    return {job_id: job for job_id, job in read_traces(driver, job_ids).jobs.items() if isinstance(job, StoredJob)}
+    return {job_id: job for job_id, job in look_up_jobs(driver, job_ids).jobs.items() if isinstance(job, StoredJob)}
 
 
 def _read_page(driver: Inspectable, state: State, queues: Sequence[str]) -> list[StoredJob]:

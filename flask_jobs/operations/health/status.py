@@ -10,8 +10,8 @@ from typing import Any
 from ...app_state import BoundConnection
 from ...config import ConnectionSettings
 from ...driver import Inspectable, KeepsNotes, StoresFailedJobs
+from ...driver.lookups import look_up_jobs
 from ...driver.stored import Sizes
-from ...driver.traces import read_traces
 from ...execution.attempt_log import FAILED
 from .. import documents
 from ..advice import qualify_findings
@@ -149,6 +149,6 @@ def read_queue_findings(bound: BoundConnection, snapshot: Snapshot, notes: NoteS
         # A scan covers the whole store, so whether to reuse the leader's result depends on the sizes of all queues.
         whole = add_stopped_partitions(replace(snapshot, queues=read_queues(driver)), driver, notes, is_leader=False)
         stopped = {finding.subject: finding for finding in check_partitions(whole) if finding.subject}
-        heads = read_traces(driver, stopped).jobs
+        heads = look_up_jobs(driver, stopped).jobs
         findings += [stopped[job_id] for job_id, job in heads.items() if job.envelope.queue == queue.name]
     return qualify_findings(bound.state, worst_first(findings), bound.name)

@@ -17,7 +17,7 @@ def small_samples(monkeypatch):
     monkeypatch.setattr("flask_jobs.operations.rate_limits._FIRST_TURNS", 4)
     monkeypatch.setattr("flask_jobs.operations.rate_limits._LAST_JOBS", 2)
     monkeypatch.setattr("flask_jobs.drivers.database.booked_turns.PORTION", 7)
-    monkeypatch.setattr("flask_jobs.drivers.redis.store._TURN_CHUNK_SIZE", 7)
+    monkeypatch.setattr("flask_jobs.drivers.redis.lock_backend._TURN_CHUNK_SIZE", 7)
 
 
 @pytest.fixture(autouse=True)

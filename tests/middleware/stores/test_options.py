@@ -23,7 +23,7 @@ from flask_jobs import (
     WithoutOverlapping,
 )
 from flask_jobs.driver.envelope import Event
-from flask_jobs.drivers.memory.store import MemoryStore
+from flask_jobs.drivers.memory.lock_backend import MemoryLockBackend
 from tests.support.apps import note
 
 from .test_on_each_store import DAYS, register, stored
@@ -185,12 +185,12 @@ def test_str_of_a_limit_describes_its_rate(limit, expected):
         lambda: ThrottlesExceptions(max_exceptions=0),
         lambda: ThrottlesExceptions(decay=0),
         lambda: FailOnException(),
-        lambda: WithoutOverlapping("k", store=MemoryStore()),
-        lambda: ConcurrencyLimit("k", 3).in_store(MemoryStore()),
+        lambda: WithoutOverlapping("k", store=MemoryLockBackend()),
+        lambda: ConcurrencyLimit("k", 3).in_store(MemoryLockBackend()),
         lambda: RateLimited("emails", store=object()),
         lambda: ThrottlesExceptions("k", store=True),
         # These objects have a different string form in each process, so their keys would differ.
-        lambda: WithoutOverlapping(MemoryStore()),
+        lambda: WithoutOverlapping(MemoryLockBackend()),
         lambda: ThrottlesExceptions("k").by(object()),
         lambda: Limit.per_minute(1).by("a", object()),
     ],
@@ -201,7 +201,7 @@ def test_invalid_arguments_are_rejected_at_construction(make):
 
 
 def test_store_object_instead_of_a_name_is_rejected_at_dispatch(shop):
-    mail = register(shop, layers=lambda job: [WithoutOverlapping("k", store=MemoryStore())])
+    mail = register(shop, layers=lambda job: [WithoutOverlapping("k", store=MemoryLockBackend())])
 
     with pytest.raises(InvalidArgument, match=r"the name of a connection, or 'memory', not an object of type Memory"):
         shop.jobs.dispatch(mail())

@@ -107,7 +107,7 @@ def test_a_backlog_in_the_shared_store_is_woken_over_several_rounds(open_store, 
 
 @on_each_store
 def test_locks_shows_one_row_per_limiter_and_says_what_it_omits(shop, monkeypatch):
-    monkeypatch.setattr("flask_jobs.drivers.redis.store._TURN_CHUNK_SIZE", 2)
+    monkeypatch.setattr("flask_jobs.drivers.redis.lock_backend._TURN_CHUNK_SIZE", 2)
     build_backlog(shop, [Limit.every(WINDOW, 1).by("a hashed key"), Limit.per_hour(50)])
     last = max(shop.driver().jobs("default"), key=lambda job: job.due).envelope.id
     for key in "ab":

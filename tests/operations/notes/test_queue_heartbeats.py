@@ -1,13 +1,13 @@
 from __future__ import annotations
 
-from flask_jobs.drivers.memory.store import MemoryStore
+from flask_jobs.drivers.memory.lock_backend import MemoryLockBackend
 from flask_jobs.operations.notes.queue_marks import MARK_SECONDS, Marks, QueueHeartbeat, is_served
 from tests.support.processes import wait_until
 
 
 def test_queue_counts_as_served_until_a_minute_after_the_last_heartbeat() -> None:
     now = 1_900_000_000.0
-    store = MemoryStore(now=lambda: now)
+    store = MemoryLockBackend(now=lambda: now)
     assert not is_served(store, "mail")
 
     for _ in range(100):
@@ -20,7 +20,7 @@ def test_queue_counts_as_served_until_a_minute_after_the_last_heartbeat() -> Non
 
 
 def test_heartbeat_applies_only_to_its_own_queue() -> None:
-    store = MemoryStore()
+    store = MemoryLockBackend()
 
     Marks(store).add("mail")
 
@@ -29,7 +29,7 @@ def test_heartbeat_applies_only_to_its_own_queue() -> None:
 
 
 def test_queue_counts_as_served_until_its_last_worker_stops_cleanly() -> None:
-    store = MemoryStore()
+    store = MemoryLockBackend()
     with QueueHeartbeat(store, lambda: ["mail", "default"]):
         with QueueHeartbeat(store, lambda: ["mail"]):
             wait_until(lambda: is_served(store, "default"))
@@ -42,7 +42,7 @@ def test_queue_counts_as_served_until_its_last_worker_stops_cleanly() -> None:
 
 def test_removing_an_expired_heartbeat_does_not_hide_other_workers() -> None:
     now = 1_900_000_000.0
-    store = MemoryStore(now=lambda: now)
+    store = MemoryLockBackend(now=lambda: now)
     marks = Marks(store)
     marks.add("mail")
     now += MARK_SECONDS + 1

@@ -17,9 +17,9 @@ from ....driver import (
     KeepsHistory,
 )
 from ....driver.digests import digests_in
+from ....driver.lookups import LookupResult, look_up_jobs
 from ....driver.pushes import BATCH_PARTS
 from ....driver.stored import FailedJob, StoredOutcome
-from ....driver.traces import JobTraces, read_traces
 from ....drivers.transitions import chunked
 from ....errors import CapabilityMissing, MalformedEnvelope, NewerVersion
 from ....records.endings import find_progress
@@ -64,7 +64,7 @@ class JobFinder:
 
     def find_many(self, job_ids: Collection[str]) -> dict[str, FoundJob]:
         """Return those of the jobs that are stored, have failed, or are in the history, each as its latest retry."""
-        traces = read_traces(self._driver, job_ids)
+        traces = look_up_jobs(self._driver, job_ids)
         known = {job_id: found for job_id in job_ids if (found := self._describe_known(job_id, traces))}
         old_ids = {stored.retried_as: job_id for job_id, stored in traces.outcomes.items() if stored.retried_as}
         retries = self.find_many(old_ids) if old_ids else {}
@@ -72,12 +72,12 @@ class JobFinder:
 
     def find(self, job_id: str, *, hides_expired_results: bool = False) -> FoundJob | None:
         """Return this job or its latest retry, or None if nothing is known about it."""
-        traces = read_traces(self._driver, [job_id])
+        traces = look_up_jobs(self._driver, [job_id])
         stored = traces.outcomes.get(job_id)
         if job_id not in traces.jobs and (stored is None or stored.outcome == "discarded"):
             if (planned := describe_planned(self._records, self._driver, job_id)) is not None:
                 return FoundJob(planned)
-            traces = read_traces(self._driver, [job_id])  # it may have been queued between the two reads
+            traces = look_up_jobs(self._driver, [job_id])  # it may have been queued between the two reads
         if job_id in traces.jobs:
             return self._describe_known(job_id, traces)
         if (new_id := self._find_retry(job_id, traces)) is not None:
@@ -138,7 +138,7 @@ class JobFinder:
         def take(job_ids: Sequence[str]) -> Iterator[FoundJob]:
             entries = {job_id: unread[job_id] for job_id in job_ids if job_id in unread}
             known_outcomes = {job_id: stored for job_id, stored in entries.items() if stored is not None}
-            traces = read_traces(self._driver, entries, known_outcomes)
+            traces = look_up_jobs(self._driver, entries, known_outcomes)
             for job_id in entries:
                 if job_id in unread:
                     del unread[job_id]
@@ -151,7 +151,7 @@ class JobFinder:
                 yield from take([part_id(found.info.batch, number) for number in BATCH_PARTS.values()])
             yield found
 
-    def _describe_entry(self, job_id: str, traces: JobTraces, *, digests: set[str], ended: bool) -> FoundJob | None:
+    def _describe_entry(self, job_id: str, traces: LookupResult, *, digests: set[str], ended: bool) -> FoundJob | None:
         if (job := traces.jobs.get(job_id)) is not None:
             # The app may have reused the id for another row.
             return None if digests.isdisjoint(digests_in(job.envelope.body)) else self._describe_known(job_id, traces)
@@ -163,7 +163,7 @@ class JobFinder:
             return None
         return found if ended or found.job is not None or not found.info.has_ended else None
 
-    def _describe_known(self, job_id: str, traces: JobTraces) -> FoundJob | None:
+    def _describe_known(self, job_id: str, traces: LookupResult) -> FoundJob | None:
         if (job := traces.jobs.get(job_id)) is not None:
             needs_progress = isinstance(job, FailedJob) and not self._is_brief
             progress = find_progress(self._records, self._driver, job) if needs_progress else None
@@ -181,18 +181,18 @@ class JobFinder:
             data = self._read_details(job_id, traces)
         return FoundJob(infos.describe_ended(self._records, job_id, data, traces))
 
-    def _describe_ended(self, job_id: str, traces: JobTraces) -> JobInfo[Any] | None:
+    def _describe_ended(self, job_id: str, traces: LookupResult) -> JobInfo[Any] | None:
         data = self._read_details(job_id, traces)
-        has_trace = job_id in traces.records or job_id in traces.outcomes or data.ended_at is not None
-        return infos.describe_ended(self._records, job_id, data, traces) if has_trace else None
+        is_known = job_id in traces.records or job_id in traces.outcomes or data.ended_at is not None
+        return infos.describe_ended(self._records, job_id, data, traces) if is_known else None
 
-    def _read_details(self, job_id: str, traces: JobTraces) -> RecordData:
+    def _read_details(self, job_id: str, traces: LookupResult) -> RecordData:
         data = self._fallback.read_ending(job_id, infos.load_data(self._records, traces.records.get(job_id)))
         if infos.was_never_queued(traces.outcomes.get(job_id)):
             return replace(data, meta=meta_of_workflow(self._records, self._driver, job_id))
         return data
 
-    def _find_retry(self, job_id: str, traces: JobTraces) -> str | None:
+    def _find_retry(self, job_id: str, traces: LookupResult) -> str | None:
         stored = traces.outcomes.get(job_id)
         if stored is not None and stored.retried_as is not None:
             return stored.retried_as
@@ -201,7 +201,7 @@ class JobFinder:
         moved = find_record(self._driver, job_id)  # the history has no entry for this retry
         return None if moved is None or moved.job_id == job_id else moved.job_id
 
-    def _has_lost_result(self, job_id: str, traces: JobTraces) -> bool:
+    def _has_lost_result(self, job_id: str, traces: LookupResult) -> bool:
         """Whether the job once had a result, and its id is past `remember_ids`."""
         had_result = job_id in traces.outcomes and traces.outcomes[job_id].outcome == "returned"
         return had_result and job_id not in traces.records and ended_at(self._driver, job_id) is None
@@ -216,7 +216,7 @@ class JobFinder:
         for number in range(1, min(split_part_id(job_id)[1], _SEARCHED_LINKS)):
             record = find_record(self._driver, part_id(job_id, number))
             link_id = part_id(job_id, number) if record is None else record.job_id
-            traces = JobTraces(records={} if record is None else {link_id: record})
+            traces = LookupResult(records={} if record is None else {link_id: record})
             if (link := self._describe_ended(link_id, traces)) is None:
                 break
             last = link

@@ -15,8 +15,8 @@ from ....driver import (
     history,
 )
 from ....driver.envelope import Ending, Envelope, Progress, Ties
+from ....driver.lookups import LookupResult
 from ....driver.stored import FailedJob, State, StoredOutcome, StoredRecord
-from ....driver.traces import JobTraces
 from ....errors import MalformedEnvelope, NewerVersion
 from ....records.info import EndReason, JobInfo, JobOutcome, JobState
 from ....records.service import AppRecords
@@ -96,7 +96,7 @@ def describe_stored(
     )
 
 
-def describe_ended(records: AppRecords, job_id: str, data: RecordData, traces: JobTraces) -> JobInfo[Any]:
+def describe_ended(records: AppRecords, job_id: str, data: RecordData, traces: LookupResult) -> JobInfo[Any]:
     """Describe a job that has left the store."""
     if (stored := traces.outcomes.get(job_id)) is not None:
         data = _with_history(data, stored)

@@ -13,9 +13,9 @@ from ....driver import (
     KeepsHistory,
     StoresFailedJobs,
 )
+from ....driver.lookups import look_up_jobs
 from ....driver.pushes import BATCH_PARTS, FIRST_MEMBER_PART, Role
 from ....driver.stored import FailedJob, StoredBatch, StoredChain
-from ....driver.traces import read_traces
 from ....records.info import JobInfo, JobOutcome, JobState
 from ....records.service import AppRecords
 from ....serializer.codec import JSON
@@ -60,7 +60,7 @@ def meta_of_workflow(records: AppRecords, driver: Inspectable, job_id: str) -> M
     first_id = part_id(job_id, FIRST_MEMBER_PART if is_batch else 1)
     record = find_record(driver, first_id)
     current_id = first_id if record is None else record.job_id
-    traces = read_traces(driver, [current_id])
+    traces = look_up_jobs(driver, [current_id])
     if current_id in traces.jobs:
         return records.meta_of(traces.jobs[current_id].envelope)
     return (

@@ -8,7 +8,7 @@ from flask_jobs.driver.envelope import Room
 from flask_jobs.drivers.database import driver as driver_module
 from flask_jobs.drivers.database.servers import connection_cache
 from flask_jobs.errors import StoreRefused
-from flask_jobs.operations.health.checks import check_server
+from flask_jobs.operations.health.availability import check_server
 from tests.support.databases import make_database
 from tests.support.faults.stores import own_server
 from tests.support.faults.support import job

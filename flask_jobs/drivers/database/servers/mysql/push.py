@@ -13,7 +13,7 @@ from .....driver.pushes import Push, Pushed
 from .....errors import StoreRefused
 from ...base import DatabaseBase
 from ...compiler import Compiler, padded, parameter, placeholders
-from ...history.writer import index_entries
+from ...outcomes.writer import index_entries
 from ...push import JobInserter, have_ties, have_unused_ids, id_is_used, key_digests, push_row, push_rows, row_values
 from ...receipts import EndedJobs
 from ...schema import jobs, refs, schema

@@ -6,7 +6,7 @@ import sqlalchemy as sa
 
 from .....driver import PORTION
 from ...base import DatabaseBase
-from ...history.pruning import HistoryPruner, select_old_entries
+from ...outcomes.pruning import OutcomePruner, select_old_entries
 from ...statements import OwnTransaction
 from .dialect import text_statement
 
@@ -23,7 +23,7 @@ kept AS (
 SELECT count(*) FROM examined"""
 
 
-class PostgresqlHistoryPruner(HistoryPruner):
+class PostgresqlOutcomePruner(OutcomePruner):
     """Examines and changes the entries on the server. `ON CONFLICT` finds the rows to update without a join."""
 
     def __init__(self, database: DatabaseBase) -> None:

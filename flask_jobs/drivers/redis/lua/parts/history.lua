@@ -34,7 +34,7 @@ local function trim_at_step(size, added, step, members)
   end
 end
 
--- Returns a job's entry, given any text that ends with a separator and its body. See `outcome_lines.py` for the rules.
+-- Returns a job's entry, given any text that ends with a separator and its body. See `outcome_format.py` for the rules.
 function history.entry(id, value)
   if #id ~= ID_LENGTH or string.find(id, '\t', 1, true) or string.find(id, '\n', 1, true) then
     return ''

@@ -20,7 +20,7 @@ from ..statements import OwnTransaction
 _HORIZON = parameter("horizon", sa.Double)
 
 
-class HistoryPruner:
+class OutcomePruner:
     """Prunes the history in short transactions of its own."""
 
     def __init__(self, database: DatabaseBase) -> None:

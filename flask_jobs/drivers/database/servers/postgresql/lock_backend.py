@@ -12,8 +12,8 @@ from collections.abc import Mapping, Sequence
 from .....driver.locks import Granted, Held, Holder, Place, Taken, Turn, stored_key
 from .....driver.rate_limits import Quota
 from ...base import DatabaseBase
+from ...lock_backend import DatabaseLockBackend
 from ...schema import RESERVED
-from ...store import DatabaseStore
 from ..errors import retry_on_conflict
 from .dialect import text_statement
 
@@ -128,7 +128,7 @@ SELECT g.key, g.number, u.* FROM set_config('synchronous_commit', 'off', true) A
 LEFT JOIN granted AS g ON true"""
 
 
-class PostgresqlStore(DatabaseStore):
+class PostgresqlLockBackend(DatabaseLockBackend):
     """Acquires an unused slot, or releases a slot, in a single statement.
 
     Admits a job in one round trip if its turn has come, or if all quotas have capacity and no turn is reserved.

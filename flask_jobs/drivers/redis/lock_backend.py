@@ -18,7 +18,7 @@ _LOCK_CHUNK_SIZE = 100
 _TURN_CHUNK_SIZE = 1_000
 
 
-class RedisStore(locks.InspectableStore):
+class RedisLockBackend(locks.InspectableStore):
     """Stores locks, rate limits and counters under the connection's key prefix."""
 
     def __init__(self, scripts: Scripts) -> None:

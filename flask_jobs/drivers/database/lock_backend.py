@@ -31,7 +31,7 @@ _SWEEP_LIMIT = 2 * _SWEEP_THRESHOLD
 _MAX_ATTEMPTS = 100
 
 
-class DatabaseStore(Locks):
+class DatabaseLockBackend(Locks):
     """Runs each lock, rate limit and counter operation in a separate driver transaction."""
 
     def __init__(self, database: DatabaseBase) -> None:

@@ -11,7 +11,7 @@ from ..servers.dialect import Dialect
 _RECHECK_INTERVAL = 60.0
 
 
-class HistoryAccess:
+class OutcomeAccess:
     """What one database user may do with the history tables. Threads need no lock: a race only repeats a check."""
 
     def __init__(self, dialect: Dialect) -> None:

@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import pytest
 
-from flask_jobs.operations.health.checks import compare_clocks
+from flask_jobs.operations.health.availability import compare_clocks
 
 
 @pytest.mark.parametrize(("host", "message"), [(1_007.0, "is 7 s ahead of"), (993.0, "is 7 s behind")])

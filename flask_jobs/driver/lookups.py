@@ -12,7 +12,7 @@ from .stored import FailedJob, StoredJob, StoredOutcome, StoredRecord
 
 
 @dataclass(slots=True, eq=False, repr=False)
-class JobTraces:
+class LookupResult:
     """The live jobs and the records for some ids, and the outcomes and remaining workflows of those that are not live.
 
     Read the stored jobs first, then the failed jobs, then the outcomes. That is the direction in which jobs move, so
@@ -32,26 +32,26 @@ class JobTraces:
 
 
 class FindsManyJobs(Inspectable):
-    """Optimizes `read_traces`, which otherwise looks up each id separately."""
+    """Optimizes `look_up_jobs`, which otherwise looks up each id separately."""
 
     @abstractmethod
-    def find_traces(self, job_ids: Sequence[str], known_outcomes: Mapping[str, StoredOutcome]) -> JobTraces:
+    def find_traces(self, job_ids: Sequence[str], known_outcomes: Mapping[str, StoredOutcome]) -> LookupResult:
         """Return the traces of these jobs, without contacting a message broker or reading `known_outcomes` again."""
 
 
-def read_traces(
+def look_up_jobs(
     driver: Inspectable, job_ids: Collection[str], known_outcomes: Mapping[str, StoredOutcome] | None = None
-) -> JobTraces:
+) -> LookupResult:
     """Return the traces of these jobs. `known_outcomes` are those that the caller has already read."""
     if job_ids and isinstance(driver, FindsManyJobs):
         return driver.find_traces(list(job_ids), known_outcomes or {})
-    traces = JobTraces(outcomes=dict(known_outcomes or {}))
+    traces = LookupResult(outcomes=dict(known_outcomes or {}))
     for job_id in job_ids:
-        _add_traces(traces, driver, job_id)
+        _look_up_job(traces, driver, job_id)
     return traces
 
 
-def _add_traces(traces: JobTraces, driver: Inspectable, job_id: str) -> None:
+def _look_up_job(traces: LookupResult, driver: Inspectable, job_id: str) -> None:
     job = driver.find_in_store(job_id) or (driver.find_failed(job_id) if isinstance(driver, StoresFailedJobs) else None)
     if isinstance(driver, KeepsRecords) and (record := driver.find_record(job_id)) and record.job_id == job_id:
         traces.records[job_id] = record

@@ -22,8 +22,8 @@ from ..schema import failed, jobs, outcomes, refs
 from ..servers.dialect import Select
 from ..servers.errors import retry_on_conflict
 from ..workflows import Workflows
-from .pruning import HistoryPruner, select_first, select_start
-from .writer import HistoryWriter
+from .pruning import OutcomePruner, select_first, select_start
+from .writer import OutcomeWriter
 
 OUTCOME_COLUMNS = [
     outcomes.c[name] for name in ("seq", "id", "outcome", "at", "name", "queue", "attempts", "retried_as")
@@ -34,11 +34,11 @@ _PRUNE_THRESHOLD = 500
 _PRUNE_INTERVAL = 60.0
 
 
-class HistoryOperations(DatabaseBase):
+class OutcomeOperations(DatabaseBase):
     """Reads and prunes the history."""
 
-    history: HistoryWriter
-    pruner_class: type[HistoryPruner]
+    history: OutcomeWriter
+    pruner_class: type[OutcomePruner]
     remember_ids: float
     workflows: Workflows
 
@@ -130,15 +130,15 @@ class HistoryOperations(DatabaseBase):
             rows = self.read_autocommit(self._history_statements.next_page[ended], {**page, "job_id": rows[-1][0]})
 
     @cached_property
-    def _history_pruner(self) -> HistoryPruner:
+    def _history_pruner(self) -> OutcomePruner:
         return self.pruner_class(self)
 
     @cached_property
-    def _history_statements(self) -> _HistoryStatements:
-        return _HistoryStatements(self.compile)
+    def _history_statements(self) -> _OutcomeStatements:
+        return _OutcomeStatements(self.compile)
 
 
-class _HistoryStatements:
+class _OutcomeStatements:
     def __init__(self, compile_: Compiler) -> None:
         job_id, other = parameter("job_id", sa.String), outcomes.alias("other")
         earlier = sa.select(other.c.id).where(other.c.id.between(parameter("first_id", sa.String), job_id))

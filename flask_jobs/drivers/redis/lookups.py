@@ -4,20 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
+from ...driver.lookups import FindsManyJobs, LookupResult
 from ...driver.stored import StoredOutcome
-from ...driver.traces import FindsManyJobs, JobTraces
-from .outcomes import RedisHistory
+from .outcomes import RedisOutcomes
 from .records import parse_record
 from .values import failed_job, stored_job
 
 
-class RedisTraces(RedisHistory, FindsManyJobs):
+class RedisLookups(RedisOutcomes, FindsManyJobs):
     """Looks up many jobs by id."""
 
-    def find_traces(self, job_ids: Sequence[str], known_outcomes: Mapping[str, StoredOutcome]) -> JobTraces:
+    def find_traces(self, job_ids: Sequence[str], known_outcomes: Mapping[str, StoredOutcome]) -> LookupResult:
         """Return the traces of these jobs."""
         stored = [stored_job(*parts) for parts in self._scripts.run_in_chunks("find_jobs", job_ids) if parts]
-        traces = JobTraces({job.envelope.id: job for job in stored}, dict(known_outcomes))
+        traces = LookupResult({job.envelope.id: job for job in stored}, dict(known_outcomes))
         replies = self._scripts.run_in_chunks("find_traces", job_ids)
         for job_id, (failure, record, has_chain, has_batch) in zip(job_ids, replies, strict=True):
             if failure:

@@ -10,12 +10,12 @@ from typing import Any
 
 import sqlalchemy as sa
 
+from ...driver.lookups import FindsManyJobs, LookupResult
 from ...driver.stored import State, StoredJob, StoredOutcome, StoredRecord
-from ...driver.traces import FindsManyJobs, JobTraces
 from .admin import AdminQueries
 from .compiler import Compiler, in_chunks, placeholders
 from .deferred_renewals import with_renewals
-from .history.operations import OUTCOME_COLUMNS, HistoryOperations
+from .outcomes.operations import OUTCOME_COLUMNS, OutcomeOperations
 from .records import RECORD_COLUMNS, Records
 from .rows import FAILED_COLUMNS, JOB_COLUMNS, FailedRow, job_row
 from .schema import batches, chains, failed, jobs, outcomes, records
@@ -25,12 +25,12 @@ from .statements import Row
 _Lookup = Callable[[int], Statement]
 
 
-class TraceOperations(HistoryOperations, AdminQueries, Records, FindsManyJobs):
+class LookupOperations(OutcomeOperations, AdminQueries, Records, FindsManyJobs):
     """Looks up many jobs by id."""
 
-    def find_traces(self, job_ids: Sequence[str], known_outcomes: Mapping[str, StoredOutcome]) -> JobTraces:
+    def find_traces(self, job_ids: Sequence[str], known_outcomes: Mapping[str, StoredOutcome]) -> LookupResult:
         """Return the traces of these jobs."""
-        statements, traces = self._trace_statements, JobTraces(outcomes=dict(known_outcomes))
+        statements, traces = self._lookup_statements, LookupResult(outcomes=dict(known_outcomes))
         if not self.has_tables():
             return traces
         traces.jobs.update((job.envelope.id, job) for job in self._find_stored(job_ids))
@@ -52,7 +52,7 @@ class TraceOperations(HistoryOperations, AdminQueries, Records, FindsManyJobs):
 
     def _find_stored(self, job_ids: Sequence[str]) -> Iterator[StoredJob]:
         renewals = {} if self.deferred_renewals is None else self.deferred_renewals.read()
-        for now, *row in self._look_up(self._trace_statements.jobs, job_ids):
+        for now, *row in self._look_up(self._lookup_statements.jobs, job_ids):
             job = with_renewals(job_row(row), renewals).stored_job(now)
             if job.state is State.WAITING and job.envelope.line is None:
                 with self.reading() as transaction:
@@ -63,11 +63,11 @@ class TraceOperations(HistoryOperations, AdminQueries, Records, FindsManyJobs):
         return [row for chunk in in_chunks("wanted", ids) for row in self.read_autocommit(lookup(len(chunk)), chunk)]
 
     @cached_property
-    def _trace_statements(self) -> _TraceStatements:
-        return _TraceStatements(self.compile)
+    def _lookup_statements(self) -> _LookupStatements:
+        return _LookupStatements(self.compile)
 
 
-class _TraceStatements:
+class _LookupStatements:
     def __init__(self, compile_: Compiler) -> None:
         def select_by(key: sa.Column[Any], *columns: sa.ColumnElement[Any]) -> _Lookup:
             return compile_.for_each_size(

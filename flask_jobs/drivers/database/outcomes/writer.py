@@ -23,7 +23,7 @@ _COPIED = ("id", "name", "queue", "attempts")
 _RETRIES_PER_INSERT = 250
 
 
-class HistoryWriter:
+class OutcomeWriter:
     """Writes to the history tables. Does nothing while they are unavailable, or if `keep_history` is 0."""
 
     def __init__(self, database: DatabaseBase) -> None:
@@ -92,7 +92,7 @@ class HistoryWriter:
 
 
 def index_entries(envelopes: Iterable[Envelope]) -> list[Parameters]:
-    """Return the parameters of `HistoryWriter.insert_entry` for each digest of these jobs."""
+    """Return the parameters of `OutcomeWriter.insert_entry` for each digest of these jobs."""
     return [{"digest": digest, "job_id": job.id} for job in envelopes for digest in digests_in(job.body)]
 
 

@@ -17,7 +17,7 @@ from ...driver.validation import seconds as length
 _CALLS_PER_SWEEP = 100
 
 
-class MemoryStore(locks.InspectableStore):
+class MemoryLockBackend(locks.InspectableStore):
     """Stores locks, rate limits and counters in memory. They apply to this process only.
 
     The `lease_of` callback returns a reservation's lease expiry, or None if the reservation is stale. A driver that
