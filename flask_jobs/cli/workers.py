@@ -15,7 +15,7 @@ from ..operations.jobs.actions import stop_jobs
 from ..operations.notes import control_commands
 from ..operations.notes.control_commands import ControlCommand, StopOutcome
 from ..operations.notes.heartbeats import SupervisorReport, WorkerReport, read_heartbeats
-from ..operations.notes.kinds import NoteStore
+from ..operations.notes.kinds import NoteAccess
 from ..operations.notes.load_errors import read_load_errors
 from . import lookup, output
 from .group import jobs_cli, without_command
@@ -45,7 +45,7 @@ def workers(*, target: CommandTarget, as_json: bool) -> None:
     if as_json:
         show_json({"connection": target.name, "supervisors": [asdict(report) for report in supervisors]})
         return
-    for error in read_load_errors(NoteStore(target.driver)):
+    for error in read_load_errors(NoteAccess(target.driver)):
         say(str(error))
     rows = [row for report in supervisors for row in _worker_rows(report)]
     if not rows:

@@ -13,7 +13,7 @@ from .. import clock
 from ..operations.formatting import iso, short
 from ..operations.health.job_metrics import PERIODS, Measures, Period, read_job_metrics
 from ..operations.notes.deploys import Deploy, read_deploys
-from ..operations.notes.kinds import NoteStore, store_time
+from ..operations.notes.kinds import NoteAccess, store_time
 from ..operations.notes.stats import HOUR, MINUTE
 from .rendering import browser_zone
 from .responses import DashboardRequest
@@ -57,7 +57,7 @@ def job_metrics(current: DashboardRequest) -> Response:
     """Show throughput, failure rate, wait time and run time, over time and by job name."""
     key, sort = _choice("period", [*PERIODS]), _choice("sort", ["per_minute", "name", *_COLUMNS])
     order = _choice("order", ["asc", "desc"] if sort == "name" else ["desc", "asc"])
-    period, name, notes = PERIODS[key], request.args.get("name") or None, NoteStore(current.driver)
+    period, name, notes = PERIODS[key], request.args.get("name") or None, NoteAccess(current.driver)
     totals, series = read_job_metrics(notes, period, now=store_time(current.driver), name=name)
     jobs, start = _sort(totals, sort, reverse=order == "desc"), min(series)
     deploys = [deploy for deploy in read_deploys(notes, limit=_DEPLOYS) if deploy.at >= start]

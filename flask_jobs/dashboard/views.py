@@ -25,7 +25,7 @@ from ..operations.locks import read_lock_overview
 from ..operations.notes.audit_log import read_actions
 from ..operations.notes.deploys import READ_DEPLOYS, read_deploys
 from ..operations.notes.heartbeats import SupervisorReport, read_heartbeats
-from ..operations.notes.kinds import DEPLOYS, NoteStore, store_time
+from ..operations.notes.kinds import DEPLOYS, NoteAccess, store_time
 from ..operations.notes.queue_sizes import last_counted, read_rates
 from ..operations.notes.stats import HOUR, read_stats, sum_stats
 from ..operations.queues import QueueStatus, active_queues, read_queue, read_queues
@@ -54,7 +54,7 @@ def overview(current: DashboardRequest) -> Response:
     """Show the current alerts, followed by the queues."""
     driver = current.bound.require(Inspectable)
     store_findings = check_server(current.connection, driver)
-    notes = NoteStore(driver, {**STATUS_NOTES, DEPLOYS: READ_DEPLOYS})
+    notes = NoteAccess(driver, {**STATUS_NOTES, DEPLOYS: READ_DEPLOYS})
     status = read_status(current.bound, store_findings, notes=notes)
     current.last_known.keep(status.queues)
     now, supervisors, minutes = clock.now(), status.supervisors, status.minutes
@@ -107,7 +107,7 @@ def queues(current: DashboardRequest) -> Response:
 def queue(current: DashboardRequest, queue: str) -> Response:
     """Show a queue's running jobs, upcoming jobs and workers."""
     driver, name = current.bound.require(Inspectable), validation.queue_name(queue)
-    notes = NoteStore(driver, {**STATUS_NOTES, DEPLOYS: READ_DEPLOYS})
+    notes = NoteAccess(driver, {**STATUS_NOTES, DEPLOYS: READ_DEPLOYS})
     supervisors = read_heartbeats(notes)
     status = read_queue(driver, name, supervisors)
     now, upto = clock.now(), store_time(driver)

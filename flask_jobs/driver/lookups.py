@@ -36,32 +36,32 @@ class FindsManyJobs(Inspectable):
 
     @abstractmethod
     def find_traces(self, job_ids: Sequence[str], known_outcomes: Mapping[str, StoredOutcome]) -> LookupResult:
-        """Return the traces of these jobs, without contacting a message broker or reading `known_outcomes` again."""
+        """Look up these jobs, without contacting a message broker or reading `known_outcomes` again."""
 
 
 def look_up_jobs(
     driver: Inspectable, job_ids: Collection[str], known_outcomes: Mapping[str, StoredOutcome] | None = None
 ) -> LookupResult:
-    """Return the traces of these jobs. `known_outcomes` are those that the caller has already read."""
+    """Return what is stored about these jobs. `known_outcomes` are those that the caller has already read."""
     if job_ids and isinstance(driver, FindsManyJobs):
         return driver.find_traces(list(job_ids), known_outcomes or {})
-    traces = LookupResult(outcomes=dict(known_outcomes or {}))
+    lookup = LookupResult(outcomes=dict(known_outcomes or {}))
     for job_id in job_ids:
-        _look_up_job(traces, driver, job_id)
-    return traces
+        _add_job(lookup, driver, job_id)
+    return lookup
 
 
-def _look_up_job(traces: LookupResult, driver: Inspectable, job_id: str) -> None:
+def _add_job(lookup: LookupResult, driver: Inspectable, job_id: str) -> None:
     job = driver.find_in_store(job_id) or (driver.find_failed(job_id) if isinstance(driver, StoresFailedJobs) else None)
     if isinstance(driver, KeepsRecords) and (record := driver.find_record(job_id)) and record.job_id == job_id:
-        traces.records[job_id] = record
+        lookup.records[job_id] = record
     if job is not None:
-        traces.jobs[job_id] = job
+        lookup.jobs[job_id] = job
         return
     if isinstance(driver, KeepsHistory) and (outcome := driver.find_outcome(job_id)) and outcome.job_id == job_id:
-        traces.outcomes.setdefault(job_id, outcome)
-    workflow_id = traces.workflow_of(job_id)
+        lookup.outcomes.setdefault(job_id, outcome)
+    workflow_id = lookup.workflow_of(job_id)
     if isinstance(driver, RunsChains) and driver.chain(workflow_id) is not None:
-        traces.chains.add(workflow_id)
+        lookup.chains.add(workflow_id)
     elif isinstance(driver, RunsBatches) and driver.batch(workflow_id) is not None:
-        traces.batches.add(workflow_id)
+        lookup.batches.add(workflow_id)

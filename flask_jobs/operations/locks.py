@@ -62,23 +62,23 @@ class LockOverview:
 
 def lock_connection(state: AppState) -> str:
     """Return the default connection for the app's locks. A middleware may specify a different connection."""
-    store = state.config.store
-    return state.config.default if store is None or store == MEMORY else store
+    backend = state.config.store
+    return state.config.default if backend is None or backend == MEMORY else backend
 
 
-def inspectable_store(bound: BoundConnection) -> InspectableStore:
-    """Return the driver's lock store. Raise `CapabilityMissing` if the store cannot be inspected."""
-    if isinstance(store := bound.require(KeepsLocks, "show locks and limits").store, InspectableStore):
-        return store
+def require_lock_backend(bound: BoundConnection) -> InspectableStore:
+    """Return the driver's lock backend. Raise `CapabilityMissing` if the backend cannot be inspected."""
+    if isinstance(backend := bound.require(KeepsLocks, "show locks and limits").store, InspectableStore):
+        return backend
     raise CapabilityMissing(f"The connection {bound.name!r} cannot show locks and limits.")
 
 
 def read_lock_overview(bound: BoundConnection, *, limit: int) -> LockOverview:
     """Return the limiters that have a backlog, and up to `limit` entries of each other list."""
-    store = inspectable_store(bound)
-    holds = list(islice(filter(_is_listed, _all_holds(store)), limit + 1))
+    backend = require_lock_backend(bound)
+    holds = list(islice(filter(_is_listed, _all_holds(backend)), limit + 1))
     lines = bound.driver.lines(limit=limit + 1) if isinstance(bound.driver, RunsLines) else []
-    turns, is_partial = sample_turns(store, at_least=limit + 1)
+    turns, is_partial = sample_turns(backend, at_least=limit + 1)
     sizes = {"locks": len(holds), "lines": len(lines), "waiting": len(turns)}
     truncated = [name for name, size in sizes.items() if size > limit]
     return LockOverview(
@@ -96,7 +96,7 @@ def find_locks(bound: BoundConnection, key: str) -> list[LockStatus]:
         return list(_find_redacted(bound, key))
     slots: list[LockStatus] = []
     for stored in dict.fromkeys((key, stored_key(key))) if key else ():
-        holds = list(_holds_of(inspectable_store(bound), stored))
+        holds = list(_holds_of(require_lock_backend(bound), stored))
         jobs = _find_jobs(bound, holds)
         slots += [
             SlotStatus(_redact_key(bound.state, key, job), hold, job) for hold, job in zip(holds, jobs, strict=True)
@@ -111,25 +111,25 @@ def free_locks(
 
     If the job holding a slot is still running, another job may then run concurrently with it.
     """
-    store = inspectable_store(bound)
-    counterparts = _counterparts(store, [lock.slot for lock in locks])
-    freed = [lock for lock in locks if store.free(lock.slot)]
+    backend = require_lock_backend(bound)
+    counterparts = _counterparts(backend, [lock.slot for lock in locks])
+    freed = [lock for lock in locks if backend.free(lock.slot)]
     for hold in counterparts:
-        store.free(hold)
+        backend.free(hold)
     if by is not None and locks:
         ids, refused = tuple(lock.slot.job_id for lock in freed), "" if freed else "The lock was already released."
         record_action(bound.driver, Action(by, "free", f"lock {locks[0].key}", len(freed), ids, why, refused))
     return freed
 
 
-def _holds_of(store: InspectableStore, key: str) -> Iterator[Hold]:
-    # The store lists all slots of a lock consecutively.
-    return takewhile(lambda hold: hold.key == key, _all_holds(store, first_key=key))
+def _holds_of(backend: InspectableStore, key: str) -> Iterator[Hold]:
+    # The backend lists all slots of a lock consecutively.
+    return takewhile(lambda hold: hold.key == key, _all_holds(backend, first_key=key))
 
 
-def _all_holds(store: InspectableStore, *, first_key: str = "") -> Iterator[Hold]:
+def _all_holds(backend: InspectableStore, *, first_key: str = "") -> Iterator[Hold]:
     after = (first_key, -1)
-    while page := store.holds(after=after, limit=_PAGE):
+    while page := backend.holds(after=after, limit=_PAGE):
         yield from page
         after = page[-1].key, page[-1].place
 
@@ -139,12 +139,12 @@ def _is_listed(hold: Hold) -> bool:
     return hold.job_id != SUPERVISOR and not hold.holder.endswith(NEXT) and not is_mirror(hold.holder)
 
 
-def _counterparts(store: InspectableStore, holds: Sequence[Hold]) -> list[Hold]:
+def _counterparts(backend: InspectableStore, holds: Sequence[Hold]) -> list[Hold]:
     """Return the mirrors of these holds, and the holds that they mirror. A hashed key does not lead to either."""
     if not holds:
         return []
     holder_ids, mirror_ids = {hold.holder for hold in holds}, set(map(_mirror_of, holds))
-    return [hold for hold in _all_holds(store) if hold.holder in mirror_ids or _mirror_of(hold) in holder_ids]
+    return [hold for hold in _all_holds(backend) if hold.holder in mirror_ids or _mirror_of(hold) in holder_ids]
 
 
 def _mirror_of(hold: Hold) -> str:
@@ -169,7 +169,7 @@ def _find_jobs(bound: BoundConnection, slots: Sequence[S]) -> list[StoredJob | N
 
 def _find_redacted(bound: BoundConnection, key: str) -> Iterator[LockStatus]:
     """Yield the locks that match a redacted key. A redacted key ends with the id of the job holding the lock."""
-    for hold in _all_holds(inspectable_store(bound)):
+    for hold in _all_holds(require_lock_backend(bound)):
         job = _find_jobs(bound, [hold])[0] if key.endswith(hold.job_id) else None
         if _display_key(bound.state, hold.key, job) == key:
             yield SlotStatus(key, hold, job)

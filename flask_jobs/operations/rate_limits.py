@@ -77,9 +77,9 @@ class LimiterStatus:
 def read_limiters(bound: BoundConnection) -> list[LimiterStatus]:
     """Return the limiters whose last job is delayed on this connection."""
     backlogs: list[LimiterBacklog] = []
-    for store in _find_inspectable_stores(bound):
-        with suppress(JobsError):  # the status of a store's own connection reports its errors
-            turns, is_partial = sample_turns(store)
+    for backend in _find_inspectable_backends(bound):
+        with suppress(JobsError):  # the status of a backend's own connection reports its errors
+            turns, is_partial = sample_turns(backend)
             backlogs += group_by_limiter(turns, is_partial=is_partial)
     statuses = []
     for backlog in backlogs:
@@ -89,13 +89,13 @@ def read_limiters(bound: BoundConnection) -> list[LimiterStatus]:
     return statuses
 
 
-def sample_turns(store: InspectableStore, *, at_least: int = 0) -> tuple[list[BookedTurn], bool]:
-    """Return the store's first and last turns in order, and whether there may be more in between."""
+def sample_turns(backend: InspectableStore, *, at_least: int = 0) -> tuple[list[BookedTurn], bool]:
+    """Return the backend's first and last turns in order, and whether there may be more in between."""
     limit = max(_FIRST_TURNS, at_least)
-    first = store.turns(limit=limit)
+    first = backend.turns(limit=limit)
     if len(first) < limit:
         return first, False
-    return _in_order([*first, *store.last_turns(limit=_LAST_JOBS)]), True
+    return _in_order([*first, *backend.last_turns(limit=_LAST_JOBS)]), True
 
 
 def _in_order(turns: Iterable[BookedTurn]) -> list[BookedTurn]:
@@ -158,8 +158,8 @@ class RaisedLimitWatch:
                 yield from self._wake_changed(key, ids)
 
     def _has_change_in_sample(self) -> Generator[None, None, bool]:
-        for store in _find_inspectable_stores(self._bound):
-            turns, _ = sample_turns(store)
+        for backend in _find_inspectable_backends(self._bound):
+            turns, _ = sample_turns(backend)
             for key, ids in _group_by_quota(turns).items():
                 if self._has_changed(key, ids):
                     return True
@@ -169,8 +169,8 @@ class RaisedLimitWatch:
     def _scan_backlogs(self) -> Generator[None, None, dict[str, list[str]]]:
         """Read all turns. The more there are, the longer the following passes make do with a sample."""
         turns: list[BookedTurn] = []
-        for store in _find_inspectable_stores(self._bound):
-            for chunk in store.scan_turns():
+        for backend in _find_inspectable_backends(self._bound):
+            for chunk in backend.scan_turns():
                 turns += chunk
                 yield
         self._next_scan_at = clock.monotonic() + _PASS_EVERY * len(turns) / _FIRST_TURNS
@@ -192,8 +192,8 @@ class RaisedLimitWatch:
 
     def _wake(self, job_id: str, change: _Change) -> None:
         if change is _Change.REMOVED:  # no middleware is left to cancel the booking
-            for store in _find_stores(self._bound):
-                store.give_back(job_id)
+            for backend in _find_lock_backends(self._bound):
+                backend.give_back(job_id)
         if self._bound.require(Promotable).promote(job_id):
             self._bound.events.of_connection.promoted(job_id)
 
@@ -222,15 +222,15 @@ def _group_by_quota(turns: Iterable[BookedTurn]) -> dict[str, list[str]]:
     return backlogs
 
 
-def _find_stores(bound: BoundConnection) -> list[Store]:
+def _find_lock_backends(bound: BoundConnection) -> list[Store]:
     state, drivers = bound.state, [bound.driver]
     if state.config.store not in (None, MEMORY, bound.name):
         drivers.append(state.connections.driver(state.config.store))
     return [driver.store for driver in drivers if isinstance(driver, KeepsLocks)]
 
 
-def _find_inspectable_stores(bound: BoundConnection) -> list[InspectableStore]:
-    return [store for store in _find_stores(bound) if isinstance(store, InspectableStore)]
+def _find_inspectable_backends(bound: BoundConnection) -> list[InspectableStore]:
+    return [backend for backend in _find_lock_backends(bound) if isinstance(backend, InspectableStore)]
 
 
 def _find_delayed(bound: BoundConnection, job_id: str) -> StoredJob | None:

@@ -24,7 +24,7 @@ from ..serializer.codec import Reference
 from .findings import Finding
 from .formatting import duration
 from .notes.audit_log import Action, record_action
-from .notes.kinds import FAILED_RUNS, NoteStore
+from .notes.kinds import FAILED_RUNS, NoteAccess
 
 # The number of upcoming ticks shown.
 _UPCOMING = 3
@@ -199,7 +199,7 @@ def record_failed_runs(driver: Driver, failed_ids: Collection[str]) -> None:
     schedules = filter(None, (StoredSchedule.load(note.text) for note in notes.values()))
     runs = {tick.job_id for stored in schedules for tick in stored.ticks if tick.job_id}.intersection(failed_ids)
     if runs:
-        NoteStore(driver).write_if_possible(FAILED_RUNS, dict.fromkeys(islice(runs, FAILED_RUNS.keep), "{}"))
+        NoteAccess(driver).write_if_possible(FAILED_RUNS, dict.fromkeys(islice(runs, FAILED_RUNS.keep), "{}"))
 
 
 def run_schedule(bound: BoundConnection, name: str, *, by: str | None = None) -> Pushed:

@@ -50,7 +50,7 @@ class AdminQueries(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promota
     """Administrative operations. Each is a single transaction of bounded size."""
 
     ended_jobs: EndedJobs
-    history: OutcomeWriter
+    outcome_writer: OutcomeWriter
     workflows: Workflows
 
     def size(self, queue: str) -> Sizes:
@@ -151,7 +151,7 @@ class AdminQueries(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promota
             row = {"job_id": job_id, "settlement": None}
             found = transaction.rows(self._queue_statements.cancellable, row)
             if found and transaction.run(self._queue_statements.record_cancelled, row):
-                self.history.record_removed(transaction, jobs, [job_id])
+                self.outcome_writer.record_removed(transaction, jobs, [job_id])
                 self.bookings.release(transaction, job_id)
                 transaction.run(self._queue_statements.cancel, row)
                 deleted[job_id] = found[0]
@@ -165,7 +165,7 @@ class AdminQueries(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promota
         chains, batches = self.workflows.chains, self.workflows.batches
         job = chains.remove_planned(transaction, job_id) or batches.remove_planned(transaction, job_id)
         if job is not None:
-            self.history.record_unqueued(transaction, [job], "cancelled")
+            self.outcome_writer.record_unqueued(transaction, [job], "cancelled")
         return job is not None
 
     @retry_on_conflict
@@ -192,7 +192,7 @@ class AdminQueries(Listing, MeasuresQueues, ListsAllJobs, RemembersEnds, Promota
                 return 0
             rows = [{"row_seq": seq, "settlement": None} for seq, *_ in found]
             transaction.run_many(self._queue_statements.record_cleared, rows)
-            self.history.record_removed(transaction, jobs, [job_id for _, job_id, *_ in found])
+            self.outcome_writer.record_removed(transaction, jobs, [job_id for _, job_id, *_ in found])
             self.bookings.release(transaction, *[job_id for _, job_id, *_ in found])
             self.ended_jobs.prune(transaction, len(rows))
             cleared = transaction.run_many(self._queue_statements.remove, rows)

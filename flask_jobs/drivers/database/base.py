@@ -194,29 +194,29 @@ class DatabaseBase(SchemaChecks, KeepsHistory):
         """Join the app's transaction. Create missing tables in it if the dialect supports that."""
         with self.translating():
             schema_name = self._ensure_ready_within(connection)
-            self._check_history_within(connection, schema_name)
+            self._check_outcome_access_within(connection, schema_name)
             with AppTransaction(connection, self.dialect, schema_name) as transaction:
                 yield transaction
                 if transaction.partitions and self.dialect.has_one_writer:
                     self.partitions.advance(transaction)
 
-    def writes_history(self, transaction: Transaction | None = None) -> bool:
+    def writes_outcomes(self, transaction: Transaction | None = None) -> bool:
         """Whether outcomes and index entries are written in this transaction, or else in the driver's next one."""
         if not self.keep_history:
             return False
         if type(transaction) is AppTransaction:
             return self.app_access.can_write
         if transaction is None and not self.own_access.can_write:
-            self.check_history()
+            self.check_outcome_access()
         return self.own_access.can_write
 
-    def check_history(self) -> None:
+    def check_outcome_access(self) -> None:
         """Update `own_access` if that is due. Call it outside the driver's transactions."""
         if self.own_access.is_check_due():
             with self.translating(), self.checkout():
                 pass
 
-    def _check_history_within(self, connection: sa.Connection, schema_name: str | None) -> None:
+    def _check_outcome_access_within(self, connection: sa.Connection, schema_name: str | None) -> None:
         access, is_file = self.app_access, self.dialect.creates_tables
         if is_file and self.own_access.can_write:
             access.can_write = True

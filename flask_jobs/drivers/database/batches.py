@@ -121,7 +121,7 @@ class Batches:
     def _store_members(self, transaction: Transaction, members: Sequence[Push]) -> list[Pushed]:
         results = self._inserter.store(transaction, members)
         skipped = [push.envelope for push, result in zip(members, results, strict=True) if result.holder is not None]
-        self._inserter.history.record_unqueued(transaction, skipped, "skipped")
+        self._inserter.outcome_writer.record_unqueued(transaction, skipped, "skipped")
         return results
 
     def _count_members(

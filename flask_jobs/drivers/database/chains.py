@@ -79,7 +79,7 @@ class Chains:
                 return self._push_link(transaction, chain_id, link + 1)
             case End.DONE | End.SKIPPED:
                 if unused := list(self._planned.callbacks(transaction, chain_id).values()):
-                    self._inserter.history.record_unqueued(transaction, unused, "skipped")
+                    self._inserter.outcome_writer.record_unqueued(transaction, unused, "skipped")
         self._end_chain(transaction, chain_id)
         return None
 
@@ -159,7 +159,7 @@ class PlannedJobs:
             rows.append({"owner": owner, "role": role.value, "place": place, "push": text})
         if rows:
             transaction.run_many(self._keep, rows)
-            self._inserter.history.index(transaction, [push.envelope for _, _, push in pushes])
+            self._inserter.outcome_writer.index(transaction, [push.envelope for _, _, push in pushes])
 
     def callbacks(self, transaction: Transaction, owner: str) -> dict[Role, Envelope]:
         """Return the readable callbacks that are not queued yet."""
@@ -190,7 +190,7 @@ class PlannedJobs:
         (result,) = self._inserter.store_chunk(transaction, [push])
         join_partitions(transaction, [push])
         if result.holder is not None:
-            self._inserter.history.record_unqueued(transaction, [push.envelope], "skipped")
+            self._inserter.outcome_writer.record_unqueued(transaction, [push.envelope], "skipped")
         return Followed(push.envelope, result.holder)
 
     def discard(self, transaction: Transaction, owner: str, role: Role, place: int = 0) -> bool:

@@ -100,7 +100,7 @@ class TableDriver(
         self.partitions = parts.partitions(self.compile, self.notifier)
         self._inserter = parts.inserter(self, self.ended_jobs)
         self.keys = self._inserter.keys
-        self.history = self._inserter.history
+        self.outcome_writer = self._inserter.outcome_writer
         self.pruner_class = parts.pruner
         self.workflows = Workflows(self.compile, self._inserter, self.partitions)
         self._reserver = parts.reserver(self.compile, retry_after=self.retry_after)
@@ -150,7 +150,7 @@ class TableDriver(
         """Apply each settlement atomically, then push follow-up jobs. Return the stale settlements."""
         if not settlements:
             return Settled()
-        self.maintenance.run("prune the history", self.prune_history, len(settlements))
+        self.maintenance.run("prune the history", self.prune_outcomes, len(settlements))
         if self._single_round_trip is not None and self._single_round_trip.can_settle(settlements):
             return self._single_round_trip.settle(settlements)
         settlements = self._with_available_lines(settlements)
@@ -242,7 +242,7 @@ class TableDriver(
     def _maintain(self, *, ending: int) -> None:
         self.maintenance.run("delete old failed jobs", self.delete_old_failed)
         self.maintenance.run("advance stalled partitions", self._advance_stopped_partitions)
-        self.maintenance.run("prune the history", self.prune_history, ending)
+        self.maintenance.run("prune the history", self.prune_outcomes, ending)
 
     def _advance_stopped_partitions(self) -> None:
         """Periodically advance partitions that have stalled after their first job was removed."""

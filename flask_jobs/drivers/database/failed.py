@@ -37,7 +37,7 @@ _ROW = failed.c.seq == parameter("row_seq", sa.BigInteger)
 class FailedJobs(Records, Diagnostics, GroupsFailedJobs, RetriesInPlace, SpreadsRetries):
     """Stores failed jobs until they are retried or deleted."""
 
-    history: OutcomeWriter
+    outcome_writer: OutcomeWriter
     keys: UniqueKeys
     workflows: Workflows
 
@@ -179,9 +179,9 @@ class FailedJobs(Records, Diagnostics, GroupsFailedJobs, RetriesInPlace, Spreads
             if not found:
                 return False
             if retry is None:
-                self.history.record_removed(transaction, failed, [job_id])
+                self.outcome_writer.record_removed(transaction, failed, [job_id])
             else:
-                self.history.record_retries(transaction, [retry])
+                self.outcome_writer.record_retries(transaction, [retry])
             if not transaction.run(self._failed_statements.forget, {"job_id": job_id}):
                 return False
             self.workflows.handle_ends(transaction, ends_of_forgotten(found, is_flushed=is_flushed))
@@ -205,7 +205,7 @@ class FailedJobs(Records, Diagnostics, GroupsFailedJobs, RetriesInPlace, Spreads
             found = transaction.rows(old[tuple(filters)], chunk)
             if not found:
                 return 0
-            self.history.record_removed(transaction, failed, [job_id for _, job_id, *_ in found])
+            self.outcome_writer.record_removed(transaction, failed, [job_id for _, job_id, *_ in found])
             flushed = transaction.run_many(self._failed_statements.remove, [{"row_seq": seq} for seq, *_ in found])
             self.workflows.handle_ends(transaction, ends_of_forgotten([row[1:] for row in found], is_flushed=True))
             return flushed
@@ -239,7 +239,7 @@ class FailedJobs(Records, Diagnostics, GroupsFailedJobs, RetriesInPlace, Spreads
         retried_ = [(job, row) for job, row, holder in zip(found, rows, holders, strict=True) if holder is None]
         if retried_:
             retries = [(job.as_retry(str(row["new_id"])), job.attempts) for job, row in retried_]
-            self.history.record_retries(transaction, retries)
+            self.outcome_writer.record_retries(transaction, retries)
             transaction.run_many(self._failed_statements.remove, [row for _, row in retried_])
             self.notifier.wake_after_commit(transaction, {job.queue for job, _ in retried_})
             self._update_chains(transaction, retried_)

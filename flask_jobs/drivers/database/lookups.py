@@ -29,26 +29,26 @@ class LookupOperations(OutcomeOperations, AdminQueries, Records, FindsManyJobs):
     """Looks up many jobs by id."""
 
     def find_traces(self, job_ids: Sequence[str], known_outcomes: Mapping[str, StoredOutcome]) -> LookupResult:
-        """Return the traces of these jobs."""
-        statements, traces = self._lookup_statements, LookupResult(outcomes=dict(known_outcomes))
+        """Return what is stored about these jobs."""
+        statements, lookup = self._lookup_statements, LookupResult(outcomes=dict(known_outcomes))
         if not self.has_tables():
-            return traces
-        traces.jobs.update((job.envelope.id, job) for job in self._find_stored(job_ids))
-        rows = self._look_up(statements.failed, [job_id for job_id in job_ids if job_id not in traces.jobs])
+            return lookup
+        lookup.jobs.update((job.envelope.id, job) for job in self._find_stored(job_ids))
+        rows = self._look_up(statements.failed, [job_id for job_id in job_ids if job_id not in lookup.jobs])
         # An id may have several failures and outcomes. The latest replaces the others.
         for failure in sorted(map(FailedRow._make, rows), key=attrgetter("seq")):
-            traces.jobs[failure.id] = failure.failed_job()
-        ended = [job_id for job_id in job_ids if job_id not in traces.jobs]
-        if ended and self._can_read_history():
+            lookup.jobs[failure.id] = failure.failed_job()
+        ended = [job_id for job_id in job_ids if job_id not in lookup.jobs]
+        if ended and self._can_read_outcomes():
             rows = self._look_up(statements.outcomes, [job_id for job_id in ended if job_id not in known_outcomes])
             for _, job_id, *values in sorted(rows, key=itemgetter(0)):
-                traces.outcomes[job_id] = StoredOutcome(job_id, *values)
+                lookup.outcomes[job_id] = StoredOutcome(job_id, *values)
         if self.has_records_table():
-            traces.records = {row[0]: StoredRecord(*row) for row in self._look_up(statements.records, job_ids)}
-        workflow_ids = sorted(set(map(traces.workflow_of, ended)))
-        traces.chains = {row[0] for row in self._look_up(statements.chains, workflow_ids)}
-        traces.batches = {row[0] for row in self._look_up(statements.batches, workflow_ids)}
-        return traces
+            lookup.records = {row[0]: StoredRecord(*row) for row in self._look_up(statements.records, job_ids)}
+        workflow_ids = sorted(set(map(lookup.workflow_of, ended)))
+        lookup.chains = {row[0] for row in self._look_up(statements.chains, workflow_ids)}
+        lookup.batches = {row[0] for row in self._look_up(statements.batches, workflow_ids)}
+        return lookup
 
     def _find_stored(self, job_ids: Sequence[str]) -> Iterator[StoredJob]:
         renewals = {} if self.deferred_renewals is None else self.deferred_renewals.read()

@@ -31,7 +31,7 @@ class JobInserter:
         compile_ = database.compile
         self._database = database
         self.keys = UniqueKeys(compile_)
-        self.history = OutcomeWriter(database)
+        self.outcome_writer = OutcomeWriter(database)
         self._ended_jobs = ended_jobs
         # With concurrent writers, rows would stay locked until the app's transaction ends, and block other pushes.
         self._has_one_writer = compile_.dialect.has_one_writer
@@ -55,7 +55,7 @@ class JobInserter:
         """Store the jobs in one statement. Return None if that is not possible."""
         if len(pushes) > 1 or pushes[0].front or pushes[0].envelope.ties is not None:
             return None
-        if pushes[0].envelope.body.startswith(REFS) and self.history.is_enabled():
+        if pushes[0].envelope.body.startswith(REFS) and self.outcome_writer.is_enabled():
             return None
         self._ended_jobs.prune_in_own_transaction(self._database, 1)
         result = self._database.run_autocommit(self._insert, push_row(pushes[0], "", {}), durable=True)
@@ -122,7 +122,7 @@ class JobInserter:
         """Store and index up to `PORTION` jobs, skipping duplicates."""
         results = self._insert_chunk(transaction, pushes)
         stored = (push.envelope for push, result in zip(pushes, results, strict=True) if result.stored)
-        self.history.index(transaction, stored)
+        self.outcome_writer.index(transaction, stored)
         return results
 
     def _insert_chunk(self, transaction: Transaction, pushes: Sequence[Push]) -> list[Pushed]:

@@ -116,10 +116,10 @@ class SchemaChecks(Driver):
                 return []
         return [f"{mask_password(self.engine.url)} {DIRECT_URL_WARNING if is_separate else POOLER_WARNING}"]
 
-    def find_missing_grants(self, *, with_history: bool) -> list[str]:
+    def find_missing_grants(self, *, with_outcomes: bool) -> list[str]:
         """Return the tables and sequences on which the user lacks a privilege that the driver needs."""
         # `problems` reads the version table, and only its owner has to write it.
-        unused = [schema.schema] if with_history else [schema.schema, schema.outcomes, schema.refs]
+        unused = [schema.schema] if with_outcomes else [schema.schema, schema.outcomes, schema.refs]
         tables = [table for table in schema.metadata.tables.values() if table not in unused]
         with self.translating(), self._connecting() as connection:
             return self.dialect.find_missing_grants(connection, tables)
@@ -178,10 +178,10 @@ class SchemaChecks(Driver):
             self._required.clear()
             self._schema = None
         if isinstance(translated, SchemaMissing | NotAllowed):
-            self._recheck_history()
+            self._recheck_outcome_access()
         return translated
 
-    def _recheck_history(self) -> None:
+    def _recheck_outcome_access(self) -> None:
         self.own_access.reset()
         self.app_access.reset()
 
@@ -247,7 +247,7 @@ class SchemaChecks(Driver):
                 return
         with self.dialect.creating_tables(self.engine) as connection:
             self._create_tables(connection)
-        self._recheck_history()
+        self._recheck_outcome_access()
 
     def _missing_sql(self, connection: sa.Connection) -> list[str]:
         return schema.missing_sql(connection, self.dialect.tables_elsewhere(connection))

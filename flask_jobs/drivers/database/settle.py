@@ -42,7 +42,7 @@ class SettlementWriter:
     ) -> None:
         self._compile = compile_
         self._workflows = workflows
-        self._history = workflows.history
+        self._outcome_writer = workflows.outcome_writer
         self._notifier = notifier
         self._ended_jobs = ended_jobs
         self._row_locks = RowLocks(compile_)
@@ -115,7 +115,7 @@ class SettlementWriter:
             for chunk in in_chunks("seq", sorted(numbers))
         ]
         counts = [transaction.run_later(self._record_ends(size), parameters) for size, parameters in chunks]
-        self._history.record_acks(transaction, acks)
+        self._outcome_writer.record_acks(transaction, acks)
         for size, parameters in chunks:
             transaction.run_later(self._remove_all(size), parameters)
         return counts

@@ -120,7 +120,7 @@ class Workflows:
         self._inserter = inserter
         self._partitions = partitions
         self.lines = partitions.lines
-        self.history = inserter.history
+        self.outcome_writer = inserter.outcome_writer
         self.planned = planned = PlannedJobs(compile_, inserter)
         self.chains = Chains(compile_, inserter, planned)
         self.batches = Batches(compile_, inserter, planned)

@@ -48,7 +48,7 @@ class MemoryBase(KeepsHistory, KeepsLocks, RunsLines, RunsPartitions):
         self._outcomes = OutcomeLog()
         self.paused_until: dict[str, float | None] = {}
         self.notes_of: dict[str, dict[str, StoredNote]] = {}
-        self._store = MemoryLockBackend(now=lambda: self.now(), lease_of=self._lease_of, lock=self.lock)
+        self._lock_backend = MemoryLockBackend(now=lambda: self.now(), lease_of=self._lease_of, lock=self.lock)
         # The job that holds each unique key, and when the hold expires.
         self._keys: dict[str, tuple[str, float]] = {}
         # The head job of each partition, by partition number.
@@ -59,7 +59,7 @@ class MemoryBase(KeepsHistory, KeepsLocks, RunsLines, RunsPartitions):
     @property
     def store(self) -> MemoryLockBackend:
         """Return the store for locks, rate limits and counters."""
-        return self._store
+        return self._lock_backend
 
     def outcome_log(self) -> OutcomeLog:
         """Return the history, without the entries that have outlived it."""
@@ -111,7 +111,7 @@ class MemoryBase(KeepsHistory, KeepsLocks, RunsLines, RunsPartitions):
         """Delete the job, and release its unique key and rate limit slots. Its id is retained for deduplication."""
         self.table.remove(job)
         self.release_key(job.envelope)
-        self._store.give_back(job.envelope.id)
+        self._lock_backend.give_back(job.envelope.id)
         self._forget_ended(now)
         self.ended[job.envelope.id] = job.pushed_at + self.remember_ids
         self.end_times[job.envelope.id] = now

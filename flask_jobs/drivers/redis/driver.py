@@ -84,7 +84,7 @@ class RedisDriver(
         key = self._keys.prefix
         self._server = Server.at(client, key=key) if isinstance(client, str) else Server.of(client, key=key)
         self._scripts = Scripts(self._server, key, remember_ids=remember_ids, retry_after=retry_after, clock=clock)
-        self._store = RedisLockBackend(self._scripts)
+        self._lock_backend = RedisLockBackend(self._scripts)
         self._next_partition_scan_at = time.monotonic() + PARTITION_SCAN_INTERVAL
         self._partitions_cursor = "0"
         self._maintenance = Maintenance()
@@ -92,7 +92,7 @@ class RedisDriver(
     @property
     def store(self) -> RedisLockBackend:
         """Return the store for locks, rate limits and counters."""
-        return self._store
+        return self._lock_backend
 
     def push(self, pushes: Sequence[Push]) -> list[Pushed]:
         """Store the jobs in atomic chunks. If a chunk fails, the error reports how many jobs were already stored."""
@@ -192,7 +192,7 @@ class RedisDriver(
         """Check the server's version and eviction policy, and delete the history if it has been turned off."""
         check_server(self._server, allow_eviction=self._allow_eviction)
         if not self.keep_history:
-            self._delete_history()
+            self._delete_outcomes()
 
     def problems(self) -> list[str]:
         """Report a server that rejects writes, is too old, or may evict jobs."""

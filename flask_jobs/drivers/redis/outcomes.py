@@ -34,7 +34,7 @@ class RedisOutcomes(KeepsHistory):
 
     @keep_history.setter
     def keep_history(self, seconds: float) -> None:
-        self._scripts.limit_history(seconds, self.max_history)
+        self._scripts.limit_outcomes(seconds, self.max_history)
 
     @property
     def max_history(self) -> int:
@@ -43,7 +43,7 @@ class RedisOutcomes(KeepsHistory):
 
     @max_history.setter
     def max_history(self, size: int) -> None:
-        self._scripts.limit_history(self.keep_history, size)
+        self._scripts.limit_outcomes(self.keep_history, size)
 
     def find_outcome(self, job_id: str) -> StoredOutcome | None:
         """Search the log until the id is found. The time in an id sets no bound, because the app may have chosen it."""
@@ -98,7 +98,7 @@ class RedisOutcomes(KeepsHistory):
         """Cancel a link or callback that is not queued yet, in one script."""
         return bool(self._scripts.run("cancel_planned", job_id, *split_part_id(job_id)))
 
-    def _delete_history(self) -> None:
+    def _delete_outcomes(self) -> None:
         with suppress(StoreRefused):  # the next worker to start tries again
             self._server.run("UNLINK", *map(self._keys.key, ("refs", "history", "history:tail")))
 

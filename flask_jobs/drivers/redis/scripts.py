@@ -88,19 +88,19 @@ class Scripts:
         self._remember_ids = repr(remember_ids).encode()
         self._retry_after = repr(retry_after).encode()
         self._has_local_clock = clock == "local"
-        self.limit_history(KeepsHistory.keep_history, KeepsHistory.max_history)
+        self.limit_outcomes(KeepsHistory.keep_history, KeepsHistory.max_history)
 
-    def limit_history(self, keep_history: float, max_history: int) -> None:
+    def limit_outcomes(self, keep_history: float, max_history: int) -> None:
         """Set the limits to which the scripts trim the history."""
         self.keep_history = keep_history
         self.max_history = max_history
-        self._history_limits = f"{max_history} {keep_history!r}".encode() if keep_history else b""
+        self._outcome_limits = f"{max_history} {keep_history!r}".encode() if keep_history else b""
 
     def run(self, name: str, *arguments: Argument) -> Any:
         """Run a script and return its reply, with all text as bytes."""
         script = load(name)
         now = repr(clock.now()) if self._has_local_clock else ""
-        call = (1, self._key_prefix, now, self._remember_ids, self._retry_after, self._history_limits, *arguments)
+        call = (1, self._key_prefix, now, self._remember_ids, self._retry_after, self._outcome_limits, *arguments)
         try:
             return self._server.run("EVALSHA", script.digest, *call)
         except UnknownScript:

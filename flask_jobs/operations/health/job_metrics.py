@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from .. import documents
-from ..notes.kinds import NoteStore
+from ..notes.kinds import NoteAccess
 from ..notes.stats import HOUR, MINUTE, JobStats, Row, read_rows, sum_rows
 
 
@@ -31,7 +31,7 @@ Measures = dict[str, Any]
 
 
 def read_job_metrics(
-    notes: NoteStore, period: Period, *, now: float, name: str | None = None
+    notes: NoteAccess, period: Period, *, now: float, name: str | None = None
 ) -> tuple[Mapping[str, Measures], Mapping[float, Measures]]:
     """Return the period's totals by job name, and a time series for `name` or all jobs, keyed by interval start."""
     start = (now // period.step - period.count + 1) * period.step

@@ -14,7 +14,7 @@ from ...errors import CapabilityMissing
 from ...execution.attempt_log import DONE
 from ..locks import find_locks
 from ..notes.heartbeats import SupervisorReport
-from ..notes.kinds import NoteStore
+from ..notes.kinds import NoteAccess
 from ..notes.load_errors import read_load_errors
 from ..notes.stats import MINUTE, Stats, sum_stats
 from ..queues import QueueStatus, served_queues
@@ -29,7 +29,7 @@ def diagnose_queues(
     *,
     supervisors: Sequence[SupervisorReport],
     minutes: Mapping[float, Stats],
-    notes: NoteStore,
+    notes: NoteAccess,
     now: float,
 ) -> list[QueueStatus]:
     """Return the queues with the causes of their latency. Time in a line that advances does not count as latency.

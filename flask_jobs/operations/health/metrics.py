@@ -13,7 +13,7 @@ from http import HTTPStatus
 from ... import clock
 from ...app_state import BoundConnection
 from ...registry.options import read_or_default
-from ..notes.kinds import NoteStore
+from ..notes.kinds import NoteAccess
 from ..notes.stats import HOUR, MAX_JOBS, Stats, prefetch_limits, read_stats, sum_stats
 from .availability import check_server
 from .status import STATUS_NOTES, StoreStatus, read_status
@@ -60,7 +60,7 @@ def metrics_of_all_hosts(bound: BoundConnection) -> ProbeResponse:
     """Render the metrics of all hosts. Counters reset at midnight UTC, which Prometheus treats as a restart."""
     today = clock.now() // _DAY * _DAY
     store_findings = check_server(bound.name, bound.driver)
-    notes = NoteStore(bound.driver, {**STATUS_NOTES, **prefetch_limits(HOUR, 25)})
+    notes = NoteAccess(bound.driver, {**STATUS_NOTES, **prefetch_limits(HOUR, 25)})
     status = read_status(bound, store_findings, notes=notes)
     processes: Counter[str] = Counter()
     for report in status.supervisors:

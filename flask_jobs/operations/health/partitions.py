@@ -14,7 +14,7 @@ from ...driver.operator_capabilities import FindsStoppedPartitions
 from ...driver.stored import StoppedPartition
 from ..findings import Finding
 from ..formatting import relative
-from ..notes.kinds import STOPPED_PARTITIONS, NoteStore
+from ..notes.kinds import STOPPED_PARTITIONS, NoteAccess
 from .snapshot import Snapshot
 
 SCANNED = 1_000
@@ -24,7 +24,7 @@ SCANNED = 1_000
 _MAX_FINDINGS = 50
 
 
-def add_stopped_partitions(snapshot: Snapshot, driver: Driver, notes: NoteStore, *, is_leader: bool) -> Snapshot:
+def add_stopped_partitions(snapshot: Snapshot, driver: Driver, notes: NoteAccess, *, is_leader: bool) -> Snapshot:
     """Read the stopped partitions, or the leader's findings about them."""
     if not _count_waiting(snapshot) or not isinstance(driver, FindsStoppedPartitions):
         return snapshot
@@ -42,7 +42,7 @@ def check_partitions(snapshot: Snapshot) -> list[Finding]:
     return [*snapshot.noted_partitions, *findings[:_MAX_FINDINGS]]
 
 
-def save_partitions(snapshot: Snapshot, notes: NoteStore) -> None:
+def save_partitions(snapshot: Snapshot, notes: NoteAccess) -> None:
     """Store the leader's findings, if the scan is too expensive for other processes."""
     if _count_waiting(snapshot) > SCANNED:
         # Defaults are omitted, because earlier releases reject fields that they do not know.

@@ -12,7 +12,7 @@ from ..jobs.browsing import read_causes, read_failures_by_name
 from ..notes.deploys import read_deploys
 from ..notes.heartbeats import SupervisorReport, read_heartbeats
 from ..notes.kinds import (
-    NoteStore,
+    NoteAccess,
 )
 from ..notes.last_outcomes import LastOutcomes
 from ..notes.queue_sizes import QueueRates, read_rates, recent_queue_sizes
@@ -30,7 +30,7 @@ _FAILURES_PER_NAME = 10
 
 
 def read_snapshot(
-    bound: BoundConnection, notes: NoteStore, outcomes: LastOutcomes, *, last_hour: bool, is_leader: bool
+    bound: BoundConnection, notes: NoteAccess, outcomes: LastOutcomes, *, last_hour: bool, is_leader: bool
 ) -> Snapshot:
     """Read what the rules need. `last_hour` adds the last hour's statistics and the rates of all queues."""
     snapshot = _read_queues(bound, notes, now=outcomes.now, last_hour=last_hour)
@@ -44,7 +44,7 @@ def read_snapshot(
     return add_progress(snapshot, bound, notes)
 
 
-def add_progress(snapshot: Snapshot, bound: BoundConnection, notes: NoteStore) -> Snapshot:
+def add_progress(snapshot: Snapshot, bound: BoundConnection, notes: NoteAccess) -> Snapshot:
     """Read why jobs in the snapshot's queues are late, stalled or failing."""
     diagnosed = diagnose_queues(
         bound,
@@ -57,7 +57,7 @@ def add_progress(snapshot: Snapshot, bound: BoundConnection, notes: NoteStore) -
     return add_jobs(replace(snapshot, diagnosed_queues=diagnosed), bound.require(Inspectable), notes)
 
 
-def deployed_ago(supervisors: Sequence[SupervisorReport], notes: NoteStore, *, now: float) -> float | None:
+def deployed_ago(supervisors: Sequence[SupervisorReport], notes: NoteAccess, *, now: float) -> float | None:
     """Return the seconds since the last deploy, or None without `JOBS_VERSION`."""
     live = [report for report in supervisors if report.version is not None and not report.is_silent]
     if not live:
@@ -68,7 +68,7 @@ def deployed_ago(supervisors: Sequence[SupervisorReport], notes: NoteStore, *, n
     return max([*recorded, *(report.started_ago for report in live if report.version == newest)])
 
 
-def _read_queues(bound: BoundConnection, notes: NoteStore, *, now: float, last_hour: bool) -> Snapshot:
+def _read_queues(bound: BoundConnection, notes: NoteAccess, *, now: float, last_hour: bool) -> Snapshot:
     driver, host_time = bound.require(Inspectable), clock.now()
     supervisors = read_heartbeats(notes)
     levels = recent_queue_sizes(notes, now=now) if last_hour else None
@@ -107,7 +107,7 @@ def _add_schedules(snapshot: Snapshot, bound: BoundConnection) -> Snapshot:
     )
 
 
-def _add_baseline(snapshot: Snapshot, driver: Driver, notes: NoteStore) -> Snapshot:
+def _add_baseline(snapshot: Snapshot, driver: Driver, notes: NoteAccess) -> Snapshot:
     has_failures = any(stats.causes for stats in snapshot.recent.values())
     if not has_failures and not has_long_runs(snapshot.supervisors):
         return snapshot

@@ -12,7 +12,7 @@ from ...driver.operator_capabilities import FindsStoppedPartitions
 from ...driver.stored import State, StoredJob
 from ..jobs.browsing import PAGE, listed_jobs
 from ..notes.kinds import (
-    NoteStore,
+    NoteAccess,
 )
 from ..notes.postponed import read_postponed
 from .attempts import find_failing_names
@@ -24,7 +24,7 @@ from .successes import GRACE
 _MAX_LOOKUPS, _MAX_PARTITIONS = 20, 5
 
 
-def add_jobs(snapshot: Snapshot, driver: Inspectable, notes: NoteStore) -> Snapshot:
+def add_jobs(snapshot: Snapshot, driver: Inspectable, notes: NoteAccess) -> Snapshot:
     """Read the sampled jobs, the related jobs and the partition heads."""
     queues = snapshot.queues
     threshold = min((snapshot.late_after(queue.name) for queue in queues if not queue.is_paused), default=0.0)
@@ -44,7 +44,7 @@ def add_jobs(snapshot: Snapshot, driver: Inspectable, notes: NoteStore) -> Snaps
 
 
 def _choose_postponed(
-    snapshot: Snapshot, notes: NoteStore, known: Sequence[StoredJob], *, threshold: float
+    snapshot: Snapshot, notes: NoteAccess, known: Sequence[StoredJob], *, threshold: float
 ) -> set[str]:
     if not any(queue.size.delayed or queue.size.ready or queue.size.reserved for queue in snapshot.queues):
         return set()

@@ -23,7 +23,7 @@ from ..notes.kinds import (
     POSTPONED_JOBS,
     QUEUE_SIZES,
     STOPPED_PARTITIONS,
-    NoteStore,
+    NoteAccess,
     store_time,
 )
 from ..notes.last_outcomes import LastOutcomes
@@ -97,11 +97,11 @@ class StoreStatus:
 
 
 def read_status(
-    bound: BoundConnection, store_findings: Sequence[Finding], *, notes: NoteStore | None = None
+    bound: BoundConnection, store_findings: Sequence[Finding], *, notes: NoteAccess | None = None
 ) -> StoreStatus:
     """Read the full status. `store_findings` come from `check_server`; `notes` should prefetch `STATUS_NOTES`."""
     driver = bound.driver
-    notes = notes or NoteStore(driver, STATUS_NOTES)
+    notes = notes or NoteAccess(driver, STATUS_NOTES)
     status = read_findings(bound, store_findings, notes=notes, last_hour=True)
     failed = count_failed(driver, status.levels) if isinstance(driver, StoresFailedJobs) else None
     last_hour = sum_stats(status.minutes.values()).total() if isinstance(driver, KeepsNotes) else None
@@ -112,7 +112,7 @@ def read_findings(
     bound: BoundConnection,
     store_findings: Sequence[Finding],
     *,
-    notes: NoteStore | None = None,
+    notes: NoteAccess | None = None,
     last_hour: bool = False,
     is_leader: bool = False,
 ) -> StoreStatus:
@@ -121,7 +121,7 @@ def read_findings(
     `notes` should have prefetched `FINDING_NOTES`.
     """
     driver = bound.require(Inspectable)
-    notes = notes or NoteStore(driver, FINDING_NOTES)
+    notes = notes or NoteAccess(driver, FINDING_NOTES)
     outcomes = LastOutcomes(notes, now=notes.store_now or store_time(driver))
     snapshot = read_snapshot(bound, notes, outcomes, last_hour=last_hour, is_leader=is_leader)
     findings, remembered = assess(replace(snapshot, store_findings=store_findings))
@@ -141,7 +141,7 @@ def read_findings(
     )
 
 
-def read_queue_findings(bound: BoundConnection, snapshot: Snapshot, notes: NoteStore) -> list[Finding]:
+def read_queue_findings(bound: BoundConnection, snapshot: Snapshot, notes: NoteAccess) -> list[Finding]:
     """Return the alerts of the snapshot's only queue."""
     driver, (queue,) = bound.require(Inspectable), snapshot.queues
     findings = check_progress(add_progress(snapshot, bound, notes))

@@ -113,7 +113,7 @@ def _stored(job: StoredJob, now: float, pause: Pause | None, unserved: str, *, r
         case State.DELAYED:
             return _sentence(_origin(job, now), _delayed(job, pause, now), unserved, _deadline(job, now))
         case State.WAITING:
-            return _sentence(_origin(job, now), _in_line(job), unserved)
+            return _sentence(_origin(job, now), _explain_waiting(job), unserved)
     assert_never(job.state)
 
 
@@ -156,7 +156,7 @@ def _delayed(job: StoredJob, pause: Pause | None, now: float) -> str:
     return f"it {reason} and is due {relative(job.due, now)}{paused}"
 
 
-def _in_line(job: StoredJob) -> str:
+def _explain_waiting(job: StoredJob) -> str:
     if (line := job.envelope.line) is not None:
         allows = "one job" if line.limit == 1 else f"{line.limit} jobs"
         return f"it is waiting in line for the lock {plain(line.key)}, which allows {allows} at a time"

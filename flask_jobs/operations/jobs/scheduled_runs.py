@@ -11,7 +11,7 @@ from ...driver.stored import FailedJob
 from ...execution.attempt_log import DONE, FAILED
 from ...scheduling.state import Tick, TickResult
 from ...serializer.metadata import tick_of
-from ..notes.kinds import FAILED_RUNS, NoteStore
+from ..notes.kinds import FAILED_RUNS, NoteAccess
 from ..notes.stats import HOUR, read_stats, sum_stats
 from ..schedules import ScheduleStatus
 from .browsing import read_failures_by_name
@@ -106,7 +106,7 @@ def _read_jobs(bound: BoundConnection, job_ids: Collection[str]) -> Mapping[str,
     driver = bound.driver
     if not job_ids or not isinstance(driver, Inspectable):
         return dict.fromkeys(job_ids, RunOutcome("dispatched", "dispatched"))
-    failed_runs = NoteStore(driver).newest(FAILED_RUNS, limit=FAILED_RUNS.keep)
+    failed_runs = NoteAccess(driver).newest(FAILED_RUNS, limit=FAILED_RUNS.keep)
     outcomes = {note.key: RunOutcome("failed", "failed") for note in failed_runs}
     for job_id, (info, job) in JobFinder(bound.state.records, driver, is_brief=True).find_many(job_ids).items():
         status = name_status(info) if info.id == job_id else "failed"

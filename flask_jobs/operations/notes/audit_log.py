@@ -14,7 +14,7 @@ from ..._internal.ids import new_id
 from ...driver import PORTION, Driver
 from ...driver.stored import StoredNote
 from ...errors import ConnectionLost, InvalidArgument, StoreRefused
-from .kinds import AUDIT_LOG, REMOVED_IDS, NoteKind, NoteStore
+from .kinds import AUDIT_LOG, REMOVED_IDS, NoteAccess, NoteKind
 
 logger = logging.getLogger(__name__)
 
@@ -68,9 +68,9 @@ def record_action(driver: Driver, action: Action, *, removed: Sequence[str] = ()
     chunks = [removed[start : start + _IDS_PER_NOTE] for start in range(0, len(removed), _IDS_PER_NOTE)]
     removals = {new_id(): json.dumps({"who": short.who, "what": short.what, "ids": ids}) for ids in chunks}
     try:
-        NoteStore(driver).write_if_possible(AUDIT_LOG, {action.key: text})
+        NoteAccess(driver).write_if_possible(AUDIT_LOG, {action.key: text})
         if removals:
-            NoteStore(driver).write_if_possible(REMOVED_IDS, removals)
+            NoteAccess(driver).write_if_possible(REMOVED_IDS, removals)
     except (ConnectionLost, StoreRefused) as error:
         message = "Could not write to the audit log: %s, %s %s. %s"
         log.write(logger, logging.WARNING, message, ascii(short.who), short.what, short.subject, error)
@@ -78,7 +78,7 @@ def record_action(driver: Driver, action: Action, *, removed: Sequence[str] = ()
 
 def read_actions(driver: Driver, *, before: str | None = None, limit: int = 50) -> list[Action]:
     """Return a page of the log, newest first. `before` is the `key` of the last entry on the previous page."""
-    store = NoteStore(driver)
+    store = NoteAccess(driver)
     last = store.find(AUDIT_LOG, before) if before is not None and before.isascii() and before.isprintable() else None
     if before is not None and last is None:
         raise InvalidArgument(f"The audit log has no entry {before!r} any more. Start from the newest entry.")
@@ -88,7 +88,7 @@ def read_actions(driver: Driver, *, before: str | None = None, limit: int = 50) 
 
 def actions_on(driver: Driver, *job_ids: str, since: float | None = None, kind: NoteKind = AUDIT_LOG) -> list[Action]:
     """Return the entries that list any of these ids, newest first. Searches the last 1,000 entries, back to `since`."""
-    notes = NoteStore(driver).newest(kind, since=since, limit=PORTION)
+    notes = NoteAccess(driver).newest(kind, since=since, limit=PORTION)
     # A substring test is much cheaper than parsing every entry.
     named = [_parse(note) for note in notes if any(job_id in note.text for job_id in job_ids)]
     return [action for action in named if action is not None and not set(job_ids).isdisjoint(action.ids)]

@@ -11,7 +11,7 @@ from ...driver import Driver
 from ...driver.envelope import At
 from ...driver.stored import FailureCause
 from .heartbeats import SupervisorReport
-from .kinds import DEPLOYS, NoteStore, store_time
+from .kinds import DEPLOYS, NoteAccess, store_time
 from .stats import HOUR, Stats
 
 READ_DEPLOYS = 20
@@ -41,13 +41,13 @@ class DeployLog:
             return
         if [deploy.version for deploy in read_deploys(self._driver, limit=1)] != [newest.version]:
             at = At(store_time(self._driver) - newest.started_ago)
-            NoteStore(self._driver).write_if_possible(DEPLOYS, {new_id(): json.dumps(newest.version)}, at)
+            NoteAccess(self._driver).write_if_possible(DEPLOYS, {new_id(): json.dumps(newest.version)}, at)
         self._latest = newest.version
 
 
-def read_deploys(source: Driver | NoteStore, *, limit: int = READ_DEPLOYS) -> list[Deploy]:
+def read_deploys(source: Driver | NoteAccess, *, limit: int = READ_DEPLOYS) -> list[Deploy]:
     """Return recent deploys, newest first. Empty unless the app sets `JOBS_VERSION`."""
-    return [Deploy(str(json.loads(note.text)), note.at) for note in NoteStore.of(source).newest(DEPLOYS, limit=limit)]
+    return [Deploy(str(json.loads(note.text)), note.at) for note in NoteAccess.of(source).newest(DEPLOYS, limit=limit)]
 
 
 def version_since(cause: FailureCause, deploys: Sequence[Deploy], hours: Mapping[float, Stats]) -> str | None:

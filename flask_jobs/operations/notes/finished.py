@@ -17,7 +17,7 @@ from ...driver.notes import LONGEST_NOTE, Note
 from ...driver.operator_capabilities import RemembersEnds
 from ...driver.stored import StoredNote
 from ...execution.attempt_log import DONE, SKIPPED, EndedAttempt
-from .kinds import FINISHED_BODIES, FINISHED_JOBS, NoteStore
+from .kinds import FINISHED_BODIES, FINISHED_JOBS, NoteAccess
 
 MAX_FINISHED = 10_000
 """The maximum number of finished jobs per connection, across all supervisors."""
@@ -182,7 +182,7 @@ def finished_jobs(driver: Driver, *, queue: str | None = None, after: EndedJob |
     waiting: list[tuple[float, str, EndedJob]] = []
     # A note's timestamp is the end time of its last job.
     before = None if after is None else (after.ended_at + _SECONDS_PER_NOTE + 1.0, "")
-    for note in NoteStore(driver).scan(FINISHED_JOBS, page_size=_PAGE_SIZE, before=before):
+    for note in NoteAccess(driver).scan(FINISHED_JOBS, page_size=_PAGE_SIZE, before=before):
         # All jobs in this note and the remaining notes finished at or before `note.at`.
         while waiting and -waiting[0][0] >= note.at:
             yield heapq.heappop(waiting)[-1]
@@ -201,7 +201,7 @@ def _order(job: EndedJob) -> tuple[float, str]:
 def find_finished(driver: Driver, job_id: str, *, ended_at: float | None = None) -> EndedJob | None:
     """Return the finished job with this id, if it is retained. `ended_at` limits the search to nearby notes."""
     before = None if ended_at is None else (ended_at + _SECONDS_PER_NOTE + 1.0, "")
-    notes: Iterable[StoredNote] = NoteStore(driver).scan(FINISHED_JOBS, page_size=_PAGE_SIZE, before=before)
+    notes: Iterable[StoredNote] = NoteAccess(driver).scan(FINISHED_JOBS, page_size=_PAGE_SIZE, before=before)
     if ended_at is not None:
         notes = takewhile(lambda note: note.at > ended_at - _SECONDS_PER_NOTE, notes)
     found = (job for note in notes if job_id in note.text for job in _parse(note) if job.id == job_id)
@@ -215,7 +215,7 @@ def ended_at(driver: Driver, job_id: str) -> float | None:
 
 def finished_body(driver: Driver, job_id: str) -> str | None:
     """Return the signed body of a finished job, if `keep_fields` is enabled for the connection."""
-    note = NoteStore(driver).find(FINISHED_BODIES, job_id)
+    note = NoteAccess(driver).find(FINISHED_BODIES, job_id)
     return None if note is None else str(json.loads(note.text))
 
 
@@ -233,7 +233,7 @@ class FinishedBodies:
         """Return the job's body, or an empty string."""
         if self._notes is None:
             before = job.ended_at + _ROUNDING, ""
-            self._notes = NoteStore(self._driver).scan(FINISHED_BODIES, page_size=_BODY_PAGE_SIZE, before=before)
+            self._notes = NoteAccess(self._driver).scan(FINISHED_BODIES, page_size=_BODY_PAGE_SIZE, before=before)
         while self._read_until >= job.ended_at - _ROUNDING:
             if (note := next(self._notes, None)) is None:
                 break

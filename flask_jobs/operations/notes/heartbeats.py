@@ -17,7 +17,7 @@ from ...driver.notes import LONGEST_NOTE
 from ...driver.stored import StoredNote
 from ..findings import Finding
 from ..formatting import duration
-from .kinds import HEARTBEATS, NoteStore
+from .kinds import HEARTBEATS, NoteAccess
 
 SILENT_AFTER = 45.0
 """Seconds without a heartbeat after which a supervisor is presumed dead."""
@@ -210,7 +210,7 @@ class SupervisorHeartbeat(RunsPeriodically):
     def _write(self, report: SupervisorReport) -> None:
         text, listed = _text(report), 0
         try:
-            if NoteStore(self._driver).write_if_possible(HEARTBEATS, {report.key: text}):
+            if NoteAccess(self._driver).write_if_possible(HEARTBEATS, {report.key: text}):
                 self._key = report.key
                 listed = len(json.loads(text)["queues"])
         finally:
@@ -221,7 +221,7 @@ class SupervisorHeartbeat(RunsPeriodically):
             self._driver.delete_notes(HEARTBEATS.name, [self._key])
 
 
-def _read_notes(store: NoteStore) -> Sequence[StoredNote]:
+def _read_notes(store: NoteAccess) -> Sequence[StoredNote]:
     first = store.newest(HEARTBEATS, limit=READ_REPORTS)
     if len(first) < READ_REPORTS:
         return first
@@ -231,9 +231,9 @@ def _read_notes(store: NoteStore) -> Sequence[StoredNote]:
     return list({note.key: note for note in (*first, *older, *rewritten)}.values())
 
 
-def read_heartbeats(source: Driver | NoteStore) -> list[SupervisorReport]:
+def read_heartbeats(source: Driver | NoteAccess) -> list[SupervisorReport]:
     """Return the latest heartbeat of every supervisor, sorted by host."""
-    notes = _read_notes(NoteStore.of(source))
+    notes = _read_notes(NoteAccess.of(source))
     reports = [report for note in notes if (report := _parse(note)) is not None]
     return sorted(reports, key=lambda report: (report.host, report.pid, report.position))
 

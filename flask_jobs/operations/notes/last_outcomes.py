@@ -17,7 +17,7 @@ from ...driver import Driver, KeepsHistory, StoresFailedJobs
 from ...driver.notes import LONGEST_NOTE
 from ...driver.stored import OutcomeSummary
 from ...execution.attempt_log import DONE, FAILED
-from .kinds import HOUR_STATS, LAST_OUTCOMES, NoteStore
+from .kinds import HOUR_STATS, LAST_OUTCOMES, NoteAccess
 from .stats import HOUR, MINUTE, Stats, read_stats
 
 # An outcome may be committed this many seconds after its timestamp.
@@ -83,7 +83,7 @@ class LastOutcomes:
     `discarded` has the time at which each name last lost a job for lack of a commit, if that was within an hour.
     """
 
-    def __init__(self, notes: NoteStore, *, now: float) -> None:
+    def __init__(self, notes: NoteAccess, *, now: float) -> None:
         self.by_name: defaultdict[str, NameOutcomes] = defaultdict(NameOutcomes)
         self.known_since = self._read_until = now - _FIRST_READ
         self._notes = notes

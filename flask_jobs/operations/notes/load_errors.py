@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from ...driver import KeepsNotes
 from ...worker.wildcard import WILDCARD
 from ..formatting import duration
-from .kinds import LOAD_ERRORS, NoteStore
+from .kinds import LOAD_ERRORS, NoteAccess
 
 _MAX_READ = 100
 
@@ -37,17 +37,17 @@ class LoadError:
 def save_load_error(driver: KeepsNotes, queues: Sequence[str], *, host: str, error: str) -> None:
     """Store the error of a worker that was to serve these queues."""
     text = json.dumps({"host": host, "queues": queues, "error": error})
-    NoteStore(driver).write_if_possible(LOAD_ERRORS, {_key(queues): text})
+    NoteAccess(driver).write_if_possible(LOAD_ERRORS, {_key(queues): text})
 
 
 def clear_load_error(driver: KeepsNotes, queues: Sequence[str]) -> None:
     """Delete the errors that concern these queues, because one of their workers has loaded the app."""
-    errors = read_load_errors(NoteStore(driver))
+    errors = read_load_errors(NoteAccess(driver))
     if keys := [_key(error.queues) for error in errors if any(map(error.concerns, queues))]:
         driver.delete_notes(LOAD_ERRORS.name, keys)
 
 
-def read_load_errors(notes: NoteStore) -> list[LoadError]:
+def read_load_errors(notes: NoteAccess) -> list[LoadError]:
     """Return the stored errors, newest first."""
     errors = []
     for note in notes.newest(LOAD_ERRORS, limit=_MAX_READ):

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from ...driver.notes import Note
 from ...execution.attempt_log import RETRIED, EndedAttempt
-from .kinds import POSTPONED_JOBS, NoteStore
+from .kinds import POSTPONED_JOBS, NoteAccess
 
 READ_SAMPLES = 50
 """The maximum number of notes read."""
@@ -57,7 +57,7 @@ class PostponedSample:
         return [Note(POSTPONED_JOBS.name, self._source, json.dumps(jobs[:_MAX_JOBS]), _expiry(jobs) - now)]
 
 
-def read_postponed(notes: NoteStore, *, now: float) -> Iterator[PostponedJob]:
+def read_postponed(notes: NoteAccess, *, now: float) -> Iterator[PostponedJob]:
     """Yield the sampled jobs of all supervisors. A job may have run or been removed since."""
     for note in notes.newest(POSTPONED_JOBS, limit=READ_SAMPLES):
         with suppress(ValueError, TypeError):  # written by a different release

@@ -16,7 +16,7 @@ MARK_SECONDS = 60.0
 # Seconds between marks.
 _MARK_INTERVAL = MARK_SECONDS / 4
 
-# Tolerance for a counter's expiry, which a store may recompute. Successive counters are `MARK_SECONDS` apart.
+# Tolerance for a counter's expiry, which a backend may recompute. Successive counters are `MARK_SECONDS` apart.
 _EXPIRY_TOLERANCE = 1.0
 
 
@@ -26,8 +26,8 @@ class Marks:
     Workers of earlier releases increment the same counters but never decrement them.
     """
 
-    def __init__(self, store: Store) -> None:
-        self._store = store
+    def __init__(self, backend: Store) -> None:
+        self._backend = backend
         # Maps each key to the counter's expiry and the amount that this command has added.
         self._added: dict[str, tuple[float, int]] = {}
 
@@ -42,37 +42,37 @@ class Marks:
         """Remove this command's marks."""
         while self._added:
             key, (ends, added) = self._added.popitem()
-            if abs(self._store.tally(key, 0, seconds=MARK_SECONDS).ends - ends) > _EXPIRY_TOLERANCE:
+            if abs(self._backend.tally(key, 0, seconds=MARK_SECONDS).ends - ends) > _EXPIRY_TOLERANCE:
                 continue  # our counter has expired; the current one belongs to other commands
-            if self._store.tally(key, -added, seconds=MARK_SECONDS).count < 0:
-                self._store.clear(key)  # the counter expired between the two calls
+            if self._backend.tally(key, -added, seconds=MARK_SECONDS).count < 0:
+                self._backend.clear(key)  # the counter expired between the two calls
 
     def _add(self, key: str) -> Tally:
-        tally = self._store.tally(key, seconds=MARK_SECONDS)
+        tally = self._backend.tally(key, seconds=MARK_SECONDS)
         ends, added = self._added.get(key, (0.0, 0))
         self._added[key] = tally.ends, added + 1 if abs(tally.ends - ends) <= _EXPIRY_TOLERANCE else 1
         return tally
 
 
-def is_served(store: Store, queue: str) -> bool:
+def is_served(backend: Store, queue: str) -> bool:
     """Whether a live worker serves the queue, or its last worker was killed within the past minute."""
-    return queue in served(store, [queue])
+    return queue in served(backend, [queue])
 
 
-def served(store: Store, queues: Collection[str]) -> set[str]:
+def served(backend: Store, queues: Collection[str]) -> set[str]:
     """Return the queues that a live worker serves, or whose last worker was killed within the last minute."""
-    counts = store.counts([key for queue in queues for key in _keys(queue)])
+    counts = backend.counts([key for queue in queues for key in _keys(queue)])
     return {queue for queue in queues if any(counts[key] > 0 for key in _keys(queue))}
 
 
 class QueueHeartbeat(RunsPeriodically):
-    """Marks queues as served while `is_serving()` is true. Uses a thread, because the store may be slow."""
+    """Marks queues as served while `is_serving()` is true. Uses a thread, because the backend may be slow."""
 
     def __init__(
-        self, store: Store, queues: Callable[[], Sequence[str]], is_serving: Callable[[], bool] = lambda: True
+        self, backend: Store, queues: Callable[[], Sequence[str]], is_serving: Callable[[], bool] = lambda: True
     ) -> None:
         self._is_serving = is_serving
-        self._marks = Marks(store)
+        self._marks = Marks(backend)
         self._queues = queues
         self._marked: set[str] = set()
         self._mark_at = float("-inf")

@@ -12,7 +12,7 @@ from ...driver.notes import LONGEST_NOTE
 from ...driver.operator_capabilities import MeasuresQueues
 from ...driver.stored import Levels, Sizes, StoredNote
 from .heartbeats import SupervisorReport
-from .kinds import QUEUE_SIZES, NoteStore
+from .kinds import QUEUE_SIZES, NoteAccess
 from .stats import MINUTE, Stats, read_stats, sum_stats
 
 COUNTED = 10_000
@@ -81,14 +81,14 @@ class QueueSizeRecorder:
             driver.write_notes([QUEUE_SIZES.note(f"{clock.now() // MINUTE:.0f}", text)])
 
 
-def read_queue_sizes(source: Driver | NoteStore, *, since: float) -> Mapping[float, Mapping[str, Sizes]]:
+def read_queue_sizes(source: Driver | NoteAccess, *, since: float) -> Mapping[float, Mapping[str, Sizes]]:
     """Return the snapshots by timestamp, newest first."""
-    return {note.at: _parse(note) for note in NoteStore.of(source).newest(QUEUE_SIZES, since=since, limit=PORTION)}
+    return {note.at: _parse(note) for note in NoteAccess.of(source).newest(QUEUE_SIZES, since=since, limit=PORTION)}
 
 
-def last_counted(source: Driver | NoteStore) -> float | None:
+def last_counted(source: Driver | NoteAccess) -> float | None:
     """Return the time of the latest snapshot, or None if it is stale."""
-    latest = next(iter(NoteStore.of(source).newest(QUEUE_SIZES, limit=1)), None)
+    latest = next(iter(NoteAccess.of(source).newest(QUEUE_SIZES, limit=1)), None)
     return None if latest is None or latest.age > 2 * _SNAPSHOT_INTERVAL else latest.at
 
 
@@ -121,7 +121,7 @@ def read_rates(
     return found
 
 
-def recent_queue_sizes(source: Driver | NoteStore, *, now: float) -> Mapping[float, Mapping[str, Sizes]]:
+def recent_queue_sizes(source: Driver | NoteAccess, *, now: float) -> Mapping[float, Mapping[str, Sizes]]:
     """Read the snapshots of the period over which rates are averaged."""
     return read_queue_sizes(source, since=_rate_window_start(now))
 

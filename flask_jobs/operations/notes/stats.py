@@ -22,7 +22,7 @@ from ...driver.envelope import At
 from ...driver.notes import LONGEST_NOTE, Note
 from ...driver.stored import StoredNote
 from ...execution.attempt_log import DONE, FAILED, RETRIED, SKIPPED, EndedAttempt
-from .kinds import HOUR_STATS, MINUTE_STATS, RAW_STATS, NoteKind, NoteStore
+from .kinds import HOUR_STATS, MINUTE_STATS, RAW_STATS, NoteAccess, NoteKind
 
 BOUNDS = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0, 300.0, 1_800.0, 7_200.0)
 """Upper bounds of the histogram buckets, in seconds. A final bucket holds the overflow."""
@@ -285,7 +285,7 @@ def roll_up(driver: KeepsNotes) -> None:
 
 def _rolled_up(driver: KeepsNotes, rows: Sequence[StoredNote], span: float) -> Iterator[Note]:
     """Yield the updated totals at this resolution."""
-    stats = _read(NoteStore(driver), span, since=min(note.at for note in rows), rows=rows)
+    stats = _read(NoteAccess(driver), span, since=min(note.at for note in rows), rows=rows)
     sources: defaultdict[float, list[str]] = defaultdict(list)
     for note in rows:
         sources[note.at // span * span].append(note.key)
@@ -294,19 +294,19 @@ def _rolled_up(driver: KeepsNotes, rows: Sequence[StoredNote], span: float) -> I
 
 
 def prefetch_limits(span: float, count: int) -> Mapping[NoteKind, int]:
-    """Return the `NoteStore` prefetch limits that cover the last `count` minutes or hours."""
+    """Return the `NoteAccess` prefetch limits that cover the last `count` minutes or hours."""
     return {RAW_STATS: PORTION, _ROLLUPS[span]: count + 1}
 
 
-def read_stats(source: Driver | NoteStore, *, since: float, span: float = MINUTE) -> Mapping[float, Stats]:
+def read_stats(source: Driver | NoteAccess, *, since: float, span: float = MINUTE) -> Mapping[float, Stats]:
     """Return the statistics of all supervisors, keyed by the start of each minute or hour from `since` on."""
-    reader = NoteStore.of(source)
+    reader = NoteAccess.of(source)
     # Read raw notes first, so that a concurrent roll-up cannot hide them.
     rows = reader.newest(RAW_STATS, since=since // span * span, limit=PORTION)
     return _read(reader, span, since=since, rows=rows)
 
 
-def _read(reader: NoteStore, span: float, *, since: float, rows: Sequence[StoredNote]) -> dict[float, Stats]:
+def _read(reader: NoteAccess, span: float, *, since: float, rows: Sequence[StoredNote]) -> dict[float, Stats]:
     """Read the totals at this resolution, plus the raw notes not yet rolled up."""
     notes = reader.newest(_ROLLUPS[span], since=since // span * span, limit=PORTION)
     sums = {note.at: _parse(note) for note in notes}
@@ -317,7 +317,7 @@ def _read(reader: NoteStore, span: float, *, since: float, rows: Sequence[Stored
     return {begins: sums[begins][0] for begins in sorted(sums)}
 
 
-def read_rows(reader: NoteStore, *, since: float, span: float) -> Iterator[tuple[float, Row]]:
+def read_rows(reader: NoteAccess, *, since: float, span: float) -> Iterator[tuple[float, Row]]:
     """Yield the stored rows that `read_stats` is based on, with their timestamps. Add them up with `sum_rows`."""
     raw, rolled_up = reader.newest(RAW_STATS, since=since, limit=PORTION), set()
     for note in (*reader.newest(_ROLLUPS[span], since=since, limit=PORTION), *raw):

@@ -15,7 +15,7 @@ from flask_jobs.operations.findings import Finding
 from flask_jobs.operations.health.anomalies import Baseline, check_failures, check_runs, compute_baseline
 from flask_jobs.operations.health.reading import deployed_ago
 from flask_jobs.operations.notes.heartbeats import RunningJob, SupervisorReport, WorkerReport
-from flask_jobs.operations.notes.kinds import NoteStore
+from flask_jobs.operations.notes.kinds import NoteAccess
 from flask_jobs.operations.notes.stats import HOUR, Stats
 from flask_jobs.supervisor import alerts
 from flask_jobs.supervisor.alerts import FindingWatch
@@ -81,7 +81,7 @@ def test_a_running_job_is_reported_once_it_exceeds_both_a_minute_and_ten_times_i
 def test_the_deploy_time_is_when_the_first_supervisor_with_the_newest_version_started() -> None:
     supervisors = [supervisor(up=90.0), supervisor(up=300.0), supervisor(up=9_000.0, version="v1")]
 
-    notes = NoteStore(MemoryDriver())
+    notes = NoteAccess(MemoryDriver())
     assert deployed_ago(supervisors, notes, now=NOW) == 300.0
     assert deployed_ago([supervisor(version=None)], notes, now=NOW) is None
 

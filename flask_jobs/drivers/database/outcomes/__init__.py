@@ -1,1 +1,1 @@
-"""The job history: the outcomes of jobs that have left the store, and the index of rows and tags."""
+"""The outcomes of jobs that have left the store, and the index of rows and tags."""

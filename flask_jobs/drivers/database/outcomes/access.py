@@ -31,5 +31,5 @@ class OutcomeAccess:
         """Look up the tables and privileges, without disturbing the connection's transaction."""
         prefix = "" if schema_name is None else f"{schema_name}."
         tables = [prefix + table.name for table in (outcomes, refs)]
-        self.can_read, self.can_write = self._dialect.history_access(connection, tables)
+        self.can_read, self.can_write = self._dialect.outcome_access(connection, tables)
         self._check_at = clock.monotonic() + _RECHECK_INTERVAL

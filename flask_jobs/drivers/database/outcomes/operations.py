@@ -37,20 +37,20 @@ _PRUNE_INTERVAL = 60.0
 class OutcomeOperations(DatabaseBase):
     """Reads and prunes the history."""
 
-    history: OutcomeWriter
+    outcome_writer: OutcomeWriter
     pruner_class: type[OutcomePruner]
     remember_ids: float
     workflows: Workflows
 
     _ended_since_pruning = 0
-    _prune_history_at = float("-inf")  # so that short-lived processes prune too
+    _prune_outcomes_at = float("-inf")  # so that short-lived processes prune too
 
     def find_outcome(self, job_id: str) -> StoredOutcome | None:
         """Return the latest outcome of this job, or else of the nearest earlier part of its workflow."""
-        if not self._can_read_history():
+        if not self._can_read_outcomes():
             return None
         ids = {"first_id": part_id(job_id, 0), "job_id": job_id, "limit": 1}
-        rows = self.read_autocommit(self._history_statements.nearest, ids)
+        rows = self.read_autocommit(self._outcome_statements.nearest, ids)
         return StoredOutcome(*max(rows)[1:]) if rows else None
 
     def find_by_digest(self, digest: str, *, ended: bool = True) -> Iterator[tuple[str, StoredOutcome | None]]:
@@ -59,7 +59,7 @@ class OutcomeOperations(DatabaseBase):
             return iter(())
         if not self.own_access.can_read:
             self.own_access.reset()
-        if self.keep_history and not self._can_read_history():
+        if self.keep_history and not self._can_read_outcomes():
             raise SchemaMissing(
                 f"Finding jobs by row or tag requires the tables {outcomes.name} and {refs.name} in "
                 f"{mask_password(self.engine.url)}. Run `flask jobs init-db`, and grant the user access to them."
@@ -68,26 +68,26 @@ class OutcomeOperations(DatabaseBase):
 
     def summarize_outcomes(self, since: float) -> list[OutcomeSummary]:
         """Summarize the outcomes from `since` on, in one statement that reads no older rows."""
-        if not self._can_read_history():
+        if not self._can_read_outcomes():
             return []
-        rows = self.read_autocommit(self._history_statements.summaries, {"since": since})
+        rows = self.read_autocommit(self._outcome_statements.summaries, {"since": since})
         return [OutcomeSummary(*row) for row in rows]
 
     def history_start(self) -> float | None:
         """Return when the oldest outcome was stored, or None if there is none."""
-        if not self._can_read_history():
+        if not self._can_read_outcomes():
             return None
-        start: float | None = self.read_autocommit(self._history_statements.start, {})[0][0]
+        start: float | None = self.read_autocommit(self._outcome_statements.start, {})[0][0]
         return start
 
     @retry_on_conflict
     def record_discarded(self, envelopes: Sequence[Envelope]) -> None:
         """Record and index jobs that were never stored."""
-        if not envelopes or not self.writes_history():
+        if not envelopes or not self.writes_outcomes():
             return
-        self.prune_history(len(envelopes))
+        self.prune_outcomes(len(envelopes))
         with self.writing(durable=False) as transaction:
-            self.history.record_unqueued(transaction, envelopes, "discarded")
+            self.outcome_writer.record_unqueued(transaction, envelopes, "discarded")
 
     def planned_callbacks(self, batch_id: str) -> list[Envelope]:
         """Return the callbacks that the batch has not queued."""
@@ -96,45 +96,45 @@ class OutcomeOperations(DatabaseBase):
         with self.reading() as transaction:
             return list(self.workflows.planned.callbacks(transaction, batch_id).values())
 
-    def prune_history(self, ending: int) -> None:
+    def prune_outcomes(self, ending: int) -> None:
         """Prune the history if that is due, with an effort in proportion to the number of jobs that are ending."""
         self._ended_since_pruning += ending
-        if self._ended_since_pruning < _PRUNE_THRESHOLD and clock.monotonic() < self._prune_history_at:
+        if self._ended_since_pruning < _PRUNE_THRESHOLD and clock.monotonic() < self._prune_outcomes_at:
             return
-        self._ended_since_pruning, self._prune_history_at = 0, clock.monotonic() + _PRUNE_INTERVAL
+        self._ended_since_pruning, self._prune_outcomes_at = 0, clock.monotonic() + _PRUNE_INTERVAL
         with suppress(SchemaMissing, StoreRefused):  # pruning can wait, and must not hold up a settlement
-            self.check_history()
+            self.check_outcome_access()
             # An entry is usually examined twice: before its job's outcome is deleted, and after.
             chunks = 1 + 3 * ending * MAX_DIGESTS // PORTION
-            if self.own_access.can_write and all(self._prune_history_chunk() for _ in range(chunks)):
+            if self.own_access.can_write and all(self._prune_outcome_chunk() for _ in range(chunks)):
                 self._ended_since_pruning = _PRUNE_THRESHOLD  # the next call continues
 
-    def _prune_history_chunk(self) -> bool:
-        return self._history_pruner.prune_chunk(
+    def _prune_outcome_chunk(self) -> bool:
+        return self._outcome_pruner.prune_chunk(
             keep=self.keep_history, at_least=self.remember_ids, max_outcomes=self.max_history
         )
 
-    def _can_read_history(self) -> bool:
+    def _can_read_outcomes(self) -> bool:
         if not self.keep_history or not self.has_tables():
             return False
-        self.check_history()
+        self.check_outcome_access()
         return self.own_access.can_read
 
     def _read_entries(self, digest: str, *, ended: bool) -> Iterator[tuple[str, None]]:
         page = {"digest": digest, "limit": PORTION}
-        rows = self.read_autocommit(self._history_statements.first_page[ended], page)
+        rows = self.read_autocommit(self._outcome_statements.first_page[ended], page)
         while True:
             yield from ((job_id, None) for (job_id,) in rows)
             if len(rows) < PORTION:
                 return
-            rows = self.read_autocommit(self._history_statements.next_page[ended], {**page, "job_id": rows[-1][0]})
+            rows = self.read_autocommit(self._outcome_statements.next_page[ended], {**page, "job_id": rows[-1][0]})
 
     @cached_property
-    def _history_pruner(self) -> OutcomePruner:
+    def _outcome_pruner(self) -> OutcomePruner:
         return self.pruner_class(self)
 
     @cached_property
-    def _history_statements(self) -> _OutcomeStatements:
+    def _outcome_statements(self) -> _OutcomeStatements:
         return _OutcomeStatements(self.compile)
 
 

@@ -28,7 +28,7 @@ class OutcomeWriter:
 
     def __init__(self, database: DatabaseBase) -> None:
         compile_ = database.compile
-        self.is_enabled = database.writes_history
+        self.is_enabled = database.writes_outcomes
         self._dialect = compile_.dialect
         outcome = column_parameters(outcomes, *_COPIED, "outcome", "retried_as")
         self._insert_outcome = compile_(sa.insert(outcomes).inline().values(**outcome, at=compile_.now))

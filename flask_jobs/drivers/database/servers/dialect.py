@@ -270,7 +270,7 @@ class Dialect(ABC):
         """Build an INSERT … VALUES that skips existing rows. It can be passed to `multi_row_insert`."""
 
     @abstractmethod
-    def history_access(self, connection: PoolProxiedConnection, tables: Sequence[str]) -> tuple[bool, bool]:
+    def outcome_access(self, connection: PoolProxiedConnection, tables: Sequence[str]) -> tuple[bool, bool]:
         """Return whether all these history tables can be read, and written. An open transaction remains usable."""
 
     def is_duplicate(self, error: BaseException) -> bool:

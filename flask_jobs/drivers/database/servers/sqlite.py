@@ -106,7 +106,7 @@ class Sqlite(OnConflictDialect):
             yield connection
             connection.commit()
 
-    def history_access(self, connection: PoolProxiedConnection, tables: Sequence[str]) -> tuple[bool, bool]:
+    def outcome_access(self, connection: PoolProxiedConnection, tables: Sequence[str]) -> tuple[bool, bool]:
         with closing(connection.cursor()) as cursor:
             for table in tables:
                 cursor.execute(f"PRAGMA table_info({table})")

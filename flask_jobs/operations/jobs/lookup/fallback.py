@@ -23,7 +23,7 @@ from ....records.service import AppRecords
 from ....serializer.records import RecordData
 from ...notes.audit_log import Action, actions_on
 from ...notes.finished import ended_at, find_finished
-from ...notes.kinds import AUDIT_LOG, REMOVED_IDS, RETRIED_IDS, NoteStore
+from ...notes.kinds import AUDIT_LOG, REMOVED_IDS, RETRIED_IDS, NoteAccess
 from ..browsing import AnyJob, first_newer
 from .infos import with_outcome
 
@@ -79,7 +79,7 @@ def _logged_retry(driver: Driver, old_id: str) -> str | None:
     for action in actions_on(driver, old_id):
         if (new_id := dict(zip(action.ids, action.new_ids, strict=False)).get(old_id)) is not None:
             return new_id
-    for note in NoteStore(driver).newest(RETRIED_IDS, limit=PORTION):
+    for note in NoteAccess(driver).newest(RETRIED_IDS, limit=PORTION):
         if old_id in note.text and (new_id := json.loads(note.text).get(old_id)) is not None:
             return str(new_id)
     return None

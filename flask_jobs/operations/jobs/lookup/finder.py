@@ -64,27 +64,27 @@ class JobFinder:
 
     def find_many(self, job_ids: Collection[str]) -> dict[str, FoundJob]:
         """Return those of the jobs that are stored, have failed, or are in the history, each as its latest retry."""
-        traces = look_up_jobs(self._driver, job_ids)
-        known = {job_id: found for job_id in job_ids if (found := self._describe_known(job_id, traces))}
-        old_ids = {stored.retried_as: job_id for job_id, stored in traces.outcomes.items() if stored.retried_as}
+        lookup = look_up_jobs(self._driver, job_ids)
+        known = {job_id: found for job_id in job_ids if (found := self._describe_known(job_id, lookup))}
+        old_ids = {stored.retried_as: job_id for job_id, stored in lookup.outcomes.items() if stored.retried_as}
         retries = self.find_many(old_ids) if old_ids else {}
         return known | {old_ids[new_id]: found for new_id, found in retries.items()}
 
     def find(self, job_id: str, *, hides_expired_results: bool = False) -> FoundJob | None:
         """Return this job or its latest retry, or None if nothing is known about it."""
-        traces = look_up_jobs(self._driver, [job_id])
-        stored = traces.outcomes.get(job_id)
-        if job_id not in traces.jobs and (stored is None or stored.outcome == "discarded"):
+        lookup = look_up_jobs(self._driver, [job_id])
+        stored = lookup.outcomes.get(job_id)
+        if job_id not in lookup.jobs and (stored is None or stored.outcome == "discarded"):
             if (planned := describe_planned(self._records, self._driver, job_id)) is not None:
                 return FoundJob(planned)
-            traces = look_up_jobs(self._driver, [job_id])  # it may have been queued between the two reads
-        if job_id in traces.jobs:
-            return self._describe_known(job_id, traces)
-        if (new_id := self._find_retry(job_id, traces)) is not None:
+            lookup = look_up_jobs(self._driver, [job_id])  # it may have been queued between the two reads
+        if job_id in lookup.jobs:
+            return self._describe_known(job_id, lookup)
+        if (new_id := self._find_retry(job_id, lookup)) is not None:
             return self.find(new_id, hides_expired_results=hides_expired_results)
-        if hides_expired_results and self._has_lost_result(job_id, traces):
+        if hides_expired_results and self._has_lost_result(job_id, lookup):
             return None
-        info = self._describe_ended(job_id, traces) or describe_unrun(
+        info = self._describe_ended(job_id, lookup) or describe_unrun(
             self._records, self._driver, job_id, self._find_last_link
         )
         return None if info is None else FoundJob(info)
@@ -138,11 +138,11 @@ class JobFinder:
         def take(job_ids: Sequence[str]) -> Iterator[FoundJob]:
             entries = {job_id: unread[job_id] for job_id in job_ids if job_id in unread}
             known_outcomes = {job_id: stored for job_id, stored in entries.items() if stored is not None}
-            traces = look_up_jobs(self._driver, entries, known_outcomes)
+            lookup = look_up_jobs(self._driver, entries, known_outcomes)
             for job_id in entries:
                 if job_id in unread:
                     del unread[job_id]
-                    if (found := self._describe_entry(job_id, traces, digests=digests, ended=ended)) is not None:
+                    if (found := self._describe_entry(job_id, lookup, digests=digests, ended=ended)) is not None:
                         yield found
 
         for found in chain.from_iterable(map(take, chunked(list(unread), _READ_AT_ONCE))):
@@ -151,60 +151,60 @@ class JobFinder:
                 yield from take([part_id(found.info.batch, number) for number in BATCH_PARTS.values()])
             yield found
 
-    def _describe_entry(self, job_id: str, traces: LookupResult, *, digests: set[str], ended: bool) -> FoundJob | None:
-        if (job := traces.jobs.get(job_id)) is not None:
+    def _describe_entry(self, job_id: str, lookup: LookupResult, *, digests: set[str], ended: bool) -> FoundJob | None:
+        if (job := lookup.jobs.get(job_id)) is not None:
             # The app may have reused the id for another row.
-            return None if digests.isdisjoint(digests_in(job.envelope.body)) else self._describe_known(job_id, traces)
-        stored = traces.outcomes.get(job_id)
+            return None if digests.isdisjoint(digests_in(job.envelope.body)) else self._describe_known(job_id, lookup)
+        stored = lookup.outcomes.get(job_id)
         if stored is not None and stored.retried_as is not None:  # the retry has entries of its own
             return None
-        found = self._describe_known(job_id, traces) or self.find(job_id)
+        found = self._describe_known(job_id, lookup) or self.find(job_id)
         if found is None or found.info.id != job_id:
             return None
         return found if ended or found.job is not None or not found.info.has_ended else None
 
-    def _describe_known(self, job_id: str, traces: LookupResult) -> FoundJob | None:
-        if (job := traces.jobs.get(job_id)) is not None:
+    def _describe_known(self, job_id: str, lookup: LookupResult) -> FoundJob | None:
+        if (job := lookup.jobs.get(job_id)) is not None:
             needs_progress = isinstance(job, FailedJob) and not self._is_brief
             progress = find_progress(self._records, self._driver, job) if needs_progress else None
-            info = infos.describe_stored(self._records, job, traces.records.get(job_id), last_progress=progress)
+            info = infos.describe_stored(self._records, job, lookup.records.get(job_id), last_progress=progress)
             if info.state is JobState.RUNNING and info.started_at is None and not self._is_brief:
                 info = replace(info, started_at=infos.as_time(running_since(self._driver, job_id)))
             return FoundJob(info, job)
-        if not infos.is_final(traces.outcomes.get(job_id)):
+        if not infos.is_final(lookup.outcomes.get(job_id)):
             return None
         data = RecordData()
         if self._is_brief:
             with suppress(MalformedEnvelope, NewerVersion):  # the job's own page reports this
-                data = infos.load_data(self._records, traces.records.get(job_id))
+                data = infos.load_data(self._records, lookup.records.get(job_id))
         else:
-            data = self._read_details(job_id, traces)
-        return FoundJob(infos.describe_ended(self._records, job_id, data, traces))
+            data = self._read_details(job_id, lookup)
+        return FoundJob(infos.describe_ended(self._records, job_id, data, lookup))
 
-    def _describe_ended(self, job_id: str, traces: LookupResult) -> JobInfo[Any] | None:
-        data = self._read_details(job_id, traces)
-        is_known = job_id in traces.records or job_id in traces.outcomes or data.ended_at is not None
-        return infos.describe_ended(self._records, job_id, data, traces) if is_known else None
+    def _describe_ended(self, job_id: str, lookup: LookupResult) -> JobInfo[Any] | None:
+        data = self._read_details(job_id, lookup)
+        is_known = job_id in lookup.records or job_id in lookup.outcomes or data.ended_at is not None
+        return infos.describe_ended(self._records, job_id, data, lookup) if is_known else None
 
-    def _read_details(self, job_id: str, traces: LookupResult) -> RecordData:
-        data = self._fallback.read_ending(job_id, infos.load_data(self._records, traces.records.get(job_id)))
-        if infos.was_never_queued(traces.outcomes.get(job_id)):
+    def _read_details(self, job_id: str, lookup: LookupResult) -> RecordData:
+        data = self._fallback.read_ending(job_id, infos.load_data(self._records, lookup.records.get(job_id)))
+        if infos.was_never_queued(lookup.outcomes.get(job_id)):
             return replace(data, meta=meta_of_workflow(self._records, self._driver, job_id))
         return data
 
-    def _find_retry(self, job_id: str, traces: LookupResult) -> str | None:
-        stored = traces.outcomes.get(job_id)
+    def _find_retry(self, job_id: str, lookup: LookupResult) -> str | None:
+        stored = lookup.outcomes.get(job_id)
         if stored is not None and stored.retried_as is not None:
             return stored.retried_as
-        if infos.is_final(stored) or job_id in traces.records:
+        if infos.is_final(stored) or job_id in lookup.records:
             return None
         moved = find_record(self._driver, job_id)  # the history has no entry for this retry
         return None if moved is None or moved.job_id == job_id else moved.job_id
 
-    def _has_lost_result(self, job_id: str, traces: LookupResult) -> bool:
+    def _has_lost_result(self, job_id: str, lookup: LookupResult) -> bool:
         """Whether the job once had a result, and its id is past `remember_ids`."""
-        had_result = job_id in traces.outcomes and traces.outcomes[job_id].outcome == "returned"
-        return had_result and job_id not in traces.records and ended_at(self._driver, job_id) is None
+        had_result = job_id in lookup.outcomes and lookup.outcomes[job_id].outcome == "returned"
+        return had_result and job_id not in lookup.records and ended_at(self._driver, job_id) is None
 
     def _find_last_link(self, job_id: str) -> JobInfo[Any] | None:
         """Describe the last link that has run before this part of a chain."""
@@ -216,8 +216,8 @@ class JobFinder:
         for number in range(1, min(split_part_id(job_id)[1], _SEARCHED_LINKS)):
             record = find_record(self._driver, part_id(job_id, number))
             link_id = part_id(job_id, number) if record is None else record.job_id
-            traces = LookupResult(records={} if record is None else {link_id: record})
-            if (link := self._describe_ended(link_id, traces)) is None:
+            lookup = LookupResult(records={} if record is None else {link_id: record})
+            if (link := self._describe_ended(link_id, lookup)) is None:
                 break
             last = link
         return last

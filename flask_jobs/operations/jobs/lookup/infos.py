@@ -85,24 +85,24 @@ def describe_stored(
         )
     if job.state is State.RESERVED and record is not None:
         started_at = started_at or created_at(record.stamp)
-    line = job.line
+    position = job.line
     return replace(
         info,
         state=JobState.RUNNING if job.state is State.RESERVED else JobState.WAITING,
         progress=job.progress or data.progress,
         error=history.latest_failure(job.history),
         started_at=as_time(started_at),
-        blocked_by=line.first if line is not None and line.has_failed else None,
+        blocked_by=position.first if position is not None and position.has_failed else None,
     )
 
 
-def describe_ended(records: AppRecords, job_id: str, data: RecordData, traces: LookupResult) -> JobInfo[Any]:
+def describe_ended(records: AppRecords, job_id: str, data: RecordData, lookup: LookupResult) -> JobInfo[Any]:
     """Describe a job that has left the store."""
-    if (stored := traces.outcomes.get(job_id)) is not None:
+    if (stored := lookup.outcomes.get(job_id)) is not None:
         data = _with_history(data, stored)
-    workflow_id = traces.workflow_of(job_id)
+    workflow_id = lookup.workflow_of(job_id)
     is_unused_catch = (
-        was_never_queued(stored) and job_id == part_id(workflow_id, MAX_PART) and workflow_id not in traces.batches
+        was_never_queued(stored) and job_id == part_id(workflow_id, MAX_PART) and workflow_id not in lookup.batches
     )
     info: JobInfo[Any] = JobInfo(
         job_id,
@@ -115,8 +115,8 @@ def describe_ended(records: AppRecords, job_id: str, data: RecordData, traces: L
         started_at=as_time(data.started_at),
         ended_at=as_time(data.ended_at),
         reason=cast("EndReason | None", data.end_reason),
-        chain=workflow_id if workflow_id in traces.chains or is_unused_catch else None,
-        batch=workflow_id if workflow_id in traces.batches else None,
+        chain=workflow_id if workflow_id in lookup.chains or is_unused_catch else None,
+        batch=workflow_id if workflow_id in lookup.batches else None,
         _decode_value=_Decoder(records, AppRecords.result_of, data.name, data),
         _decode_meta=_meta_decoder(records, {**data.meta, **data.meta_updates}),
     )

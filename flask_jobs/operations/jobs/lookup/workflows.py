@@ -1,4 +1,4 @@
-"""Describes the links and callbacks that their workflow has not queued, and which have no trace of their own."""
+"""Describes the links and callbacks that their workflow has not queued, and which have no entry of their own."""
 
 from __future__ import annotations
 
@@ -60,11 +60,11 @@ def meta_of_workflow(records: AppRecords, driver: Inspectable, job_id: str) -> M
     first_id = part_id(job_id, FIRST_MEMBER_PART if is_batch else 1)
     record = find_record(driver, first_id)
     current_id = first_id if record is None else record.job_id
-    traces = look_up_jobs(driver, [current_id])
-    if current_id in traces.jobs:
-        return records.meta_of(traces.jobs[current_id].envelope)
+    lookup = look_up_jobs(driver, [current_id])
+    if current_id in lookup.jobs:
+        return records.meta_of(lookup.jobs[current_id].envelope)
     return (
-        FallbackReader(records, driver).read_ending(first_id, load_data(records, traces.records.get(current_id))).meta
+        FallbackReader(records, driver).read_ending(first_id, load_data(records, lookup.records.get(current_id))).meta
     )
 
 

@@ -53,8 +53,8 @@ def test_pruning_keeps_only_the_newest_live_and_failed_jobs(engines):
 
     for hours, kept in [(2, [waiting, failed, done[-1]]), (200, [waiting, failed])]:
         with time_machine.travel(time.time() + hours * 3600):
-            driver.prune_history(500)
-            driver.prune_history(500)
+            driver.prune_outcomes(500)
+            driver.prune_outcomes(500)
 
         assert found(driver) == {push.envelope.id for push in kept}
     driver.close()

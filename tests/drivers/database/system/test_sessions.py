@@ -39,7 +39,7 @@ def test_the_driver_works_when_a_session_loses_its_prepared_statements(engine, o
 def test_statements_prepared_in_a_failed_transaction_remain_usable(engine, open_driver, client):
     driver = open_driver(engine.url.set(drivername=f"postgresql+{client}"))
     driver.push([job(queue="other")])  # prunes expired ids now, so that the following pushes do not
-    driver.prune_history(0)  # likewise
+    driver.prune_outcomes(0)  # likewise
     before_each_use(driver, "SET ROLE pg_monitor")
     with pytest.raises(StoreRefused):
         driver.push([job(), job()])
@@ -58,7 +58,7 @@ def test_statements_prepared_in_a_failed_transaction_remain_usable(engine, open_
 def test_an_idle_worker_prepares_its_poll_query_once(engine, open_driver, client):
     driver = open_driver(engine.url.set(drivername=f"postgresql+{client}"))
     driver.prepare()
-    driver.prune_history(0)  # which the first pop would do
+    driver.prune_outcomes(0)  # which the first pop would do
     before = prepared(driver)
 
     for _ in range(2):

@@ -175,7 +175,7 @@ class Mysql(base.Dialect):
     def insert_ignoring_duplicates(self, table: sa.Table, row: Values) -> sa.Insert:
         return sa.insert(table).inline().values(**row).prefix_with("IGNORE")
 
-    def history_access(self, connection: PoolProxiedConnection, tables: Sequence[str]) -> tuple[bool, bool]:
+    def outcome_access(self, connection: PoolProxiedConnection, tables: Sequence[str]) -> tuple[bool, bool]:
         can_read = all(_is_allowed(connection, f"SELECT * FROM {table} WHERE false") for table in tables)
         writes = (write.format(table=table, column="at") for table in tables for write in _EMPTY_WRITES)
         return can_read, can_read and all(_is_allowed(connection, write) for write in writes)

@@ -57,7 +57,7 @@ class MysqlJobInserter(JobInserter):
         self._ended_jobs.prune_in_own_transaction(self._database, 1)
         row = push_row(pushes[0], secrets.token_hex(8), {})
         before = [self._insert_row[False]]
-        if (digests := digests_in(envelope.body)) and self.history.is_enabled():
+        if (digests := digests_in(envelope.body)) and self.outcome_writer.is_enabled():
             row |= (entries := padded("digest", digests))
             before.append(self._index_if_unused(len(entries)))
         return [Pushed(envelope.id, stored=self._store_autocommit(row, before))]
@@ -83,7 +83,7 @@ class MysqlJobInserter(JobInserter):
     def _store_compound(self, transaction: AppTransaction, pushes: Sequence[Push]) -> bool:
         """Store and index all jobs in one round trip, or return False. Only MariaDB has compound statements."""
         is_mariadb = getattr(transaction.connection.dialect, "is_mariadb", False)
-        if not (is_mariadb and have_unused_ids(transaction, pushes) and self.history.is_enabled(transaction)):
+        if not (is_mariadb and have_unused_ids(transaction, pushes) and self.outcome_writer.is_enabled(transaction)):
             return False
         envelopes = [push.envelope for push in pushes]
         if sum(len(job.body) for job in envelopes) > _COMPOUND_BYTES or not (entries := index_entries(envelopes)):
@@ -91,7 +91,7 @@ class MysqlJobInserter(JobInserter):
         heads, tied = self.heads(transaction, pushes), have_ties(pushes)
         rows = push_rows(pushes, "", heads, tied=tied, queued=transaction.provisional_heads)
         insert, job_parameters = multi_row_insert(self._insert_row[tied], rows)
-        index, entry_parameters = multi_row_insert(self.history.insert_entry, entries)
+        index, entry_parameters = multi_row_insert(self.outcome_writer.insert_entry, entries)
         compound = Statement(f"BEGIN NOT ATOMIC {insert.text}; {index.text}; END", None)
         try:
             transaction.run(compound, {**job_parameters, **entry_parameters})

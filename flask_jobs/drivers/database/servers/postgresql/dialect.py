@@ -190,7 +190,7 @@ class Postgresql(OnConflictDialect):
 
     def tables_ahead_of_sequence(self, connection: sa.Connection) -> list[str]:
         names = [jobs.name, failed.name, ended.name]
-        can_read, _ = self.history_access(connection.connection, [outcomes.name])
+        can_read, _ = self.outcome_access(connection.connection, [outcomes.name])
         if can_read:
             names.append(outcomes.name)
         return [name for name in names if connection.exec_driver_sql(_IS_SEQUENCE_BEHIND.format(table=name)).scalar()]
@@ -220,7 +220,7 @@ class Postgresql(OnConflictDialect):
                 return name, _query(connection, f"SELECT max(version) FROM {name}.{schema.name}")[0][0]
         return None
 
-    def history_access(self, connection: PoolProxiedConnection, tables: Sequence[str]) -> tuple[bool, bool]:
+    def outcome_access(self, connection: PoolProxiedConnection, tables: Sequence[str]) -> tuple[bool, bool]:
         # The names are inlined as hex, because the app's DBAPI may have any parameter style.
         queries = [_TABLE_ACCESS.format(name=table.encode().hex()) for table in tables]
         rows = _query(connection, " UNION ALL ".join(queries))

@@ -35,13 +35,13 @@ class SingleRoundTrip:
         self._ended_jobs = ended_jobs
         self._reserver = reserver
         self._settlement_writer = settlement_writer
-        self._ack = _by_history(sql.ACK, local_clock=local_clock)
+        self._ack = _compile_variants(sql.ACK, local_clock=local_clock)
         assert isinstance(database.partitions, PostgresqlPartitions)
         self._partitions = database.partitions
-        self._end_each = _by_history(sql.ACK_EACH, local_clock=local_clock)
-        self._exchange_one = _by_history(sql.build_exchange(one_job=True), local_clock=local_clock)
+        self._end_each = _compile_variants(sql.ACK_EACH, local_clock=local_clock)
+        self._exchange_one = _compile_variants(sql.build_exchange(one_job=True), local_clock=local_clock)
         self._exchange = {
-            (tied, many): _by_history(sql.build_exchange(tied=tied, many_queues=many), local_clock=local_clock)
+            (tied, many): _compile_variants(sql.build_exchange(tied=tied, many_queues=many), local_clock=local_clock)
             for tied in (False, True)
             for many in (False, True)
         }
@@ -59,7 +59,7 @@ class SingleRoundTrip:
         """Acknowledge the jobs, and return the stale settlements."""
         acks = cast("Sequence[Ack]", settlements)
         parameters = _ack_parameters(acks, self._ended_jobs)
-        statement = self._ack[self._database.writes_history()]
+        statement = self._ack[self._database.writes_outcomes()]
         ack_count = self._database.run_autocommit(statement, parameters, durable=True).rows[0][0]
         return self._settled(acks, ack_count)
 
@@ -82,7 +82,7 @@ class SingleRoundTrip:
             "retry_after": self._reserver.retry_after,
         }
         many = "queue_names" in parameters
-        records = self._database.writes_history()
+        records = self._database.writes_outcomes()
         if self.can_settle(acks):
             statement = self._exchange_one if room.limit == 1 and not many else self._exchange[False, many]
             rows = self._database.run_autocommit(statement[records], parameters, durable=True).rows
@@ -113,7 +113,7 @@ class SingleRoundTrip:
         ids = {settlement_parameters("ack", one)["settlement"]: one.envelope.id for one in reservations}
         params, before = (
             {**parameters, "settlements": json.dumps(ids)},
-            [self._end_each[self._database.writes_history()]],
+            [self._end_each[self._database.writes_outcomes()]],
         )
         partitions = [one.envelope.partition for one in reservations]
         if changed := {one.number: one.queue for one in partitions if one is not None}:
@@ -147,20 +147,20 @@ class PostgresqlSettlementWriter(SettlementWriter):
     ) -> None:
         super().__init__(compile_, ended_jobs, notifier, workflows)
         self._lock_live = text_statement(sql.LOCK_LIVE, local_clock=compile_.local_clock)
-        self._end_each = _by_history(sql.ACK_EACH, local_clock=compile_.local_clock)
+        self._end_each = _compile_variants(sql.ACK_EACH, local_clock=compile_.local_clock)
 
     def lock_in_order(self, transaction: OwnTransaction, reservations: Sequence[Reservation]) -> None:
         """Lock the rows of live reservations in `seq` order."""
         transaction.run_later(self._lock_live, {"receipts": _dump_receipts(reservations)})
 
     def _ack(self, transaction: OwnTransaction, acks: Sequence[Ack]) -> list[Callable[[], int]]:
-        end_each = self._end_each[self._history.is_enabled(transaction)]
+        end_each = self._end_each[self._outcome_writer.is_enabled(transaction)]
         return [transaction.run_later(end_each, _ack_parameters(acks, self._ended_jobs))] if acks else []
 
     def end_with_ties(self, transaction: OwnTransaction, acks: Sequence[Ack]) -> Sequence[Ack]:
         """Acknowledge live reservations of jobs with ties, and return the acks that were applied."""
         params = _ack_parameters(acks, self._ended_jobs)
-        end_each = self._end_each[self._history.is_enabled(transaction)]
+        end_each = self._end_each[self._outcome_writer.is_enabled(transaction)]
         ended = {settlement for (settlement,) in transaction.rows(end_each, params)}
         return [ack for ack in acks if settlement_parameters("ack", ack.reservation)["settlement"] in ended]
 
@@ -179,7 +179,7 @@ class PostgresqlJobReserver(JobReserver):
         return [queue_state(*row) for row in rows]
 
 
-def _by_history(text: str, *, local_clock: bool) -> dict[bool, Statement]:
+def _compile_variants(text: str, *, local_clock: bool) -> dict[bool, Statement]:
     """Compile an acknowledging statement, keyed by whether it records outcomes."""
     return {
         False: text_statement(text, local_clock=local_clock),

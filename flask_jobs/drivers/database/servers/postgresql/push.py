@@ -76,7 +76,7 @@ class PostgresqlJobInserter(JobInserter):
                 transaction.run(self._free_keys, keys)
         if is_new:
             job = pushes[0].envelope
-            digests = ",".join(digests_in(job.body)) if self.history.is_enabled(transaction) else ""
+            digests = ",".join(digests_in(job.body)) if self.outcome_writer.is_enabled(transaction) else ""
             store = self._store_new[bool(keys), bool(digests)]
             results = [Pushed(job.id, transaction.run(store, {**rows[0], "digests": digests}) > 0)]
         else:
@@ -107,7 +107,11 @@ class PostgresqlJobInserter(JobInserter):
         """Return the parameter of the statements in `WITH_INDEX`, or nothing if no job is to be indexed."""
         # Reversed, because the first job with a repeated id is the one that is stored.
         found = {row["id"]: ",".join(digests_in(str(row["body"]))) for row in reversed(rows)}
-        return {"entries": json.dumps(found)} if any(found.values()) and self.history.is_enabled(transaction) else {}
+        return (
+            {"entries": json.dumps(found)}
+            if any(found.values()) and self.outcome_writer.is_enabled(transaction)
+            else {}
+        )
 
     def _resolve_conflicts(
         self, transaction: Transaction, results: Sequence[Pushed], rows: Sequence[Parameters]
