@@ -59,7 +59,7 @@ def list_indexed(
     """Print the jobs under these digests, newest first."""
     driver = target.require(Inspectable)
     needs_ended = after is not None or state in (None, documents.FINISHED)  # the job `after` may have ended since
-    indexed = JobFinder(target.state.records, driver, is_brief=True).find_indexed(digests, ended=needs_ended)
+    indexed = JobFinder(target.state.records, driver, is_brief=True).find_by_digests(digests, ended=needs_ended)
     if after is not None:
         _skip_past(indexed, after)
     described = (_describe(driver, info, job) for info, job in indexed if queue in (None, info.queue))

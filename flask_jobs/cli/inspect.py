@@ -17,7 +17,7 @@ from ..driver.stored import FailedJob, StoredBatch, StoredChain, StoredJob
 from ..driver.validation import normalized_id
 from ..operations import documents
 from ..operations.formatting import relative, short
-from ..operations.jobs.browsing import AnyJob, chain_of, find_workflow, stored_jobs
+from ..operations.jobs.browsing import AnyJob, chain_of, find_stored_job, find_workflow, stored_jobs
 from ..operations.jobs.checkpoints import summarize_record
 from ..operations.jobs.explain import explain
 from ..operations.jobs.lookup.infos import name_status
@@ -177,7 +177,7 @@ def _show_job(target: CommandTarget, job: AnyJob, *, as_json: bool) -> None:
 
 def _find(target: CommandTarget, raw_id: str, *, is_quiet: bool) -> lookup.Found:
     """Look up an id. If it leads to the retry of a failed job, say so."""
-    found = lookup.find(target, raw_id)
+    found = lookup.find_or_exit(target, raw_id)
     if not is_quiet and not isinstance(found, StoredChain | StoredBatch):
         new_id = found.info.id if isinstance(found, UnstoredJob) else found.envelope.id
         if (old_id := normalized_id(raw_id)) != new_id:
@@ -307,7 +307,7 @@ def _show_unstored(target: CommandTarget, job: UnstoredJob, *, as_json: bool) ->
     if as_json:
         chain = find_workflow(target.driver, info.chain) if info.chain and not info.has_ended else None
         if isinstance(chain, StoredChain):
-            document |= documents.chain(chain, lookup.find_job(target, chain.job_id))
+            document |= documents.chain(chain, find_stored_job(target.require(Inspectable), chain.job_id))
         show_json({"connection": target.name, **document})
         return
     status = "outcome" if info.has_ended else "state", name_status(info)

@@ -13,7 +13,7 @@ from ..driver import PORTION, Inspectable, RunsBatches, StoresFailedJobs
 from ..driver.stored import State, StoredBatch, StoredChain
 from ..driver.validation import did_you_mean, normalized_id, split_short_id
 from ..operations.jobs.browsing import AnyJob, failed_jobs, find_stored_job, find_workflow, first_newer, stored_jobs
-from ..operations.jobs.reports import UnstoredJob, describe_reach, id_of, look_up_job
+from ..operations.jobs.reports import UnstoredJob, describe_reach, find_job_to_show, id_of
 from ..operations.jobs.search_terms import strip_log_label
 from ..operations.notes.finished import finished_jobs
 from ..operations.schedules import read_schedules
@@ -35,7 +35,7 @@ _DROPPED_HINT = (
 )
 
 
-def find(target: CommandTarget, raw_id: str) -> Found:
+def find_or_exit(target: CommandTarget, raw_id: str) -> Found:
     """Return the job, chain or batch with this id. For a failed job that was retried, return the new job.
 
     If nothing is found, the command fails.
@@ -43,18 +43,13 @@ def find(target: CommandTarget, raw_id: str) -> Found:
     id_ = normalized_id(raw_id)
     if id_ is None:
         _exit_with_unknown(target, raw_id, None)
-    return find_workflow(target.driver, id_) or look_up_job(target, id_) or _exit_with_unknown(target, raw_id, id_)
-
-
-def find_job(target: CommandTarget, job_id: str) -> AnyJob | None:
-    """Return the waiting, running or failed job with this id."""
-    return find_stored_job(target.require(Inspectable), job_id)
+    return find_workflow(target.driver, id_) or find_job_to_show(target, id_) or _exit_with_unknown(target, raw_id, id_)
 
 
 def catch_of(target: CommandTarget, chain: StoredChain) -> AnyJob | None:
     """Return the `catch` job that was pushed when the chain failed, unless that job has already finished."""
     found = first_newer(target.require(Inspectable), chain.id, lambda job: _is_catch_of(job, chain.id))
-    return None if found is None else find_job(target, found)
+    return None if found is None else find_stored_job(target.require(Inspectable), found)
 
 
 def retry_hint(target: CommandTarget, id_: str | None) -> str:
@@ -62,7 +57,7 @@ def retry_hint(target: CommandTarget, id_: str | None) -> str:
     if id_ is None:
         return ""
     driver = target.require(Inspectable)
-    if (latest := look_up_job(target, id_)) is not None and id_of(latest) != id_:
+    if (latest := find_job_to_show(target, id_)) is not None and id_of(latest) != id_:
         return f": it failed and was retried as {id_of(latest)}"
     job = driver.find(id_)
     is_delayed = job is not None and job.state is State.DELAYED

@@ -7,20 +7,20 @@ from collections.abc import Iterator
 import click
 
 from .. import clock
-from ..driver import PORTION, RunsBatches, StoresFailedJobs
+from ..driver import PORTION, Inspectable, RunsBatches, StoresFailedJobs
 from ..driver.stored import FailedJob, StoredBatch, StoredChain
 from ..operations import documents
 from ..operations.formatting import format_job_count, relative
 from ..operations.jobs.actions import cancel_batch
 from ..operations.jobs.batches import BatchReport, report_on_batch, report_on_batches
-from ..operations.jobs.browsing import AnyJob
+from ..operations.jobs.browsing import AnyJob, find_stored_job
 from ..operations.jobs.reports import report_on
 from ..operations.jobs.selection import select_failed, select_failed_of_batch
 from ..operations.notes.audit_log import Action, record_action
 from . import output, parameters
 from .failed import RetryRun, flush_failed, show_retried
 from .group import jobs_cli, without_command
-from .lookup import catch_of, find_job
+from .lookup import catch_of
 from .output import Interruption, exit_with, force_option, iso, plain, print_error, say, show_json, why_option
 from .target import CommandTarget, with_target
 
@@ -110,7 +110,7 @@ def prune(
 
 def show_chain(target: CommandTarget, chain: StoredChain, *, as_json: bool) -> None:
     """Print the state of a chain and its links."""
-    job = find_job(target, chain.job_id)
+    job = find_stored_job(target.require(Inspectable), chain.job_id)
     if as_json:
         show_json({"connection": target.name, **documents.chain(chain, job)})
         return
@@ -144,7 +144,7 @@ def show_batch(target: CommandTarget, batch: StoredBatch, *, as_json: bool) -> N
 
 def explain_chain(target: CommandTarget, chain: StoredChain, *, as_json: bool) -> None:
     """Explain which link a chain has reached, and the state of that link's job."""
-    job = find_job(target, chain.job_id)
+    job = find_stored_job(target.require(Inspectable), chain.job_id)
     verb = "has stopped" if isinstance(job, FailedJob) else "is"
     sentence = f"The chain {verb} at link {chain.link} of {chain.total}, the job {chain.job_id}."
     past: Iterator[str] = iter(())

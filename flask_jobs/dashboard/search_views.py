@@ -15,7 +15,7 @@ from ..driver.operator_capabilities import ListsAllJobs
 from ..driver.validation import split_short_id
 from ..errors import CapabilityMissing, SchemaMissing
 from ..operations.jobs.browsing import Page, first_matches
-from ..operations.jobs.reports import describe_reach, look_up_job
+from ..operations.jobs.reports import describe_reach, find_job_to_show
 from ..operations.jobs.search import Search
 from ..operations.jobs.search_terms import strip_log_label
 from .failure_views import failed_rows
@@ -112,4 +112,4 @@ def _with_hint(current: DashboardRequest, query: Search) -> Search:
 def _is_foreign_id(current: DashboardRequest, text: str) -> bool:
     """Whether a UUID is application data, such as a partition key, rather than a job id. Generated ids are UUIDv7."""
     parsed = uuid.UUID(text)
-    return parsed.version != 7 and look_up_job(current.bound, str(parsed)) is None
+    return parsed.version != 7 and find_job_to_show(current.bound, str(parsed)) is None

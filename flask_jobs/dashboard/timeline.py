@@ -37,7 +37,7 @@ def read_timeline(current: DashboardRequest, search: Search, *, skip: int, scann
     # A row usually has fewer jobs than a tag.
     first, *others = sorted(search.terms, key=lambda term: (not term.rows, not term.index_keys))
     finder = JobFinder(current.state.records, current.bound.require(Inspectable), is_brief=True)
-    indexed = finder.find_indexed(_digests_of(first))
+    indexed = finder.find_by_digests(_digests_of(first))
     indexed_ids = {term: _read_ids(current, term) for term in others}
 
     def without_answered(job_id: str) -> Search:
@@ -65,9 +65,9 @@ def _read_ids(current: DashboardRequest, term: Term) -> set[str]:
 
 
 def _find_unindexed(finder: JobFinder, ids: Collection[str]) -> Iterator[FoundJob]:
-    known = finder.find_many(ids)
+    known = finder.find_in_bulk(ids)
     for job_id in ids:
-        yield known.get(job_id) or finder.search(job_id) or FoundJob(JobInfo(job_id, None, JobState.ENDED))
+        yield known.get(job_id) or finder.search_everywhere(job_id) or FoundJob(JobInfo(job_id, None, JobState.ENDED))
 
 
 def _row(current: DashboardRequest, commands: Commands, found: FoundJob, search: Search) -> dict[str, Any]:

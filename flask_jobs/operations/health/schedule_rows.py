@@ -39,7 +39,7 @@ def read_row_runs(bound: BoundConnection, schedules: Sequence[ScheduleStatus]) -
         if not suspects or (start := driver.history_start()) is None:
             continue
         for row, jobs in suspects:
-            indexed = islice(finder.find_indexed(digests_in_any_scope(row_key(row))), _MAX_JOBS)
+            indexed = islice(finder.find_by_digests(digests_in_any_scope(row_key(row))), _MAX_JOBS)
             ended = (info.id for info, _ in indexed if info.name == jobs[0].name and info.has_ended)
             yield RowRuns(status, row, jobs, list(islice(ended, IN_A_ROW)), start)
 

@@ -108,7 +108,7 @@ def _read_jobs(bound: BoundConnection, job_ids: Collection[str]) -> Mapping[str,
         return dict.fromkeys(job_ids, RunOutcome("dispatched", "dispatched"))
     failed_runs = NoteAccess(driver).newest(FAILED_RUNS, limit=FAILED_RUNS.keep)
     outcomes = {note.key: RunOutcome("failed", "failed") for note in failed_runs}
-    for job_id, (info, job) in JobFinder(bound.state.records, driver, is_brief=True).find_many(job_ids).items():
+    for job_id, (info, job) in JobFinder(bound.state.records, driver, is_brief=True).find_in_bulk(job_ids).items():
         status = name_status(info) if info.id == job_id else "failed"
         state = status if info.id == job_id and job is not None else "ended"
         outcomes.setdefault(job_id, RunOutcome(state, _LABELS.get(status, status)))

@@ -62,15 +62,15 @@ class JobFinder:
         self._is_brief = is_brief
         self._fallback = FallbackReader(records, driver)
 
-    def find_many(self, job_ids: Collection[str]) -> dict[str, FoundJob]:
+    def find_in_bulk(self, job_ids: Collection[str]) -> dict[str, FoundJob]:
         """Return those of the jobs that are stored, have failed, or are in the history, each as its latest retry."""
         lookup = look_up_jobs(self._driver, job_ids)
         known = {job_id: found for job_id in job_ids if (found := self._describe_known(job_id, lookup))}
         old_ids = {stored.retried_as: job_id for job_id, stored in lookup.outcomes.items() if stored.retried_as}
-        retries = self.find_many(old_ids) if old_ids else {}
+        retries = self.find_in_bulk(old_ids) if old_ids else {}
         return known | {old_ids[new_id]: found for new_id, found in retries.items()}
 
-    def find(self, job_id: str, *, hides_expired_results: bool = False) -> FoundJob | None:
+    def find_by_id(self, job_id: str, *, hides_expired_results: bool = False) -> FoundJob | None:
         """Return this job or its latest retry, or None if nothing is known about it."""
         lookup = look_up_jobs(self._driver, [job_id])
         stored = lookup.outcomes.get(job_id)
@@ -81,7 +81,7 @@ class JobFinder:
         if job_id in lookup.jobs:
             return self._describe_known(job_id, lookup)
         if (new_id := self._find_retry(job_id, lookup)) is not None:
-            return self.find(new_id, hides_expired_results=hides_expired_results)
+            return self.find_by_id(new_id, hides_expired_results=hides_expired_results)
         if hides_expired_results and self._has_lost_result(job_id, lookup):
             return None
         info = self._describe_ended(job_id, lookup) or describe_unrun(
@@ -89,10 +89,10 @@ class JobFinder:
         )
         return None if info is None else FoundJob(info)
 
-    def search(self, job_id: str) -> FoundJob | None:
-        """Like `find`, but also ask a message broker and scan the notes. This is too slow for an app to poll."""
+    def search_everywhere(self, job_id: str) -> FoundJob | None:
+        """Like `find_by_id`, but also ask a message broker and scan the notes. This is too slow for an app to poll."""
         try:
-            found = self.find(job_id)
+            found = self.find_by_id(job_id)
         except (MalformedEnvelope, NewerVersion):  # the summary of the record reports this
             found = FoundJob(JobInfo(job_id, None, JobState.ENDED))
         if found is not None and infos.name_status(found.info) != "unknown":
@@ -103,10 +103,10 @@ class JobFinder:
             self._fallback.search(job_id, None) if found is None else self._fallback.search(found.info.id, found.info)
         )
         if isinstance(noted, str):
-            return self.search(noted) or FoundJob(JobInfo(noted, None, JobState.ENDED))
+            return self.search_everywhere(noted) or FoundJob(JobInfo(noted, None, JobState.ENDED))
         return None if noted is None else FoundJob(noted)
 
-    def find_indexed(self, digests: Collection[str], *, ended: bool = True) -> Iterator[FoundJob]:
+    def find_by_digests(self, digests: Collection[str], *, ended: bool = True) -> Iterator[FoundJob]:
         """Return the jobs under any of these digests, newest first. A retried job appears once, as its latest run.
 
         Jobs that are dispatched after this call are left out. Without `ended`, only live jobs are read.
@@ -158,7 +158,7 @@ class JobFinder:
         stored = lookup.outcomes.get(job_id)
         if stored is not None and stored.retried_as is not None:  # the retry has entries of its own
             return None
-        found = self._describe_known(job_id, lookup) or self.find(job_id)
+        found = self._describe_known(job_id, lookup) or self.find_by_id(job_id)
         if found is None or found.info.id != job_id:
             return None
         return found if ended or found.job is not None or not found.info.has_ended else None
@@ -210,7 +210,7 @@ class JobFinder:
         """Describe the last link that has run before this part of a chain."""
         nearest = self._driver.find_outcome(job_id) if isinstance(self._driver, KeepsHistory) else None
         if nearest is not None and nearest.outcome is not None:
-            found = self.find(nearest.job_id)
+            found = self.find_by_id(nearest.job_id)
             return None if found is None else found.info
         last = None
         for number in range(1, min(split_part_id(job_id)[1], _SEARCHED_LINKS)):
