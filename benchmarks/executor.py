@@ -22,6 +22,7 @@ from flask_jobs.driver.pushes import Push, Pushed
 from flask_jobs.drivers.memory.driver import MemoryDriver
 from flask_jobs.execution.attempt_log import AttemptLog
 from flask_jobs.execution.runner import HeldJob, JobRunner
+from flask_jobs.execution.runtime import WorkerRuntime
 from flask_jobs.execution.timeouts import SignalTimer
 from flask_jobs.scoreboard.scoreboard import RING_SIZE, MessageRing, Scoreboard
 from flask_jobs.scoreboard.writer import ScoreboardWriter
@@ -47,7 +48,9 @@ def executor_alone(state: AppState, jobs: int) -> float:
     held_jobs = [_held_job(envelope) for envelope in _envelopes(state, jobs)]
     with _scoreboard_writer() as scoreboard, SignalTimer() as timer:
         executor = state.executor(state.config.default)
-        runner = JobRunner(MemoryDriver(), executor, jitter=random.random, timer=timer, scoreboard=scoreboard)
+        runner = JobRunner(
+            WorkerRuntime(MemoryDriver(), timer=timer, scoreboard=scoreboard), executor, jitter=random.random
+        )
         began = time.process_time()
         for held_job in held_jobs:
             runner.run(held_job)

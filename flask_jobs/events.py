@@ -104,25 +104,10 @@ def _with_carried(fields: dict[str, object], envelope: Envelope) -> dict[str, ob
 class JobEvents:
     """Reports job events for one connection. `app` is the sender of the signals, and is unwrapped if it is a proxy.
 
-    `trace_failure` records a failed store operation as a span. `check_duplicate` takes a job that the store has dropped
-    and the id of its key's holder, and warns if the job is probably lost work. `label_rows` returns the text that
-    names a job's rows at the end of an outcome's line.
+    `AppState.events` returns a subclass, which implements the four methods that do nothing here.
     """
 
-    def __init__(
-        self,
-        app: object,
-        connection: str = "",
-        *,
-        trace_failure: Callable[[str, Envelope, BaseException | str], None] = lambda *_: None,
-        remember_removal: Callable[[StoredJob | FailedJob, str], None] = lambda *_: None,
-        check_duplicate: Callable[[Envelope, str], None] = lambda *_: None,
-        label_rows: Callable[[Envelope], str] = lambda _: "",
-    ) -> None:
-        self._label_rows = label_rows
-        self.trace_failure = trace_failure
-        self.check_duplicate = check_duplicate
-        self._remember_removal = remember_removal
+    def __init__(self, app: object, connection: str = "") -> None:
         self.app = app._get_current_object() if isinstance(app, LocalProxy) else app
         self.connection = connection
 
@@ -130,6 +115,18 @@ class JobEvents:
     def of_connection(self) -> ConnectionEvents:
         """The reporter for connection-level and worker events."""
         return ConnectionEvents(self.app, self.connection)
+
+    def trace_failure(self, operation: str, envelope: Envelope, error: BaseException | str) -> None:
+        """Record a failed store operation as a span."""
+
+    def check_duplicate(self, envelope: Envelope, holder: str) -> None:
+        """Warn if a job that the store has dropped in favor of the job `holder` is probably lost work."""
+
+    def _remember_removal(self, job: StoredJob | FailedJob, reason: str) -> None:
+        """Store that the job was cancelled or forgotten."""
+
+    def _label_rows(self, envelope: Envelope) -> str | None:
+        """Return the text that names a job's rows at the end of an outcome's line."""
 
     def dispatched(self, envelope: Envelope, *, delay: float | None = None) -> None:
         """Report a stored job. `delay` is the requested delay in seconds, if any."""

@@ -43,7 +43,7 @@ def attach(app: Flask, *, registry: Registry, session: Any, factories: Mapping[s
     state = AppState(app, registry, session, factories=factories, surroundings=build_surroundings)
     app.extensions[EXTENSION] = state
     app.extensions[REFRESH_RULE] = RefreshRule(state.config.lock_refresh, _find_job_name)
-    watch_request_errors(app, lambda: state.sessions.existing())
+    watch_request_errors(app, lambda: state.resources.sessions.existing())
     if state.config.on_missing_commit != "discard":
         request_finished.connect(partial(check_response, state.config.on_missing_commit), app, weak=False)
     if state.config.base_url is not None:
@@ -62,7 +62,7 @@ def attach(app: Flask, *, registry: Registry, session: Any, factories: Mapping[s
         if not app.testing:
             _warn_of_settings(state)
 
-    state.stop_session_discovery = watch_from_first_context(app, lambda: state.sessions, also=begin)
+    state.stop_session_discovery = watch_from_first_context(app, lambda: state.resources.sessions, also=begin)
     # Warn at the first request rather than in every CLI command, since many commands are unrelated to jobs.
     state.on_first_request = on_first_request
     request_started.connect(on_first_request, app)

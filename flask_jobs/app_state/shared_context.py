@@ -74,7 +74,7 @@ def _predict(state: AppState, session: Session, *, had_written: bool) -> str:
     if (uncommitted := transactions.find_missing_commit(session)) is None:
         return "Production stores them when the request ends, because it changed nothing."
     setting, cause = state.config.on_missing_commit, missing_commit.describe(uncommitted)
-    orphans = missing_commit.find_orphans(uncommitted, lambda driver: state.serializer)
+    orphans = missing_commit.find_orphans(uncommitted, state.resources, checks_key=False)
     if all(missing_commit.is_stored(job, uncommitted, setting, orphans) for job in uncommitted.jobs):
         return f"{cause} Production stores the jobs without the changes."
     return f"{cause} Production discards the jobs, unless a teardown function commits."

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import replace
@@ -13,14 +12,14 @@ from typing import TYPE_CHECKING, Any
 from flask import Flask, current_app, has_app_context
 
 from .. import config, drivers
-from .._internal.app_warnings import warn, warn_test
+from .._internal.app_warnings import warn
 from .._internal.cron import Timing
 from .._internal.job_scope import job_connection
 from ..config import ConnectionSettings
-from ..dispatch.builder import NamedConnection
+from ..dispatch.builder import DispatchingApp, NamedConnection
 from ..dispatch.dispatcher import Dispatcher
 from ..dispatch.duplicates import Duplicate
-from ..dispatch.results import Batch, Options
+from ..dispatch.results import Options
 from ..dispatch.workflows import WorkflowDispatcher
 from ..driver import Driver, KeepsSchedules
 from ..driver.envelope import Envelope, Reservation, Settled
@@ -29,60 +28,45 @@ from ..driver.pushes import Push, Pushed
 from ..driver.stored import FailedJob, StoredJob
 from ..drivers import DriverFactory, Surroundings
 from ..drivers.connections import Connections
-from ..drivers.fake import replaces_store
-from ..errors import ConfigurationError, InvalidArgument
+from ..errors import InvalidArgument
 from ..events import JobEvents
-from ..execution.executor import AttemptScope, Executor, JobLoader
+from ..execution.executor import Executor
 from ..execution.inline import run_inline
-from ..execution.pipeline import AppRuntime
+from ..execution.runtime import JobLoader
 from ..execution.timeouts import SignalTimer
 from ..job import Job, Middleware
 from ..middleware.rate_limited import RateLimited
-from ..middleware.services import AppServices, LocalServices
+from ..middleware_services import LocalServices, MiddlewareServices
 from ..records import endings
 from ..records.batches import BatchRecords
-from ..records.meta import meta_option
+from ..records.connection_records import ConnectionRecords
+from ..records.meta import encode_meta, encoded_meta_option
 from ..records.replay import Simulation
-from ..records.resumption import Resumption
 from ..records.service import AppRecords
-from ..records.stored_meta import read_stored_meta
-from ..records.waits import CheckpointsWithWaits
 from ..registry.options import read_or_default, record_options
 from ..registry.registry import Registry
 from ..registry.schedules import Schedule
+from ..resources import AppResources
 from ..scheduling.scheduler import POLL_INTERVAL, ScheduleKeeper
-from ..serializer.codec import LoadRows
-from ..serializer.late_references import LateReferences
-from ..serializer.metadata import JobTick
+from ..serializer.metadata import JobTick, Metadata, read_metadata
 from ..serializer.row_labels import label_rows
 from ..serializer.serializer import Serializer
-from ..serializer.signing import ENVELOPE_SALT, Signer, Unsigned
 from ..sessions.base import NoSessions, Sessions
-from ..sessions.discovery import sessions_of
-from ..sessions.write_tracker import start_tracking
 from .locations import explain_local_file, uses_default_engine
 from .urls import bind_urls
 
 if TYPE_CHECKING:
+    import sqlalchemy as sa
+
     from ..dispatch.rollback_fixtures import RollbackFixture
-    from ..tracing import Tracing
 
 logger = logging.getLogger(__name__)
 
 EXTENSION = "flask_jobs"
 
-_NO_KEY = (
-    "Stored jobs are signed, and the app has no SECRET_KEY. Set app.config['SECRET_KEY'], or JOBS_SIGN = False if "
-    "everybody who can write to the store may run code."
-)
 
-
-class AppState:
-    """Creates and holds the objects that belong to one app.
-
-    The secret key, TESTING and the app's sessions are read when they are first needed, so the app may be configured in
-    any order.
-    """
+class AppState(DispatchingApp):
+    """Creates and holds the objects that belong to one app."""
 
     def __init__(
         self,
@@ -101,10 +85,6 @@ class AppState:
         """The ids of the jobs that `Jobs.run` is currently running. These jobs are not stored."""
         self.used_queues: dict[str, set[str]] = {}
         self._dispatch_warnings: dict[str, str] = {}
-        self._session = session
-        self._sessions: Sessions = NoSessions()
-        self._serializer: Serializer | None = None
-        self._lacks_key = True
         self._factories = factories
         self._surroundings = surroundings
         self._events: dict[str, JobEvents] = {}
@@ -114,51 +94,21 @@ class AppState:
         self._no_timer = SignalTimer()
         self.config = config.read(app.config, lambda driver: drivers.factory(driver, factories).keys)
         self.connections = Connections(self.config, self._create_driver, self._has_limit)
-        self.records: AppRecords = AppRecords(self)
-        batches = BatchRecords(self.records)
-        self.dispatcher: Dispatcher = Dispatcher(
-            serializer=self.serializer_for,
-            connections=self.connections,
-            sessions=lambda: self.sessions,
-            events=self.events,
-            check=self.check_job,
-            encode_meta=lambda meta: meta_option(self.records.values, meta),
-            find_rollback_fixture=self.find_rollback_fixture,
-            faked_engines=self.records.atomic.faked_engines,
-            count_members=batches.count_members,
-            on_missing_commit=self.config.on_missing_commit,
-        )
-        self.workflows: WorkflowDispatcher = WorkflowDispatcher(self.dispatcher, self.events, batches.inherited_options)
+        self.resources = AppResources(app, registry, connections=self.connections, session=session)
+        self.dispatcher = Dispatcher(self.resources, self)
+        self.workflows = WorkflowDispatcher(self.dispatcher, self)
+        self.records = AppRecords(self.resources, self.dispatcher, self.workflows)
+        self._batches = BatchRecords(self.records)
 
     @property
     def sessions(self) -> Sessions:
-        """The app's SQLAlchemy sessions. Discovery is repeated on each access until sessions are found."""
-        if isinstance(self._sessions, NoSessions):
-            self._sessions = sessions_of(self.app, self._session)
-        return self._sessions
+        """The app's SQLAlchemy sessions."""
+        return self.resources.sessions
 
     @property
     def serializer(self) -> Serializer:
-        """The serializer for the app's jobs. It is recreated once if the secret key is set after the first use."""
-        if self._serializer is None or (self._lacks_key and self.app.secret_key):
-            self._lacks_key, tracing = not self.app.secret_key, self._find_tracing()
-            self._serializer = Serializer(
-                self.registry,
-                signer=self.new_signer(ENVELOPE_SALT),
-                references=LateReferences(self.registry, lambda: self.sessions.current()),
-                max_payload=self.config.max_payload,
-                trace=None if tracing is None else tracing.dispatch,
-            )
-        return self._serializer
-
-    def serializer_for(self, driver: Driver) -> Serializer:
-        """Return the serializer, or raise if this driver's jobs must be signed and there is no key."""
-        if self.config.sign and not self.app.secret_key:
-            if driver.durable:
-                raise ConfigurationError(_NO_KEY)
-            if replaces_store(driver):
-                warn_test(f"Without the fake, this call raises ConfigurationError. {_NO_KEY}")
-        return self.serializer
+        """The serializer for the app's jobs."""
+        return self.resources.serializer
 
     def stored_connections(self) -> list[str]:
         """Return the names of the connections in use that store jobs, starting with the default connection.
@@ -198,7 +148,7 @@ class AppState:
         if not uses_default_engine(store := self.config.store_of(settings)):
             return None
         with self.ensure_context():
-            return explain_local_file(self.app, self.sessions, store)
+            return explain_local_file(self.app, self.resources.sessions, store)
 
     def schedule_keeper(
         self,
@@ -238,14 +188,7 @@ class AppState:
     def events(self, connection: str) -> JobEvents:
         """Return the reporter that emits signals and log lines for a connection's jobs."""
         if connection not in self._events:
-            self._events[connection] = JobEvents(
-                self.app,
-                connection,
-                label_rows=lambda envelope: label_rows(self.serializer, envelope),
-                trace_failure=self._trace_failure,
-                remember_removal=partial(self._remember_removal, connection),
-                check_duplicate=partial(self._check_duplicate, connection),
-            )
+            self._events[connection] = _AppEvents(self.records, connection)
         return self._events[connection]
 
     def executor(self, connection: str) -> Executor:
@@ -253,7 +196,7 @@ class AppState:
 
         The app is fully configured by the time stored jobs run, so this also stops session discovery.
         """
-        self.serializer_for(self.connections.driver(connection))
+        self.resources.serializer_for(self.connections.driver(connection))
         self.stop_session_discovery()
         return self.inline_executor(connection)
 
@@ -269,83 +212,18 @@ class AppState:
         test_backend: Callable[[str], Store] | None = None,
         simulation: Simulation | None = None,
         *,
-        decode: Callable[[Envelope], Job] | None = None,
-        reload_rows: Callable[[Envelope], None] | None = None,
+        loader: JobLoader | None = None,
     ) -> Executor:
-        """Create an executor. `test_backend` returns a test's store for locks and limits.
-
-        `decode` rebuilds a job, and `reload_rows` reads its rows again.
-        """
-        tracing = self._find_tracing()
-        loader = JobLoader(
-            decode=decode or (lambda envelope: self.serializer.decode(envelope, restores=True)),
-            find_redactor=lambda envelope: self.serializer.redactor(envelope),
-            retry_options=lambda envelope: self.serializer.retry_options(envelope),
-        )
-        scope = AttemptScope(
-            new_context=partial(self._attempt_context, connection),
-            remove_sessions=lambda: self.sessions.remove(),
-            holds_sqlite_lock=lambda: self.sessions.holds_sqlite_lock(),
-            run_in_span=None if tracing is None else partial(tracing.run, lambda each: self.serializer.metadata(each)),
-        )
-        app = AppRuntime(
-            middleware=self.config.middleware,
-            services=AppServices(
-                connection,
-                connections=self.connections,
-                registry=self.registry,
-                local=self._local_services,
-                find_session=lambda: self.sessions.current() if self.sessions.engines() else None,
-                test_backend=test_backend,
-            ),
-            find_batch=partial(self.find_batch, connection),
-            reload_rows=reload_rows or self.reload_rows,
-            track_writes=lambda: start_tracking(self.sessions),
-            record_options=self.records.options_for,
-            new_checkpoints=partial(CheckpointsWithWaits, self.records, connection, simulation),
-            resumption=Resumption(self.records),
-            read_stored_meta=partial(read_stored_meta, self.records),
-            remember_skip=partial(endings.remember_skip, self.records),
-        )
+        """Create an executor. `test_backend` returns a test's store for locks and limits."""
         return Executor(
-            loader=loader,
-            scope=scope,
-            app=app,
+            self.resources,
+            loader=loader or JobLoader(self.resources),
+            records=ConnectionRecords(self.records, connection, simulation),
+            services=MiddlewareServices(
+                self.resources, connection, local=self._local_services, test_backend=test_backend
+            ),
             events=self.events(connection),
-            remember_progress=partial(endings.remember_progress, self.records),
-            report_swallowed=partial(endings.report_swallowed, self.records),
         )
-
-    def reload_rows(self, envelope: Envelope, reload: LoadRows | None = None) -> None:
-        """Reload the job's rows, and expire the session's other instances. `reload` replaces the default loader."""
-        self.sessions.end_snapshot()
-        self.sessions.expire_rows()
-        self.serializer.reload(envelope, reload)
-
-    def _remember_removal(self, connection: str, job: StoredJob | FailedJob, reason: str) -> None:
-        endings.remember_removal(self.records, self.connections.driver(connection, job.envelope.id), job, reason)
-
-    def _check_duplicate(self, connection: str, envelope: Envelope, holder: str) -> None:
-        driver = self.connections.driver(connection, holder)
-        self.dispatcher.pusher.duplicate_warnings.check(Duplicate(driver, envelope, holder))
-
-    def _trace_failure(self, operation: str, envelope: Envelope, error: BaseException | str) -> None:
-        with suppress(Exception):  # an error in the app's span processor must not replace the store's error
-            if (tracing := self._find_tracing()) is not None:
-                tracing.record_failure(operation, envelope, error)
-
-    def _find_tracing(self) -> Tracing | None:
-        """Return the tracer if the app has configured OpenTelemetry by now and job tracing is enabled."""
-        # Store clients import the OpenTelemetry API whenever it is installed, even if nothing is traced.
-        if self.config.trace is None or "opentelemetry.trace" not in sys.modules:
-            return None
-        from .. import tracing
-
-        return tracing.Tracing(joins=self.config.trace == "parent") if tracing.is_set_up() else None
-
-    def find_batch(self, connection: str, batch_id: str | None) -> Batch | None:
-        """Return the batch with this id, or None if it is not stored or the id is None."""
-        return None if batch_id is None else self.workflows.find_batch(batch_id, Options(connection=connection))
 
     def connections_to_search(self, connection: str | None) -> list[str]:
         """Return where to look for a chain or batch: on `connection`, or else on the running job's and the default."""
@@ -362,34 +240,30 @@ class AppState:
             bind_urls(context, self.config.base_url)
         return context
 
-    def _attempt_context(self, connection: str) -> AbstractContextManager[object]:
-        job_connection.set(connection)  # needs no reset: each attempt has its own `contextvars.Context`
-        return self.app.app_context()
-
     @contextmanager
     def isolated_context(self) -> Iterator[None]:
         """Enter an app context with its own session, as a job would. The caller's session is restored afterwards."""
-        with self.sessions.set_aside(), self.job_context():
+        with self.resources.sessions.set_aside(), self.job_context():
             try:
                 yield
             finally:
-                self.sessions.remove()
+                self.resources.sessions.remove()
 
     def find_rollback_fixture(self) -> RollbackFixture | None:
         """Return the current test's transaction, if the app is being tested and has sessions."""
-        if not self.app.testing or isinstance(self.sessions, NoSessions):
+        if not self.app.testing or isinstance(self.resources.sessions, NoSessions):
             return None
         from ..dispatch.rollback_fixtures import RollbackFixture  # imports SQLAlchemy
 
-        session = self.sessions.existing()
+        session = self.resources.sessions.existing()
         with self.ensure_context():
-            return RollbackFixture(session, self.sessions.bound_connections())
+            return RollbackFixture(session, self.resources.sessions.bound_connections())
 
     def set_session_aside(self) -> AbstractContextManager[None]:
         """Hide the caller's session while a job runs inline, and restore it afterwards."""
         if (fixture := self.find_rollback_fixture()) is not None:
             fixture.release_savepoint()
-        return self.sessions.set_aside()
+        return self.resources.sessions.set_aside()
 
     def check_job(self, job: Job, connection: NamedConnection) -> Sequence[Middleware]:
         """Raise if a worker of this connection could not run the job. Return the job's middleware, if known."""
@@ -414,12 +288,21 @@ class AppState:
                 self.registry.require_limiter(layer.limiter)
         return layers
 
-    def new_signer(self, salt: bytes) -> Signer | Unsigned:
-        """Create a signer with the app's current keys."""
-        key = self.app.secret_key
-        if not key or not self.config.sign:
-            return Unsigned()
-        return Signer(key, self.app.config.get("SECRET_KEY_FALLBACKS") or (), salt=salt)
+    def encode_meta(self, meta: object) -> Metadata:
+        """Return the dispatch option that stores this metadata."""
+        return encoded_meta_option(encode_meta(self.records.values, meta, besides={}))
+
+    def faked_engines(self, settings: ConnectionSettings) -> Sequence[sa.Engine]:
+        """Return the app's engines in which a faked connection would normally store its jobs."""
+        return self.records.atomic.faked_engines(settings)
+
+    def count_members(self, driver: Driver, batch_id: str, stored: Sequence[Push]) -> None:
+        """Count a batch's new members, once they are committed."""
+        self._batches.count_members(driver, batch_id, stored)
+
+    def inherited_options(self, driver: Driver, batch_id: str) -> Metadata:
+        """Return the options that a new member gets from its batch."""
+        return self._batches.inherited_options(driver, batch_id)
 
     def _create_driver(self, settings: ConnectionSettings, answer_within: float | None) -> Driver:
         if warning := self.check_local_file(settings):
@@ -438,21 +321,44 @@ class AppState:
             yield
             return
         # Leaving a context runs the app's teardown functions, and one of them may remove the session of this thread.
-        with self.sessions.set_aside(), self.app.app_context():
+        with self.resources.sessions.set_aside(), self.app.app_context():
             yield
 
     def run_inline(self, connection: str, driver: Driver, reservation: Reservation) -> tuple[Settled, Exception | None]:
         """Run one attempt in this thread, and return the result of its settlement and the job's error."""
         with self.set_session_aside():
-            executor, events = self.inline_executor(connection), self.events(connection)
             return run_inline(
                 reservation,
                 driver=driver,
-                executor=executor,
-                events=events,
+                executor=self.inline_executor(connection),
                 fallback_timer=self._no_timer,
                 defaults=self.config.connection(connection).job_defaults,
             )
+
+
+class _AppEvents(JobEvents):
+    """Adds the parts of a report that need the app's serializer, records or tracer."""
+
+    def __init__(self, records: AppRecords, connection: str) -> None:
+        super().__init__(records.context.app, connection)
+        self._records = records
+        self._resources = records.context
+
+    def trace_failure(self, operation: str, envelope: Envelope, error: BaseException | str) -> None:
+        with suppress(Exception):  # an error in the app's span processor must not replace the store's error
+            if (tracing := self._resources.find_tracing()) is not None:
+                tracing.record_failure(operation, envelope, error, metadata=read_metadata(envelope.body))
+
+    def check_duplicate(self, envelope: Envelope, holder: str) -> None:
+        driver = self._resources.connections.driver(self.connection, holder)
+        self._records.dispatcher.pusher.duplicate_warnings.check(Duplicate(driver, envelope, holder))
+
+    def _remember_removal(self, job: StoredJob | FailedJob, reason: str) -> None:
+        driver = self._resources.connections.driver(self.connection, job.envelope.id)
+        endings.remember_removal(self._records, driver, job, reason)
+
+    def _label_rows(self, envelope: Envelope) -> str:
+        return label_rows(self._resources.serializer, envelope)
 
 
 def is_in_job() -> bool:

@@ -69,7 +69,7 @@ def _app_engine(state: AppState, settings: ConnectionSettings) -> sa.Engine | No
 
 
 def _app_connection(state: AppState, engine: sa.Engine) -> sa.Connection | None:
-    return open_connection(state.sessions.existing(), lambda each: each.pool is engine.pool)
+    return open_connection(state.resources.sessions.existing(), lambda each: each.pool is engine.pool)
 
 
 def _declared_queues(state: AppState) -> set[str]:

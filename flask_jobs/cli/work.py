@@ -353,7 +353,7 @@ def _check(target: CommandTarget) -> None:
             f"The connection {target.name!r} only records jobs, so it needs no worker. Choose another one with "
             "--connection."
         )
-    target.state.serializer_for(target.driver)
+    target.state.resources.serializer_for(target.driver)
 
 
 def _own_command_line() -> Sequence[str] | None:

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import logging
 import uuid
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
+from typing import TYPE_CHECKING, Protocol
 
 from .. import clock
 from .._internal.app_warnings import warn
@@ -16,9 +17,10 @@ from ..driver import Driver, HoldsKeys, KeepsRecords, RunsLines, RunsPartitions
 from ..driver.envelope import NOW, After, At, Envelope, Ties, When, fast_dataclass, instant
 from ..driver.pushes import BATCH_PARTS, FIRST_MEMBER_PART, BatchPush, ChainPush, Push, Role
 from ..driver.validation import job_id, queue_name, when
-from ..drivers.connections import Connections, Subject
+from ..drivers.connections import Subject
 from ..drivers.fake import FakeDriver
 from ..errors import CapabilityMissing, InvalidArgument
+from ..events import JobEvents
 from ..job import Job, Middleware
 from ..job.validation import require_body, require_job
 from ..middleware.locks import line_at_dispatch
@@ -33,9 +35,14 @@ from ..registry.options import (
     unique_key_of,
 )
 from ..registry.unique_ids import describe_missing_unique_id
+from ..resources import AppResources
 from ..serializer.metadata import JobTick, Metadata, options_of, tick_of
-from ..serializer.serializer import Serializer
 from .results import Options
+
+if TYPE_CHECKING:
+    import sqlalchemy as sa
+
+    from .rollback_fixtures import RollbackFixture
 
 MEMBER_PARTS = range(FIRST_MEMBER_PART, FIRST_MEMBER_PART + 20)
 """The numbers of the first members of a batch with metadata. Added members copy it from one that was not skipped."""
@@ -66,26 +73,26 @@ class NamedConnection:
             )
 
 
+class DispatchingApp(Protocol):
+    """What a dispatch needs from the layers above it. Implemented by `AppState`."""
+
+    def events(self, connection: str) -> JobEvents: ...
+    def check_job(self, job: Job, connection: NamedConnection) -> Sequence[Middleware]: ...
+    def encode_meta(self, meta: object) -> Metadata: ...
+    def count_members(self, driver: Driver, batch_id: str, stored: Sequence[Push]) -> None: ...
+    def inherited_options(self, driver: Driver, batch_id: str) -> Metadata: ...
+    def find_rollback_fixture(self) -> RollbackFixture | None: ...
+    def faked_engines(self, settings: ConnectionSettings) -> Sequence[sa.Engine]: ...
+
+
 class EnvelopeBuilder:
-    """Builds the envelopes for an app's jobs without sending them.
+    """Builds the envelopes for an app's jobs without sending them."""
 
-    `serializer` returns the serializer to use with a driver. `check` raises if the app cannot run a given job, and
-    returns the job's middleware. `encode_meta` returns the option that stores a dispatch's `meta`.
-    """
-
-    def __init__(
-        self,
-        connections: Connections,
-        serializer: Callable[[Driver], Serializer],
-        check: Callable[[Job, NamedConnection], Sequence[Middleware]],
-        encode_meta: Callable[[object], Metadata],
-    ) -> None:
-        self._encode_meta = encode_meta
-        self._check = check
+    def __init__(self, resources: AppResources, app: DispatchingApp) -> None:
+        self._resources = resources
+        self._app = app
         self._check_options = Checker()
-        self._config = connections.config
-        self._driver_of = connections.driver_of
-        self._serializer = serializer
+        self._config = resources.config
 
     def connection_for(self, job: Job | None, options: Options, subject: Subject = ()) -> NamedConnection:
         """Return the connection passed by the caller, falling back to the job's connection and then to the default.
@@ -96,7 +103,7 @@ class EnvelopeBuilder:
         settings = self._config.connection(name)
         if job is not None and not subject:
             subject = (type(job),)
-        return NamedConnection(settings, self._driver_of(settings, subject))
+        return NamedConnection(settings, self._resources.connections.driver_of(settings, subject))
 
     def build_push(self, job: Job, connection: NamedConnection, options: Options) -> Push:
         """Build the `Push` for a single job."""
@@ -192,7 +199,7 @@ class EnvelopeBuilder:
                 f"The driver of the connection {connection.settings.name!r} does not implement KeepsRecords, which "
                 "meta and keep_result require."
             )
-        return {**(options.overrides or {}), **({} if options.meta is None else self._encode_meta(options.meta))}
+        return {**(options.overrides or {}), **({} if options.meta is None else self._app.encode_meta(options.meta))}
 
     def _part(
         self, job: Job, ties: Ties, id_: str, *, connection: NamedConnection, options: Options, due: When = NOW
@@ -227,7 +234,7 @@ class EnvelopeBuilder:
         must_poll = envelope.partition or push.retry_until or read_option(job, "max_releases") is not None
         if uses_broker or must_poll or not _is_due_in_order(push) or not isinstance(connection.driver, RunsLines):
             return push
-        redactor = self._serializer(connection.driver).redactor(envelope) if job.sensitive else None
+        redactor = self._resources.serializer_for(connection.driver).redactor(envelope) if job.sensitive else None
         if (line := line_at_dispatch(layers, envelope, settings.name, self._config, redactor or str)) is None:
             return push
         return replace(push, envelope=replace(envelope, ties=replace(envelope.ties or Ties(), line=line)))
@@ -243,9 +250,9 @@ class EnvelopeBuilder:
         tick: JobTick | None = None,
     ) -> tuple[Envelope, Sequence[Middleware]]:
         self._check_options(job)
-        layers = self._check(job, connection)
+        layers = self._app.check_job(job, connection)
         queue = queue or connection.settings.queue
-        serializer = self._serializer(connection.driver)
+        serializer = self._resources.serializer_for(connection.driver)
         name, body = serializer.encode(job, overrides, tick, queue, id_)
         require_body(job)
         # Only the displayed text of a key is redacted. Stores compare a hash of the real key.

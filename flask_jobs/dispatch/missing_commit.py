@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Container, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -18,14 +18,13 @@ from .._internal import log
 from .._internal.app_warnings import warn
 from ..config import OnMissingCommit
 from ..control import running
-from ..driver import Driver, KeepsHistory
+from ..driver import KeepsHistory
 from ..driver.digests import MAX_DIGESTS, REFS, digest_of, digests_in
 from ..driver.envelope import Envelope
 from ..driver.pushes import pushes_in
-from ..drivers.connections import Connections
 from ..errors import JobsError, MissingCommit
+from ..resources import AppResources
 from ..serializer.index_keys import DISCARDED_TAG, tag_key
-from ..serializer.serializer import Serializer
 from ..sessions import transactions
 from ..sessions.commit_queue import QueuedItem, Reason, Uncommitted
 from .cancellation import Pending, find_withdrawn
@@ -57,13 +56,13 @@ def find_origin() -> str:
     return "The command or script"
 
 
-def find_orphans(uncommitted: Uncommitted, serializer: Callable[[Driver], Serializer]) -> set[PendingPush]:
+def find_orphans(uncommitted: Uncommitted, resources: AppResources, *, checks_key: bool = True) -> set[PendingPush]:
     """Return the jobs, chains and batches that may refer to a row whose id SQLite is about to reuse."""
     if (inserted := uncommitted.inserted_rows) is None:
         return set()
     orphans = set()
     for pending in (job.item for job in uncommitted.jobs if isinstance(job.item, PendingPush)):
-        rows_of = serializer(pending.connection.driver).rows_of
+        rows_of = (resources.serializer_for(pending.connection.driver) if checks_key else resources.serializer).rows_of
         if any(inserted.may_include(*row) for push in pushes_in(pending.package) for row in rows_of(push.envelope)):
             orphans.add(pending)
     return orphans
@@ -140,15 +139,17 @@ def mark_lost(uncommitted: Uncommitted) -> None:
             item.lost_in = uncommitted
 
 
-def record_lost(
-    discarded: Sequence[PendingPush], connections: Connections, serializer: Callable[[Driver], Serializer]
-) -> None:
+def record_lost(discarded: Sequence[PendingPush], resources: AppResources) -> None:
     """Store in a connection's history which of these jobs were lost for lack of a commit."""
     driver, pending = discarded[0].connection.driver, [each for each in discarded if each.lost_in is not None]
-    if not pending or not isinstance(driver, KeepsHistory) or (driver.durable and not connections.is_open(driver)):
+    if (
+        not pending
+        or not isinstance(driver, KeepsHistory)
+        or (driver.durable and not resources.connections.is_open(driver))
+    ):
         return
     assert pending[0].lost_in is not None
-    orphans = find_orphans(pending[0].lost_in, serializer)
+    orphans = find_orphans(pending[0].lost_in, resources)
     with suppress(JobsError):  # the loss has been logged
         new = [
             _tag_as_discarded(push.envelope, is_orphan=each in orphans)

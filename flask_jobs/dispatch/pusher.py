@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import groupby
@@ -13,12 +13,12 @@ from ..driver import Driver, HoldsKeys, Inspectable, RunsBatches, RunsChains, Ru
 from ..driver.envelope import After, Key
 from ..driver.pushes import BatchPush, ChainPush, Package, Push, Pushed, pushes_in
 from ..errors import CapabilityMissing, JobsError
-from ..events import JobEvents, has_dispatch_listeners
-from ..serializer.serializer import Serializer
+from ..events import has_dispatch_listeners
+from ..resources import AppResources
 from ..sessions import transactions
 from ..sessions.commit_queue import Uncommitted
 from ..sessions.write_tracker import current_tracker
-from .builder import NamedConnection
+from .builder import DispatchingApp, NamedConnection
 from .duplicates import Duplicate, DuplicateWarnings
 from .resending import send
 from .results import Dispatched, Status
@@ -27,27 +27,13 @@ if TYPE_CHECKING:
     import sqlalchemy as sa
     from sqlalchemy.orm import Session
 
-    from .rollback_fixtures import RollbackFixture
-
-CountMembers = Callable[[Driver, str, Sequence[Push]], None]
-"""Called with the driver, the id of a batch and its new members, once they are committed."""
-
 
 class Pusher:
-    """Pushes jobs to their drivers. `events` maps a connection name to that connection's events."""
+    """Pushes jobs to their drivers."""
 
-    def __init__(
-        self,
-        events: Callable[[str], JobEvents],
-        find_rollback_fixture: Callable[[], RollbackFixture | None],
-        serializer: Callable[[Driver], Serializer],
-        *,
-        count_members: CountMembers,
-    ) -> None:
-        self._count_members = count_members
-        self.duplicate_warnings = DuplicateWarnings(serializer)
-        self._events = events
-        self._find_rollback_fixture = find_rollback_fixture
+    def __init__(self, resources: AppResources, app: DispatchingApp) -> None:
+        self._app = app
+        self.duplicate_warnings = DuplicateWarnings(resources)
 
     def push(self, pending: Sequence[PendingPush]) -> None:
         """Push jobs to a driver in order. If the driver raises, the jobs stored so far are still reported."""
@@ -118,13 +104,13 @@ class Pusher:
             for duplicate in push.duplicates:
                 self.duplicate_warnings.check(duplicate, connection=push.app_connection)
             if type(push.package) is BatchPush and not _awaits_outer_commit(push):
-                self._count_members(push.connection.driver, push.package.id, push.stored)
+                self._app.count_members(push.connection.driver, push.package.id, push.stored)
         if (tracker := current_tracker.get()) is not None and any(push.stored for push in pending):
             tracker.has_effects = True
         if not has_dispatch_listeners():
             return
         for push in pending:
-            events = self._events(push.connection.settings.name)
+            events = self._app.events(push.connection.settings.name)
             for stored in push.stored:
                 due = stored.due
                 delay = due.seconds if isinstance(due, After) and due.seconds else None
@@ -148,7 +134,7 @@ class Pusher:
         name = pending.connection.settings.name
         key = unique_key_of(dropped)
         is_expected = not dropped.deferred or (key is not None and key.until_processing)
-        self._events(name).discarded_duplicate(dropped.envelope, holder=holder, is_expected=is_expected)
+        self._app.events(name).discarded_duplicate(dropped.envelope, holder=holder, is_expected=is_expected)
         driver = pending.connection.driver
         if isinstance(driver, HoldsKeys):
             driver.duplicate_dropped(dropped, holder)
@@ -157,7 +143,7 @@ class Pusher:
     def _trace_failure(self, pending: Sequence[PendingPush], error: Exception) -> None:
         for one in pending:
             for push in leading_pushes(one.package):
-                self._events(one.connection.settings.name).trace_failure("send", push.envelope, error)
+                self._app.events(one.connection.settings.name).trace_failure("send", push.envelope, error)
 
     def _report_if_cancelled(self, pending: PendingPush) -> None:
         """Correct the status of a push that reuses the id of a cancelled job."""
@@ -172,14 +158,14 @@ class Pusher:
         if was_cancelled:
             result.status = Status.CANCELLED
             envelopes = [push.envelope for push in pushes_in(pending.package)]
-            self._events(pending.connection.settings.name).discarded(
+            self._app.events(pending.connection.settings.name).discarded(
                 envelopes, reason="the id belongs to a cancelled job"
             )
 
     def _push_group(self, connection: NamedConnection, pending: Sequence[PendingPush]) -> None:
         """Push packages of the same type. Single jobs are pushed in bulk, while chains and batches go one at a time."""
         driver = connection.driver
-        if (fixture := self._find_rollback_fixture()) is not None:
+        if (fixture := self._app.find_rollback_fixture()) is not None:
             within = partial(self.push_within, pending=pending, is_joined=True)
             if fixture.store(driver, [push.package for push in pending], within):
                 return

@@ -2,20 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from .._internal.ids import new_id
 from ..control import running
-from ..driver import Driver, RunsBatches, RunsChains
+from ..driver import RunsBatches, RunsChains
 from ..driver.pushes import BatchPush, Push, Pushed, Role
 from ..errors import CapabilityMissing, InvalidArgument
-from ..events import JobEvents
 from ..job import Job
 from ..job.validation import require_job
-from ..serializer.metadata import Metadata
 from . import results
-from .builder import NamedConnection
+from .builder import DispatchingApp, NamedConnection
 from .dispatcher import Dispatcher
 from .pusher import PendingPush, new_result, run_if_inline
 from .resending import send
@@ -23,21 +21,11 @@ from .results import Dispatched, Options, Status
 
 
 class WorkflowDispatcher:
-    """Dispatches an app's chains and batches through its `Dispatcher`.
+    """Dispatches an app's chains and batches through its `Dispatcher`."""
 
-    `events` maps a connection name to that connection's events. `inherited_options` returns the options that a member
-    gets from the batch with this id.
-    """
-
-    def __init__(
-        self,
-        dispatcher: Dispatcher,
-        events: Callable[[str], JobEvents],
-        inherited_options: Callable[[Driver, str], Metadata],
-    ) -> None:
-        self._inherited_options = inherited_options
+    def __init__(self, dispatcher: Dispatcher, app: DispatchingApp) -> None:
         self._dispatcher = dispatcher
-        self._events = events
+        self._app = app
         self._builder = dispatcher.builder
 
     def chain(self, jobs: Sequence[Job], catch: Job | None, options: Options) -> Dispatched:
@@ -102,7 +90,7 @@ class WorkflowDispatcher:
     def add_to_batch(self, batch_id: str, jobs: Iterable[Job], options: Options) -> int:
         """Add jobs to a batch immediately, and return how many were stored."""
         connection = self._builder.connection_for(None, options, batch_id)
-        options = replace(options, overrides=self._inherited_options(connection.driver, batch_id))
+        options = replace(options, overrides=self._app.inherited_options(connection.driver, batch_id))
         members = self._builder.build_members(jobs, batch_id, connection, options)
         package = BatchPush(batch_id, members)
         pending = PendingPush(connection, package, new_result(connection, package))
@@ -137,7 +125,7 @@ class WorkflowDispatcher:
         def require_free_lock() -> None:
             self._dispatcher.require_free_lock(connection, self._dispatcher.session_for(Options()))
 
-        report = self._events(connection.settings.name).of_connection.batch_cancelled
+        report = self._app.events(connection.settings.name).of_connection.batch_cancelled
         return results.Batch(result, driver, add, require_free_lock, report)
 
 

@@ -6,16 +6,16 @@ Workers, the sync driver and the test tools all run jobs through `Executor`.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextvars import Context
 from dataclasses import dataclass
 from functools import partial
 
 from .. import clock
 from .._internal import log
+from .._internal.job_scope import job_connection
 from .._internal.redaction import Redactor, current_redactor
 from ..control import JobInterrupted, hook_context, running
-from ..driver import ContextFactory, Driver
 from ..driver.envelope import Envelope, Hook, Progress, Reservation, Settlement
 from ..errors import (
     ConfigurationError,
@@ -29,65 +29,43 @@ from ..errors import (
 )
 from ..events import JobEvents, log_fields
 from ..job import Job
-from ..registry.options import JobOptions, Resolver, WorkerDefaults, override, resolve_retries
+from ..middleware_services import MiddlewareServices
+from ..registry.options import JobOptions, Resolver, WorkerDefaults, override, resolve, resolve_retries
+from ..resources import AppResources
 from ..serializer.metadata import options_of
+from ..sessions.write_tracker import start_tracking
 from . import policy, sentry
 from .coroutines import await_result
 from .hook_context import HookContext
 from .outcome import Interrupted, NewerThanWorker, Outcome, Raised, Skipped, UnknownJobName, Unretryable
-from .pipeline import GRACE, AppRuntime, JobRun
-from .runtime import AttemptRecord, Timer, WorkerRuntime
+from .pipeline import GRACE, JobRecords, JobRun
+from .runtime import AttemptRecord, JobLoader, WorkerRuntime
 from .skipping import missing_row_reason
+from .spans import record_outcome
 
 logger = logging.getLogger(__name__)
 
-AttemptCall = Callable[[], BaseException | None]
-"""Runs an attempt, and returns the error that ended it."""
-
-HookLimit = Callable[[Job], float]
-
-
-@dataclass(frozen=True, slots=True, eq=False, repr=False)
-class JobLoader:
-    """Rebuilds a job with its models. `retry_options` reads the options of a job that could not be rebuilt."""
-
-    decode: Callable[[Envelope], Job]
-    find_redactor: Callable[[Envelope], Redactor | None]
-    retry_options: Callable[[Envelope], Mapping[str, object]]
-
-
-@dataclass(frozen=True, slots=True, eq=False, repr=False)
-class AttemptScope:
-    """Provides an attempt's app context, sessions and tracing span. `run_in_span` is None if tracing is off."""
-
-    new_context: ContextFactory
-    remove_sessions: Callable[[], None]
-    holds_sqlite_lock: Callable[[], bool]
-    run_in_span: Callable[[JobRun, AttemptCall], BaseException | None] | None
-
 
 class Executor:
-    """Runs attempts, each in its own app context and `contextvars.Context`."""
+    """Rebuilds a job in a fresh app context and `contextvars.Context`, and runs its attempt or `failed()` there."""
 
     def __init__(
         self,
+        resources: AppResources,
         *,
         loader: JobLoader,
-        scope: AttemptScope,
-        app: AppRuntime,
+        records: JobRecords,
+        services: MiddlewareServices,
         events: JobEvents,
-        remember_progress: Callable[[JobRun], None] = lambda run: None,
-        report_swallowed: Callable[[JobRun], None] = lambda run: None,
     ) -> None:
-        self.holds_sqlite_lock = scope.holds_sqlite_lock
+        self.resources = resources
         self.on_hook_error: Callable[[BaseException], None] = lambda error: None
         """Called with the error that a job's `failed()` has raised."""
         self._loader = loader
-        self._scope = scope
-        self._app = app
-        self._events = events
-        self._remember_progress = remember_progress
-        self._report_swallowed = report_swallowed
+        self._records = records
+        self._services = services
+        self.events = events
+        self._tracing = resources.find_tracing()
         self._resolve = Resolver()
 
     def run(
@@ -108,12 +86,10 @@ class Executor:
         """
         began, defaults = clock.monotonic(), worker.defaults
         # Pass the arguments positionally, because keyword arguments would allocate a dictionary for every job.
-        run = JobRun(reservation, worker, self._app, report, now)
+        run = JobRun(reservation, worker, self._loader, self._records, self._services, report, now)
         run.max_clock_lag = max_lag
-        attempt: AttemptCall = partial(self._attempt, run, defaults, now)
-        if self._scope.run_in_span is not None:
-            attempt = partial(self._scope.run_in_span, run, attempt)
-        scope = sentry.new_scope(reservation, self._loader.find_redactor)
+        attempt = partial(self._attempt if self._tracing is None else self._attempt_in_span, run, defaults, now)
+        scope = sentry.new_scope(reservation, self.resources)
         call_in_app = self._call_in_app if scope is None else partial(scope.call, self._call_in_app)
         try:
             Context().run(call_in_app, reservation, attempt, run.run_cleanups)
@@ -121,29 +97,38 @@ class Executor:
             if run.outcome is not None:  # a KeyboardInterrupt during teardown, after the attempt ended
                 raise
             run.end(run.release_for_outage(error) or Raised(error))
-        options = run.options or resolve_retries(self._loader.retry_options(reservation.envelope), defaults)
+        options = run.options or resolve_retries(
+            self.resources.serializer.retry_options(reservation.envelope), defaults
+        )
         assert run.outcome is not None
-        if isinstance(run.outcome, Skipped):
-            self._app.remember_skip(run, run.outcome)
-        elif run.progress is not None:
-            self._remember_progress(run)
-        if run.swallowed is not None:
-            self._report_swallowed(run)
+        if isinstance(run.outcome, Skipped) or run.progress is not None or run.swallowed is not None:
+            self._records.remember_ending(run)
         seconds, undo = clock.monotonic() - began, run.undo_calls()
         return Attempt(
             run.outcome, options, run.job, seconds, undo, now, run.redactor, run.checkpoints, scope, run.line_limit
         )
 
+    def _attempt_in_span(self, run: JobRun, defaults: WorkerDefaults, now: float) -> BaseException | None:
+        assert self._tracing is not None
+        metadata = self.resources.serializer.metadata(run.reservation.envelope)
+        span, token = self._tracing.start_attempt(run.reservation, metadata)
+        try:
+            return self._attempt(run, defaults, now)
+        finally:
+            self._tracing.detach(token)
+            record_outcome(self._tracing, span, run)
+            span.end()
+
     def _attempt(self, run: JobRun, defaults: WorkerDefaults, now: float) -> BaseException | None:
         """Rebuild the job, check whether it may start, and run it. Returns the error that ended the attempt."""
         reservation = run.reservation
-        run.writes = self._app.track_writes()
+        run.writes = start_tracking(self.resources.sessions)
         overrides = options_of(reservation.envelope)
         try:
             # Check the record first, because a finished job may have deleted its rows or used its last attempt. A job
             # that has paused needs its record even if it returns before any step.
             has_paused = reservation.history and run.skip_rules.has_paused()
-            has_record: object = has_paused or self._app.record_options(reservation.envelope)
+            has_record = has_paused or self._records.needs_record(reservation.envelope)
             if not has_record and reservation.history:  # it may return before its first step, which needs a warning
                 has_record = run.skip_rules.is_retry_with_checkpoint()
             if has_record and (outcome := run.open_checkpoints().start()):
@@ -174,7 +159,7 @@ class Executor:
             run.end(refused)
             return refused.error
         running.set(run)
-        self._events.processing(reservation, job=run.job, now=now)
+        self.events.processing(reservation, job=run.job, now=now)
         if (raised := run.run()) is not None:
             _explain_url_error(raised)
         return raised
@@ -185,49 +170,53 @@ class Executor:
         except ModelNotFound as error:
             if not can_run_without(error):
                 raise
-        return self._app.resumption.decode(envelope)
+        return self._records.decode_resumed(envelope)
 
     def _start_redacting(self, envelope: Envelope) -> Redactor | None:
         """Start redacting the job's sensitive values in the current `contextvars.Context`."""
-        redactor = self._loader.find_redactor(envelope)
+        redactor = self.resources.serializer.redactor(envelope)
         current_redactor.set(redactor)
         return redactor
 
     def run_hook(
-        self, reservation: Reservation, error: BaseException, *, timer: Timer, limit: HookLimit, driver: Driver
+        self, reservation: Reservation, error: BaseException, worker: WorkerRuntime, *, timeout: float | None
     ) -> Hook:
         """Rebuild the job in a fresh context, call its `failed(error)`, and return the outcome. Never raises.
 
-        `limit` is called right before the hook and returns the time limit in seconds, or 0 for no limit. `driver` is
-        queried for the job's checkpoints if one of the job's rows was deleted.
+        `timeout` is in seconds. 0 means no limit, and None means the rebuilt job's own limit.
         """
         result = [Hook.RAISED]
 
         def call() -> None:
-            result[0] = self._call_failed(reservation, error, timer, limit, driver)
+            result[0] = self._call_failed(reservation, error, worker, timeout)
 
-        scope = sentry.new_scope(reservation, self._loader.find_redactor)
+        scope = sentry.new_scope(reservation, self.resources)
         call_in_app = self._call_in_app if scope is None else partial(scope.call, self._call_in_app)
         _log_errors(Context().run, "failed() of a job", reservation, call_in_app, reservation, call)
         return result[0]
 
     def _call_failed(
-        self, reservation: Reservation, error: BaseException, timer: Timer, limit: HookLimit, driver: Driver
+        self, reservation: Reservation, error: BaseException, worker: WorkerRuntime, timeout: float | None
     ) -> Hook:
         envelope, fields = reservation.envelope, log_fields(reservation)
         self._start_redacting(envelope)
         try:
-            job = self._rebuild(envelope, lambda _: self._app.resumption.has_checkpoint(driver, reservation))
+            job = self._rebuild(envelope, lambda _: self._records.has_checkpoint(worker.driver, reservation))
         except Exception:  # without the job there is no hook to call; `job_failed` is still sent
             message = "Job %s (%s) cannot be rebuilt; its failed() is not called."
             log.exception(logger, message, envelope.id, envelope.name, fields=fields)
             return Hook.NONE
         if type(job).failed is Job.failed:
             return Hook.NONE
-        hook_context.set(HookContext(reservation, driver, self._app))
+        hook_context.set(
+            HookContext(reservation, worker.driver, records=self._records, timezone=self._services.timezone)
+        )
         try:
-            seconds = limit(job)
-            timer(seconds, lambda: await_result(job.failed(error), seconds), grace=GRACE)  # type: ignore[func-returns-value,arg-type]
+            seconds = (
+                override(resolve(job, worker.defaults), options_of(envelope)).timeout if timeout is None else timeout
+            )
+            worker.scoreboard.limit_changed(seconds)
+            worker.timer(seconds, lambda: await_result(job.failed(error), seconds), grace=GRACE)  # type: ignore[func-returns-value,arg-type]
         except BaseException as raised:  # a hook's error must not change the stored failure or stop the worker
             _explain_url_error(raised)
             message = "failed() of job %s (%s) raised."
@@ -246,18 +235,22 @@ class Executor:
 
         `call` returns the error to pass to teardown functions. `run_cleanups` returns whether any cleanups ran.
         """
-        context = self._scope.new_context()
+        job_connection.set(self.events.connection)  # needs no reset: each call has its own `contextvars.Context`
+        context = self.resources.app.app_context()
         context.__enter__()
         error: BaseException | None = None
         try:
             error = call()
         finally:
             # Do this before closing the context, so that no session stays open if a teardown function raises.
-            _log_errors(self._scope.remove_sessions, "Removing the sessions of a job", reservation)
+            _log_errors(self._remove_sessions, "Removing the sessions of a job", reservation)
             if run_cleanups():
-                _log_errors(self._scope.remove_sessions, "Removing the sessions of a middleware", reservation)
+                _log_errors(self._remove_sessions, "Removing the sessions of a middleware", reservation)
             kind, trace = (None, None) if error is None else (type(error), error.__traceback__)
             _log_errors(context.__exit__, "A teardown function after a job", reservation, kind, error, trace)
+
+    def _remove_sessions(self) -> None:
+        self.resources.sessions.remove()
 
 
 @dataclass(slots=True, eq=False, repr=False)

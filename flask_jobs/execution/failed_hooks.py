@@ -8,18 +8,16 @@ from collections.abc import Callable
 
 from .._internal import log
 from ..control import JobStopped, JobTimeout
-from ..driver import Driver, StoresFailedJobs
+from ..driver import StoresFailedJobs
 from ..driver.envelope import Fail, Hook, Reservation
 from ..driver.stored import FailedJob
 from ..errors import ConnectionLost, MaxAttemptsExceeded, StoreRefused, WorkerDied
 from ..events import log_fields
 from ..job import Job
-from ..registry.options import WorkerDefaults, override, resolve
-from ..scoreboard.writer import NullWriter
-from ..serializer.metadata import options_of
+from ..registry.options import resolve
 from .executor import Attempt, Executor
 from .outcome import NewerThanWorker, UnknownJobName, Unretryable
-from .runtime import Timer
+from .runtime import WorkerRuntime
 
 logger = logging.getLogger(__name__)
 
@@ -33,28 +31,23 @@ class FailedHooks:
 
     def __init__(
         self,
-        driver: Driver,
+        worker: WorkerRuntime,
         executor: Executor,
         *,
-        timer: Timer,
-        defaults: WorkerDefaults,
-        scoreboard: NullWriter | None = None,
         requests: deque[str] | None = None,
         on_call: Callable[[], None] = lambda: None,
     ) -> None:
-        self._driver = driver
+        self._driver = worker.driver
         self._executor = executor
-        self._scoreboard = NullWriter() if scoreboard is None else scoreboard
-        self._timer = timer
-        self._defaults = defaults
+        self._scoreboard = worker.scoreboard
+        self._worker = worker
         self._requests: deque[str] = deque() if requests is None else requests
         self._on_call = on_call
 
     def call(self, attempt: Attempt, fail: Fail, error: BaseException) -> None:
         """Call `failed()` for a job that has failed in this process."""
         if _may_have_hook(attempt):
-            timeout = attempt.options.timeout
-            self._call(fail.reservation, error, limit=lambda job: timeout, rebuilding_limit=timeout)
+            self._call(fail.reservation, error, timeout=attempt.options.timeout)
         else:
             self._record(fail.reservation, Hook.NONE)
 
@@ -91,26 +84,15 @@ class FailedHooks:
             return
         # Record this first, so that no other worker repeats the call if the hook kills this process.
         self._driver.note_hook(job_id, Hook.RAISED)
-        default = resolve(None, self._defaults).timeout
-
-        def own_limit(job: Job) -> float:
-            return override(resolve(job, self._defaults), options_of(failed.envelope)).timeout
-
         reservation = Reservation(
             failed.envelope, failed.counters, "", failed.failed_at, failed.pushed_at, history=failed.history
         )
-        self._call(reservation, _error_of(failed), limit=own_limit, rebuilding_limit=default)
+        self._call(reservation, _error_of(failed), timeout=None)
 
-    def _call(
-        self, reservation: Reservation, error: BaseException, *, limit: Callable[[Job], float], rebuilding_limit: float
-    ) -> None:
-        def begin(job: Job) -> float:
-            seconds = limit(job)
-            self._scoreboard.limit_changed(seconds)
-            return seconds
-
+    def _call(self, reservation: Reservation, error: BaseException, *, timeout: float | None) -> None:
+        rebuilding_limit = resolve(None, self._worker.defaults).timeout if timeout is None else timeout
         self._scoreboard.limit_changed(rebuilding_limit)
-        hook = self._executor.run_hook(reservation, error, timer=self._timer, limit=begin, driver=self._driver)
+        hook = self._executor.run_hook(reservation, error, self._worker, timeout=timeout)
         self._scoreboard.timer_stopped()
         self._record(reservation, hook)
 

@@ -9,8 +9,9 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Any
 
 from .._internal.redaction import HIDDEN, Redactor
-from ..driver.envelope import Envelope, Reservation
+from ..driver.envelope import Reservation
 from ..events import lifecycle, log_fields
+from ..resources import AppResources
 
 # The parts of an event that contain application data, apart from exceptions and local variables.
 _DATA_KEYS = ("breadcrumbs", "contexts", "extra", "logentry", "message", "request", "spans", "tags", "user")
@@ -20,13 +21,11 @@ _MAX_DEPTH = 10
 # Seconds that a failure report waits for space in the SDK's queue.
 _FLUSH_TIMEOUT = 1.0
 
-FindRedactor = Callable[[Envelope], Redactor | None]
 
-
-def new_scope(reservation: Reservation, find_redactor: FindRedactor = lambda envelope: None) -> SentryScope | None:
+def new_scope(reservation: Reservation, resources: AppResources | None = None) -> SentryScope | None:
     """Return a scope for this attempt, or None if the application does not use Sentry. Never imports the SDK."""
     sdk = _find_sdk()
-    return None if sdk is None else SentryScope(sdk, reservation, find_redactor)
+    return None if sdk is None else SentryScope(sdk, reservation, resources)
 
 
 def start_span(name: str, operation: str) -> AbstractContextManager[object]:
@@ -46,10 +45,10 @@ def _find_sdk() -> Any:
 class SentryScope:
     """The isolation scope of one attempt. It is entered again to report the outcome, after the store has replied."""
 
-    def __init__(self, sdk: Any, reservation: Reservation, find_redactor: FindRedactor) -> None:
+    def __init__(self, sdk: Any, reservation: Reservation, resources: AppResources | None) -> None:
         self._sdk = sdk
         self._envelope = envelope = reservation.envelope
-        self._find_redactor = find_redactor
+        self._resources = resources
         self._failure: BaseException | None = None
         self._is_reported = False
         self._hides_variables = False
@@ -90,7 +89,7 @@ class SentryScope:
                 return None
             self._is_reported = True
             event["transaction"] = self._envelope.name  # sentry-sdk 3 would report the name of the latest SQL span
-        redactor = self._find_redactor(self._envelope)
+        redactor = None if self._resources is None else self._resources.serializer.redactor(self._envelope)
         errors = event.get("exception", {}).get("values", ())
         for owner in (*errors, *event.get("threads", {}).get("values", ())):
             for frame in (owner.get("stacktrace") or {}).get("frames", ()):

@@ -11,7 +11,7 @@ import threading
 import time
 from collections import defaultdict
 from functools import cached_property
-from typing import NoReturn, Protocol
+from typing import NoReturn
 
 from .. import clock
 from ..control import CallLimit, JobStopped, ReleaseJob, Run
@@ -26,19 +26,10 @@ _LONGEST_SLEEP = 0.25
 _TICK = 0.02
 
 
-class _Attempt(Run, Protocol):
-    has_made_calls: bool
-    refused_call: BaseException | None
-
-    def has_advanced(self) -> bool: ...
-    def is_over(self) -> bool: ...
-    def seconds_left(self) -> float: ...
-
-
 class AttemptCallLimit(CallLimit):
     """One attempt's use of a limiter."""
 
-    def __init__(self, run: _Attempt, job: object, limiter: str, store: str | None) -> None:
+    def __init__(self, run: Run, job: object, limiter: str, store: str | None) -> None:
         self._run = run
         self._limiter = limiter
         self._limits = run.services.limits(limiter, job)

@@ -13,10 +13,10 @@ from __future__ import annotations
 from functools import partial
 
 from .._internal.redaction import redact
-from ..control import LockBackend, PauseKind, Run
+from ..control import PauseKind, Run
 from ..driver import Inspectable, history
 from ..driver.envelope import WaitingLine
-from ..driver.locks import Held, Holder, Taken
+from ..driver.locks import Held, Holder, LockBackend, Taken
 from ..driver.stored import State
 from .lock_holders import find_kept_holder, holders_by_key, is_mirror, is_semaphore, kept_holder
 

@@ -7,16 +7,17 @@ from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING
 
 from ..config import WITHOUT_STORE, ConnectionSettings
+from ..dispatch.dispatcher import Dispatcher
 from ..driver import Driver, WritesRecordsWithin
 from ..errors import CheckpointError, ConfigurationError, InvalidArgument
 from ..job import Job
 from ..registry.options import read_or_default
+from ..resources import AppResources
 from ..serializer.annotations import annotated_classes
 from ..sessions import transactions
 from ..sessions.connections import autocommits
 from ..sessions.internals import configured_isolation_level
 from ..sessions.write_tracker import WriteTracker
-from .context import RecordContext
 
 if TYPE_CHECKING:
     import sqlalchemy as sa
@@ -28,8 +29,9 @@ _GUARDED = "flask_jobs.atomic"
 class AtomicRequirements:
     """Checks the configuration and the transactions of one app's atomic jobs."""
 
-    def __init__(self, context: RecordContext) -> None:
+    def __init__(self, context: AppResources, dispatcher: Dispatcher) -> None:
         self._context = context
+        self._dispatcher = dispatcher
         self._verified: set[sa.Engine] = set()
 
     def check(self, name: str, settings: ConnectionSettings, driver: Driver, *, connect: bool) -> None:
@@ -85,11 +87,10 @@ class AtomicRequirements:
         return connection
 
     def _check_dispatches(self, session: Session, engine: sa.Engine | None) -> None:
-        dispatcher = self._context.dispatcher
-        for item in transactions.queued_for(session, dispatcher):
+        for item in transactions.queued_for(session, self._dispatcher):
             settings = item.connection.settings
             if item.connection.driver.durable:
-                joins = engine is not None and dispatcher.shares(item, engine)
+                joins = engine is not None and self._dispatcher.shares(item, engine)
             else:
                 joins = self._would_join(settings) and (engine is None or engine in self.faked_engines(settings))
             if not joins:

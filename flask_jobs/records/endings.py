@@ -37,25 +37,25 @@ _MAX_STORED, _MAX_IN_MEMORY = 10_000, 1_000
 _MAX_MESSAGE = 2_000
 
 
-def remember_skip(records: AppRecords, run: JobRun, skipped: Skipped) -> None:
-    """Store why the job was skipped. A plain job is left to the list of finished jobs, which costs no statement."""
-    has_details = run.progress is not None or records.options_for(run.reservation.envelope) is not None
-    if skipped.has_expired or not run.driver.durable or has_details:
-        reason = "expired" if skipped.has_expired else "skipped"
-        _remember(records, run.driver, run.reservation, reason, progress=run.progress)
+def remember_ending(records: AppRecords, run: JobRun) -> None:
+    """Store why the job was skipped, or else the attempt's last progress, which its settlement clears."""
+    match run.outcome:
+        case Skipped(has_expired=has_expired):
+            # A plain job is left to the list of finished jobs, which costs no statement.
+            has_details = run.progress is not None or records.options_for(run.reservation.envelope) is not None
+            if has_expired or not run.driver.durable or has_details:
+                reason = "expired" if has_expired else "skipped"
+                _remember(records, run.driver, run.reservation, reason, progress=run.progress)
+        case Yielded() | Done(has_result=True):  # the record has the progress already
+            pass
+        case _ if run.progress is not None:
+            _remember(records, run.driver, run.reservation, None, progress=run.progress)
+    if run.swallowed is not None and isinstance(run.outcome, Done):
+        _report_swallowed(records, run)
 
 
-def remember_progress(records: AppRecords, run: JobRun) -> None:
-    """Store the attempt's last progress, which its settlement clears. A result or a yield has stored it already."""
-    if isinstance(run.outcome, Yielded) or (isinstance(run.outcome, Done) and run.outcome.has_result):
-        return
-    _remember(records, run.driver, run.reservation, None, progress=run.progress)
-
-
-def report_swallowed(records: AppRecords, run: JobRun) -> None:
+def _report_swallowed(records: AppRecords, run: JobRun) -> None:
     """Warn about a job that succeeded by swallowing its interruption, and store the warning for the job's page."""
-    if not isinstance(run.outcome, Done):
-        return
     job, names = run.reservation, (run.reservation.envelope.id, run.reservation.envelope.name)
     message = (
         f"It caught {type(run.swallowed).__name__} and returned, so it counts as succeeded and will not run again, "

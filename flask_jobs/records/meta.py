@@ -29,13 +29,8 @@ def encode_meta(values: ValueSerializer, meta: object, *, besides: Mapping[str, 
     return encoded
 
 
-def meta_option(values: ValueSerializer, meta: object) -> Metadata:
-    """Return the dispatch option that stores this metadata."""
-    return encoded_meta_option(encode_meta(values, meta, besides={}))
-
-
 def encoded_meta_option(meta: Mapping[str, JSON]) -> Metadata:
-    """Like `meta_option`, for metadata that is already encoded."""
+    """Return the dispatch option that stores this encoded metadata."""
     return {META_OPTION: json.dumps(meta)}
 
 

@@ -9,7 +9,9 @@ from dataclasses import replace
 from functools import cached_property, partial
 
 from ..config import ConnectionSettings
+from ..dispatch.dispatcher import Dispatcher
 from ..dispatch.results import Batch
+from ..dispatch.workflows import WorkflowDispatcher
 from ..driver import Driver, KeepsRecords
 from ..driver.envelope import Envelope
 from ..driver.stored import StoredRecord
@@ -19,13 +21,13 @@ from ..job import Job
 from ..job.tasks import body_of
 from ..registry.options import RecordOptions, record_options
 from ..registry.registry import ValueCodec
+from ..resources import AppResources
 from ..serializer import metadata
 from ..serializer.codec import JSON, LoadRows, Reference
 from ..serializer.records import RECORD_SALT, RecordData, ValueSerializer, dump_record, load_record
 from ..serializer.signing import Signing
 from ..sessions.write_tracker import current_tracker
 from .atomic import AtomicRequirements, keep_transaction_open
-from .context import RecordContext
 from .meta import tracks_status
 from .step_values import restore_dispatches
 
@@ -35,11 +37,13 @@ _CLAIMS_PER_SWEEP, _SWEEP_LIMIT = 100, 200
 class AppRecords:
     """Signs and parses an app's job records, and checks whether a connection supports records."""
 
-    def __init__(self, context: RecordContext) -> None:
+    def __init__(self, context: AppResources, dispatcher: Dispatcher, workflows: WorkflowDispatcher) -> None:
         self.context = context
+        self.dispatcher = dispatcher
+        self.workflows = workflows
         self._claims = itertools.count(1)
         self._signers: dict[bool, Signing] = {}
-        self.atomic = AtomicRequirements(context)
+        self.atomic = AtomicRequirements(context, dispatcher)
 
     @cached_property
     def values(self) -> ValueSerializer:
@@ -49,7 +53,7 @@ class AppRecords:
             "flask_jobs.batch",
             Batch,
             lambda batch: [batch.id, batch.connection],
-            lambda stored: context.workflows.restore_batch(*stored),
+            lambda stored: self.workflows.restore_batch(*stored),
         )
         return ValueSerializer(
             context.registry, context.serializer.references, batch_codec=codec, max_payload=context.config.max_payload

@@ -132,7 +132,7 @@ class CheckpointsWithSteps(CheckpointsWithErrors):
         return session is not None and (transactions.has_uncommitted_work(session) or self._has_deferred_jobs())
 
     def _has_deferred_jobs(self) -> bool:
-        return bool(transactions.queued_for(self._context.sessions.existing(), self._context.dispatcher))
+        return bool(transactions.queued_for(self._context.sessions.existing(), self._records.dispatcher))
 
     def _move_cursor(self, name: str, data: RecordData) -> RecordData:
         """Note that the cursor moves, and return the record to store."""

@@ -159,7 +159,7 @@ class CheckpointsWithWaits(CheckpointsWithSteps):
     @contextmanager
     def _inside_check(self, name: str, timeout: object) -> Iterator[StoredWait]:
         kind, context = WaitKind.GATE if self._waits_after_pages else WaitKind.CHECK, self._context
-        holding = transactions.holding_back(context.dispatcher) if context.sessions.can_defer else nullcontext()
+        holding = transactions.holding_back(self._records.dispatcher) if context.sessions.can_defer else nullcontext()
         self._caught.on_pass()
         with self._inside_step(name), holding:
             yield self._begin_wait(name, kind, timeout)

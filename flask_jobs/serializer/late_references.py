@@ -3,23 +3,22 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Collection, Mapping
 from functools import cached_property
 from typing import TYPE_CHECKING
 
 from ..registry.registry import Registry
+from ..sessions.base import SessionGetter
 from .codec import Reference
 
 if TYPE_CHECKING:
-    from sqlalchemy.orm import Session
-
     from .references import ModelReferences
 
 
 class LateReferences:
     """A proxy that imports `ModelReferences` only once the app has imported the ORM or a job refers to a row."""
 
-    def __init__(self, registry: Registry, session: Callable[[], Session]) -> None:
+    def __init__(self, registry: Registry, session: SessionGetter) -> None:
         self._registry = registry
         self._session = session
 

@@ -16,6 +16,7 @@ from sqlalchemy.types import TypeDecorator, TypeEngine
 from ..errors import ModelNotFound, NotRegistered, UnrebuildableJob, UnserializableJob
 from ..registry.inheritance import qualify
 from ..registry.registry import Model, Registry, kebab
+from ..sessions.base import SessionGetter
 from ..sessions.internals import is_flushing, marked_as_flushing
 from ..sessions.own_reads import own_reads
 from ..sessions.plain_rows import read_plain_rows
@@ -34,7 +35,7 @@ class ModelReferences:
     `autocommit`, rows are read without a transaction where that is safe.
     """
 
-    def __init__(self, registry: Registry, session: Callable[[], Session], *, autocommit: bool = False) -> None:
+    def __init__(self, registry: Registry, session: SessionGetter, *, autocommit: bool = False) -> None:
         self._autocommit = autocommit
         self._registry = registry
         self._session = session
@@ -222,7 +223,7 @@ def _current_identity(state: InstanceState[Any]) -> PrimaryKey | None:
 
 
 def _convert(
-    convert: Callable[..., object], key: PrimaryKey, mapper: Mapper[Any], session: Callable[[], Session]
+    convert: Callable[..., object], key: PrimaryKey, mapper: Mapper[Any], session: SessionGetter
 ) -> PrimaryKey:
     return tuple(
         convert(part, column.type, lambda: session().get_bind(mapper=mapper).dialect)

@@ -7,9 +7,9 @@ its fields and its metadata. If the job has rows or tags, their digests come fir
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
-from typing import NoReturn, TypedDict
+from typing import TYPE_CHECKING, NoReturn, TypedDict
 
 from .._internal.redaction import HIDDEN, Redactor, sensitive_names
 from ..driver.envelope import Envelope
@@ -32,6 +32,9 @@ from .metadata import JobTick, Metadata, dispatched_meta, metadata_of, options_o
 from .row_lists import IncompleteRowList, has_incomplete_list
 from .sensitive import hidden_fields, redactor_for, warn_of_unmatched
 from .signing import Signing
+
+if TYPE_CHECKING:
+    from ..tracing import Tracing
 
 FORMAT = 1
 """The version of the body format."""
@@ -67,10 +70,7 @@ class Payload(TypedDict):
 
 
 class Serializer:
-    """Encodes and decodes the jobs of one registry. `max_payload` is in bytes.
-
-    `trace` is called with a job's name, queue and id to record the dispatch. It returns the trace context to store.
-    """
+    """Encodes and decodes the jobs of one registry. `max_payload` is in bytes."""
 
     def __init__(
         self,
@@ -79,9 +79,9 @@ class Serializer:
         signer: Signing,
         references: LateReferences,
         max_payload: int = 1_048_576,
-        trace: Callable[[str, str, str], Metadata] | None = None,
+        tracing: Tracing | None = None,
     ) -> None:
-        self._trace = trace
+        self._tracing = tracing
         self._registry = registry
         self.carried = registry.carried
         self._signer = signer
@@ -111,7 +111,7 @@ class Serializer:
         fields, rows = self._encode_fields(name, job)
         carried = self._registry.carried
         values = carried.read() if carried.by_name else None
-        trace = None if self._trace is None or not job_id else self._trace(name, queue, job_id)
+        trace = None if self._tracing is None or not job_id else self._tracing.dispatch(name, queue, job_id)
         redactor = None
         if job.sensitive:
             warn_of_unmatched(cls, name, fields)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
 from ..errors import ConfigurationError
 from .transactions import end_snapshot, holds_write_lock
@@ -20,6 +20,12 @@ SESSION_SETUP_ADVICE = (
     "Initialise Flask-SQLAlchemy or Flask-SQLAlchemy-Lite on the app, or pass a session: "
     "Jobs(session=scoped_session(...)). You can also pass one per dispatch: dispatch(job, session=session)."
 )
+
+
+class SessionGetter(Protocol):
+    """Returns the session in which to load rows. Implemented by `AppResources.current_session`."""
+
+    def __call__(self) -> Session: ...
 
 
 class Sessions(ABC):

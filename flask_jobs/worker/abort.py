@@ -10,7 +10,7 @@ from types import FrameType
 
 from .. import clock
 from ..control import JobInterrupted, JobTimeout
-from ..execution.runtime import never
+from ..execution.runtime import Timer, never
 from ..execution.timeouts import JobTimer
 from ..scoreboard.writer import NullWriter
 from . import subprocesses
@@ -28,7 +28,7 @@ _SIGNAL_EXIT_CODES = frozenset(code for number in STOP_SIGNALS for code in (-num
 _HANDLED_SIGNAL_EXIT_CODE = 255
 
 
-class AbortingTimer:
+class AbortingTimer(Timer):
     """Wraps the timer of a worker thread, and cleans up after each call that the timer interrupts.
 
     The job's `finally` blocks run before the cleanup, unless the thread is blocked on an SQL statement or subprocess.

@@ -23,12 +23,16 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from queue import SimpleQueue
+from typing import TYPE_CHECKING
 
 from .. import clock
 from .._internal.ids import new_id
 from ..driver import Driver
 from ..driver.envelope import Exchange, Popped, Reservation, Room, Settled, Settlement
 from .wildcard import QueueWildcard, WildcardRotation, wait_for_jobs
+
+if TYPE_CHECKING:
+    from .row_loader import RowLoader
 
 MAX_PREFETCH = 50
 """The maximum number of jobs that one pop reserves."""
@@ -89,7 +93,7 @@ class Fetcher:
         wildcard: QueueWildcard | None = None,
     ) -> None:
         self.run_times = RunTimes()
-        self.on_popped: Callable[[Sequence[Reservation]], None] = lambda reservations: None
+        self.row_loader: RowLoader | None = None
         self._driver = driver
         self._queues = queues
         self._order = QueueOrder(queues, shares)
@@ -193,7 +197,8 @@ class Fetcher:
             exchange = self._driver.exchange(settlements, queues, token, room)
         else:
             exchange = Exchange(Settled(), self._driver.pop(queues, token, room))
-        self.on_popped(exchange.popped.reservations)
+        if self.row_loader is not None:
+            self.row_loader.expect(exchange.popped.reservations)
         if self._rotation is not None:
             self._rotation.advance(exchange.popped.reservations)
         if len(requests) == 1:

@@ -113,10 +113,10 @@ def create_threads(
     if "sqlalchemy.orm" in sys.modules:  # otherwise the app has no models
         from .row_loader import RowLoader
 
-        rows = RowLoader(bound.state)
-        executor = bound.state.new_executor(bound.name, decode=rows.decode, reload_rows=rows.reload)
+        rows = RowLoader(bound.state.resources)
+        executor = bound.state.new_executor(bound.name, loader=rows)
         if fetcher is not None and settings.prefetch_rows:
-            fetcher.on_popped = rows.expect
+            fetcher.row_loader = rows
             stack.enter_context(rows.writes.listening())
     make = partial(
         Worker,

@@ -24,12 +24,13 @@ from sqlalchemy.orm.attributes import instance_state
 from sqlalchemy.pool import ConnectionPoolEntry, Pool
 
 from .. import clock
-from ..app_state import AppState
 from ..driver.envelope import Envelope, Reservation
 from ..errors import JobsError
+from ..execution.runtime import JobLoader
 from ..job import Job
 from ..registry.options import record_options
-from ..serializer.codec import InvalidValue, Reference
+from ..resources import AppResources
+from ..serializer.codec import InvalidValue, LoadRows, Reference
 from ..serializer.decoding import references_in
 from ..serializer.key_query import VALUES
 from ..serializer.references import ModelReferences
@@ -77,13 +78,13 @@ class _Group:
     lock: threading.Lock = field(default_factory=threading.Lock)
 
 
-class RowLoader:
+class RowLoader(JobLoader):
     """Rebuilds the jobs of a worker process. Its threads share one instance."""
 
-    def __init__(self, state: AppState) -> None:
+    def __init__(self, resources: AppResources) -> None:
+        super().__init__(resources)
         self.writes = RecentWrites()
-        self._state = state
-        self._references = ModelReferences(state.registry, lambda: state.sessions.current(), autocommit=True)
+        self._references = ModelReferences(resources.registry, resources.current_session, autocommit=True)
         self._pending: dict[str, _PendingJob] = {}
         self._models_with_related_rows: set[str] = set()
 
@@ -104,20 +105,20 @@ class RowLoader:
         """Rebuild the job, with its rows in the current session."""
         job = self._pending.pop(envelope.id, None)
         if job is None or job.envelope is not envelope:
-            return self._state.serializer.decode(envelope, self._load_alone, restores=True)
-        return self._state.serializer.decode(envelope, partial(self._load, job), restores=True, payload=job.payload)
+            return self._resources.serializer.decode(envelope, self._load_alone, restores=True)
+        return self._resources.serializer.decode(envelope, partial(self._load, job), restores=True, payload=job.payload)
 
-    def reload(self, envelope: Envelope) -> None:
+    def reload(self, envelope: Envelope, load: LoadRows | None = None) -> None:
         """Read the job's rows again, for example because it has just taken a lock."""
-        session = self._state.sessions.existing()
+        session = self._resources.sessions.existing()
         if session is None or not reread_plain_rows(session, session.info.get(_ATTACHED, frozenset())):
-            self._state.reload_rows(envelope, self._references.reload)
+            super().reload(envelope, load or self._references.reload)
 
     def _read_shareable(self, envelope: Envelope) -> tuple[Payload, set[Reference]] | None:
         """Return the job's payload and references, or None if it must load its rows itself."""
         try:
-            payload = self._state.serializer.read_payload(envelope)
-            cls, references = self._state.registry.job_class(envelope.name), set(references_in(payload["fields"]))
+            payload = self._resources.serializer.read_payload(envelope)
+            cls, references = self._resources.registry.job_class(envelope.name), set(references_in(payload["fields"]))
         except (JobsError, InvalidValue):
             return None
         is_atomic = (options := record_options(cls)) is not None and options.atomic
@@ -127,7 +128,7 @@ class RowLoader:
         return (payload, references) if is_shareable and type(payload.get("meta")) is dict else None
 
     def _load(self, job: _PendingJob, references: Collection[Reference]) -> Rows:
-        session, group, rows = self._state.sessions.current(), job.group, None
+        session, group, rows = self._resources.sessions.current(), job.group, None
         if _is_unused(session) and group.lock.acquire(timeout=MAX_AGE):
             try:
                 others, group.jobs = [other for other in group.jobs if other is not job], []
@@ -140,14 +141,14 @@ class RowLoader:
     def _load_alone(self, references: Collection[Reference]) -> Rows:
         if not references:
             return {}
-        session = self._state.sessions.current()
+        session = self._resources.sessions.current()
         rows = self._references.read_plain(references, session) if _is_unused(session) else {}
         return _attach_directly(rows, session) if len(rows) == len(references) else self._references.load(references)
 
     def _has_load_listeners(self, references: Collection[Reference], session: Session) -> bool:
         """Whether loading the rows runs the app's code, which must do so once, in the context of the row's job."""
         names = {reference.model for reference in references}
-        mappers: list[Mapper[Any]] = [class_mapper(self._state.registry.model_named(name).cls) for name in names]
+        mappers: list[Mapper[Any]] = [class_mapper(self._resources.registry.model_named(name).cls) for name in names]
         managers = (each.class_manager for mapper in mappers for each in mapper.self_and_descendants)
         return has_listeners(session, "loaded_as_persistent") or any(has_listeners(each, "load") for each in managers)
 

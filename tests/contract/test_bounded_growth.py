@@ -16,7 +16,8 @@ from flask_jobs.driver.rate_limits import Quota
 from flask_jobs.drivers.database import metadata
 from flask_jobs.execution.inline import InlineWorker
 from flask_jobs.execution.runner import HeldJob
-from flask_jobs.execution.runtime import untimed
+from flask_jobs.execution.runtime import WorkerRuntime
+from flask_jobs.registry.options import WorkerDefaults
 from flask_jobs.testing.contract.support import holder, pop
 from tests.support.databases import MARIADB, POSTGRESQL
 from tests.support.servers import keys_of, own_prefix, plain_client, required_redis
@@ -72,7 +73,7 @@ class Load:
     def __init__(self, shop, advance):
         self.shop, self.jobs, self.driver, self.advance = shop, shop.jobs, shop.driver(), advance
         name = shop.state.connections.settings(None).name
-        self.worker = InlineWorker(self.driver, shop.state.executor(name), shop.state.events(name), timer=untimed)
+        self.worker = InlineWorker(WorkerRuntime(self.driver, WorkerDefaults(timeout=None)), shop.state.executor(name))
         self.jobs.limiter("key", lambda job: Limit.per_second(1).by(job.arguments["key"]))
 
         @self.jobs.task("limited", middleware=lambda key: [ConcurrencyLimit(key, 2), RateLimited("key")])

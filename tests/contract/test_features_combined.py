@@ -27,7 +27,8 @@ from flask_jobs.driver.envelope import Ack
 from flask_jobs.driver.stored import State
 from flask_jobs.execution.inline import InlineWorker
 from flask_jobs.execution.runner import HeldJob
-from flask_jobs.execution.runtime import untimed
+from flask_jobs.execution.runtime import WorkerRuntime
+from flask_jobs.registry.options import WorkerDefaults
 from flask_jobs.testing.contract.support import pop
 from tests.contract.model import Model, ModelBatch, Traits
 from tests.support.apps import Order
@@ -101,7 +102,7 @@ class FeaturesMachine(RuleBasedStateMachine):
         advance(WINDOW - clock.now() % WINDOW)
         self.shop, self.jobs, self.driver, self.advance = shop, shop.jobs, shop.driver(), advance
         name = shop.state.connections.settings(None).name
-        self.worker = InlineWorker(self.driver, shop.state.executor(name), shop.state.events(name), timer=untimed)
+        self.worker = InlineWorker(WorkerRuntime(self.driver, WorkerDefaults(timeout=None)), shop.state.executor(name))
         self.model = Model()
         self.ids, self.reservations, self.expired = {}, {}, {}
         self.batches, self.on_commit, self.deferred_keys = [], [], set()

@@ -34,7 +34,7 @@ UNNAMED = {
     "execution/executor.py": 1,
     "execution/failed_hooks.py": 1,
     "execution/pipeline.py": 1,
-    "middleware/services.py": 1,
+    "middleware_services.py": 1,
     "operations/jobs/queries.py": 1,
     "operations/notes/audit_log.py": 1,
     "records/batches.py": 1,

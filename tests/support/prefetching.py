@@ -20,8 +20,8 @@ class PrefetchingWorker:
     def __init__(self, state):
         self._state, self._connection = state, state.config.default
         self._driver = state.connections.driver(self._connection)
-        self.loader = RowLoader(state)
-        self._executor = state.new_executor(self._connection, decode=self.loader.decode, reload_rows=self.loader.reload)
+        self.loader = RowLoader(state.resources)
+        self._executor = state.new_executor(self._connection, loader=self.loader)
         self._reserved = []
 
     def fetch(self, limit=50):

@@ -1,13 +1,14 @@
 """A worker's job sees its row as it is under the lock, whatever has happened to the instance before."""
 
 from contextlib import ExitStack
-from unittest.mock import Mock
+from unittest.mock import create_autospec
 
 import pytest
 import sqlalchemy as sa
 from sqlalchemy.orm import DeclarativeBase, relationship
 
 from flask_jobs import WithoutOverlapping
+from flask_jobs.execution.runtime import JobLoader
 from tests.support.stores import SQL, change_elsewhere, command, on
 
 
@@ -40,8 +41,9 @@ def tables(shop):
 
 @on(*SQL)
 @pytest.mark.usefixtures("tables")
-def test_only_an_untouched_row_is_reread_outside_the_session(shop, jobs):
-    session_reload = shop.state.reload_rows = Mock(wraps=shop.state.reload_rows)
+def test_only_an_untouched_row_is_reread_outside_the_session(shop, jobs, monkeypatch):
+    session_reload = create_autospec(JobLoader.reload, side_effect=JobLoader.reload)
+    monkeypatch.setattr(JobLoader, "reload", session_reload)
     session, seen, direct, fired, kept, listeners = shop.session, {}, set(), set(), [], ExitStack()
 
     def listen(target, event):

@@ -68,7 +68,7 @@ class Deployment:
     def bind(self, connection: str) -> BoundConnection:
         """Return the connection with its driver. Raises `ConfigurationError` if it cannot be used."""
         driver = self.state.connections.driver(connection)
-        self.state.serializer_for(driver)
+        self.state.resources.serializer_for(driver)
         return BoundConnection(self.state, self.state.connections.settings(connection), driver)
 
     @cached_property

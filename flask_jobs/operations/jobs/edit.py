@@ -114,7 +114,7 @@ def _changed(bound: BoundConnection, job: FailedJob, fields: Mapping[str, object
     builder = bound.state.dispatcher.builder
     with bound.state.isolated_context():
         # Restore the context values carried by the job, so that the new job inherits them.
-        found = bound.state.serializer_for(bound.driver).decode(job.envelope, restores=True)
+        found = bound.state.resources.serializer_for(bound.driver).decode(job.envelope, restores=True)
         named = builder.connection_for(None, Options(connection=bound.name))
         return builder.build_changed(_with_fields(found, job.name, fields), named, job.envelope)
 

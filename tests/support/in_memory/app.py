@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
+from types import SimpleNamespace
 from typing import Any, NoReturn
 
 from flask_jobs.driver.envelope import Envelope, Hook, Reservation
 from flask_jobs.drivers.memory.driver import MemoryDriver
 from flask_jobs.errors import ConfigurationError, UnknownJob
 from flask_jobs.events import JobEvents
-from flask_jobs.execution.executor import Attempt, AttemptScope, Executor, JobLoader
-from flask_jobs.execution.pipeline import AppRuntime
+from flask_jobs.execution.executor import Attempt, Executor
 from flask_jobs.execution.runtime import WorkerRuntime, never, untimed
 from flask_jobs.job import Job
 from flask_jobs.registry.options import WorkerDefaults
@@ -29,14 +29,27 @@ class NoServices:
     """Middleware services without limiters or stores."""
 
     releases_spend_attempts = False
+    global_middleware = ()
     timezone = "UTC"
     lock_backend = limits = name_of = keep_extending = unavailable
 
 
-class NoResumption:
-    """Reports that no job has passed a checkpoint."""
+class NoRecords:
+    """Reports that no job has a record or a batch."""
 
-    decode = unavailable
+    decode_resumed = open_checkpoints = unavailable
+
+    def needs_record(self, envelope: Envelope) -> bool:
+        return False
+
+    def read_meta(self, driver: object, reservation: Reservation) -> dict[str, object]:
+        return {}
+
+    def find_batch(self, envelope: Envelope) -> None:
+        return None
+
+    def remember_ending(self, run: object) -> None:
+        pass
 
     def has_checkpoint(self, driver: object, reservation: Reservation, *, surely: bool = False) -> bool:
         return False
@@ -53,21 +66,16 @@ class App:
         self.on_cleanup: Callable[[], object] = lambda: None
         self.on_teardown: Callable[[], object] = lambda: None
         self.events = JobEvents(self, "main")
-        loader = JobLoader(self.decode, find_redactor=lambda envelope: None, retry_options=lambda envelope: {})
-        scope = AttemptScope(self.context, self.cleanup, holds_sqlite_lock=lambda: False, run_in_span=None)
-        runtime = AppRuntime(
-            middleware=(),
-            services=NoServices(),
-            find_batch=lambda batch_id: None,
-            reload_rows=lambda envelope: None,
-            track_writes=lambda: None,
-            record_options=lambda envelope: None,
-            new_checkpoints=unavailable,
-            resumption=NoResumption(),
-            remember_skip=lambda run, skipped: None,
-            read_stored_meta=lambda driver, reservation: {},
+        resources = SimpleNamespace(
+            app=SimpleNamespace(app_context=self.context),
+            sessions=SimpleNamespace(remove=self.cleanup, existing=lambda: None, holds_sqlite_lock=lambda: False),
+            serializer=SimpleNamespace(redactor=lambda envelope: None, retry_options=lambda envelope: {}),
+            find_tracing=lambda: None,
         )
-        self.executor = Executor(loader=loader, scope=scope, app=runtime, events=self.events)
+        self.executor = Executor(resources, loader=self, records=NoRecords(), services=NoServices(), events=self.events)
+
+    def reload(self, envelope: Envelope) -> None:
+        pass
 
     def decode(self, envelope: Envelope) -> Job:
         self.calls.append("decode")
@@ -102,8 +110,9 @@ class App:
 
     def run_hook(self, error: BaseException, **overrides: Any) -> Hook:
         """Call `failed()` of the job, by default without a time limit."""
-        defaults = {"timer": untimed, "limit": lambda job: 0, "driver": MemoryDriver()}
-        return self.executor.run_hook(reservation(), error, **(defaults | overrides))
+        timeout = overrides.pop("timeout", 0)
+        worker = replace(WorkerRuntime(MemoryDriver()), **overrides)
+        return self.executor.run_hook(reservation(), error, worker, timeout=timeout)
 
 
 def job(handle: Callable[..., object], **members: Any) -> Job:

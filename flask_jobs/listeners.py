@@ -5,23 +5,21 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
-from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
 from blinker import NamedSignal, Signal
 from flask import Flask, current_app, has_app_context
 from werkzeug.local import LocalProxy
 
-from ..errors import InvalidArgument, UnknownJob
-from ..events import OWN_SIGNALS, worker_idle
-from ..job import Task
-from ..registry.options import read_or_default
-from ..registry.registry import Registry
-from .results import Options
+from .dispatch.results import Options
+from .errors import InvalidArgument, UnknownJob
+from .events import OWN_SIGNALS, worker_idle
+from .job import Task
+from .registry.options import read_or_default
+from .registry.registry import Registry
 
 if TYPE_CHECKING:
-    from ..drivers.connections import Connections
-    from ..serializer.serializer import Serializer
-    from .dispatcher import Dispatcher
+    from .app_state import AppState
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -32,28 +30,11 @@ _LOCAL = frozenset({"job", "error"})
 _POSITIONAL = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
 
 
-class ListenerContext(Protocol):
-    """The parts of an app that a listener needs to dispatch its job. Implemented by `AppState`."""
-
-    app: Flask
-    connections: Connections
-    dispatcher: Dispatcher
-    test_run_ids: set[str]
-
-    @property
-    def serializer(self) -> Serializer: ...
-    def isolated_context(self) -> AbstractContextManager[None]: ...
-
-
 class Listeners:
-    """The listeners registered on a `Jobs` object, which keeps them alive.
+    """The listeners registered on a `Jobs` object, which keeps them alive."""
 
-    `state_of` returns the state of an app (by default the current app), or None if the app does not use this `Jobs`.
-    """
-
-    def __init__(self, registry: Registry, state_of: Callable[[Flask | None], ListenerContext | None]) -> None:
-        self._registry = registry
-        self.state_of = state_of
+    def __init__(self, registry: Registry) -> None:
+        self.registry = registry
         self._by_name: dict[str, _Listener] = {}
 
     def listen(
@@ -70,7 +51,7 @@ class Listeners:
                 "A job cannot listen to worker_idle: running it would trigger the signal again, in an infinite loop. "
                 "Connect a plain receiver: worker_idle.connect(...)."
             )
-        register_task = self._registry.task(name, aliases=aliases, **options)
+        register_task = self.registry.task(name, aliases=aliases, **options)
 
         def add(function: Callable[P, R]) -> Task[P, R]:
             task = register_task(function)
@@ -87,7 +68,7 @@ class Listeners:
         if not _is_library_signal(signal) or not isinstance(name, str):
             return False
         try:
-            known = self._registry.name_of(self._registry.job_class(name))
+            known = self.registry.name_of(self.registry.job_class(name))
         except UnknownJob:
             return False
         return known in self._by_name and _is_library_signal(self._by_name[known].signal)
@@ -120,8 +101,10 @@ class _Listener:
             )
 
     def __call__(self, sender: Any, /, **payload: object) -> None:
+        from .app_state import state_if_any  # keeps `import flask_jobs` fast
+
         sender = _unwrap_proxy(sender)
-        state = self._listeners.state_of(sender if isinstance(sender, Flask) else None)
+        state = state_if_any(sender if isinstance(sender, Flask) else None, self._listeners.registry)
         if (
             state is None
             or self._listeners.would_recurse(self.signal, payload)
@@ -130,12 +113,12 @@ class _Listener:
             return
         self._check(payload)
         with _context_of(state):
-            first = sender if state.serializer.can_store(self._task.job, self._sender, sender) else None
+            first = sender if state.resources.serializer.can_store(self._task.job, self._sender, sender) else None
             accepted = payload.keys() - self._unstorable if self._takes_all else self._accepted
             arguments = {key: value for key, value in payload.items() if key in accepted}
             state.dispatcher.dispatch(self._task(first, **arguments), Options())
 
-    def _would_outlive_test_run(self, state: ListenerContext, payload: Mapping[str, object]) -> bool:
+    def _would_outlive_test_run(self, state: AppState, payload: Mapping[str, object]) -> bool:
         """Whether the listener's job would be stored with the id of a `Jobs.run` job, which is never stored."""
         is_test_run = _is_library_signal(self.signal) and payload.get("job_id") in state.test_run_ids
         return is_test_run and state.connections.stores(read_or_default(self._task.job, "connection"), [self._task.job])
@@ -162,7 +145,7 @@ def _unwrap_proxy(sender: Any) -> Any:
     return sender._get_current_object() if isinstance(sender, LocalProxy) else sender
 
 
-def _context_of(state: ListenerContext) -> AbstractContextManager[None]:
+def _context_of(state: AppState) -> AbstractContextManager[None]:
     """Reuse the current app context so that the dispatch joins its transaction. Create a context if there is none."""
     has_context = has_app_context() and _unwrap_proxy(current_app) is state.app
     return nullcontext() if has_context else state.isolated_context()

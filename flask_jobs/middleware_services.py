@@ -7,63 +7,47 @@ import os
 import threading
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
-from .. import clock
-from .._internal import log
-from .._internal.app_warnings import warn
-from .._internal.threads import start_with_signals_blocked
-from ..config import MEMORY
-from ..control import LockBackend
-from ..driver import KeepsLocks, Transactional
-from ..driver.locks import Store
-from ..drivers.connections import Connections
-from ..drivers.memory.lock_backend import MemoryLockBackend
-from ..errors import ConfigurationError, ConnectionLost, StoreRefused
-from ..job import Job
-from ..registry.limits import Limit
-from ..registry.registry import Registry
-from ..sessions.transactions import holds_write_lock
+from . import clock
+from ._internal import log
+from ._internal.app_warnings import warn
+from ._internal.threads import start_with_signals_blocked
+from .config import MEMORY
+from .driver import KeepsLocks, Transactional
+from .driver.locks import LockBackend, Store
+from .drivers.memory.lock_backend import MemoryLockBackend
+from .errors import ConfigurationError, ConnectionLost, StoreRefused
+from .job import Job
+from .registry.limits import Limit
+from .resources import AppResources
+from .sessions.transactions import holds_write_lock
 
-if TYPE_CHECKING:
-    from sqlalchemy.orm import Session
-
-logger = logging.getLogger(__name__)
+logger = logging.getLogger("flask_jobs.middleware.services")
 
 
-class AppServices:
-    """The `MiddlewareServices` of one connection.
+class MiddlewareServices:
+    """The limiters, lock backends and job names available to the middleware of one connection.
 
     `local` is shared by all connections of the app. In a test, `test_backend` returns a substitute for the named store.
     """
 
     def __init__(
         self,
+        resources: AppResources,
         connection: str,
         *,
-        connections: Connections,
-        registry: Registry,
         local: LocalServices,
-        find_session: Callable[[], Session | None],
-        test_backend: Callable[[str], Store] | None = None,
+        test_backend: Callable[[str], Store] | None,
     ) -> None:
+        self.global_middleware = resources.config.middleware
+        self.releases_spend_attempts = resources.config.releases_spend
+        self.timezone = resources.config.timezone
+        self._resources = resources
         self._connection = connection
-        self._connections = connections
-        self._registry = registry
+        self._connections = resources.connections
         self._local = local
-        self._find_session = find_session
         self._test_backend = test_backend
         self.is_test = test_backend is not None
-
-    @property
-    def releases_spend_attempts(self) -> bool:
-        """Whether, by default, releasing a job before `handle()` has started counts as an attempt."""
-        return self._connections.config.releases_spend
-
-    @property
-    def timezone(self) -> str:
-        """The default time zone for schedules: JOBS_TIMEZONE."""
-        return self._connections.config.timezone
 
     def lock_backend(self, name: str | None) -> LockBackend:
         """Return the named store (a connection, or "memory"), or the JOBS_STORE default if `name` is None."""
@@ -94,7 +78,7 @@ class AppServices:
         driver = None if self.is_test or connection == MEMORY else self._connections.driver(connection)
         if not isinstance(driver, Transactional) or not driver.has_one_writer:
             return lambda: None
-        session = self._find_session()
+        session = self._resources.sessions.current() if self._resources.sessions.engines() else None
 
         def check() -> None:
             if session is not None and holds_write_lock(session, driver.shares):
@@ -107,12 +91,12 @@ class AppServices:
 
     def limits(self, limiter: str, job: object) -> Sequence[Limit]:
         """Return the rate limits that the named limiter applies to the job."""
-        return self._registry.limits_of(limiter, job)
+        return self._resources.registry.limits_of(limiter, job)
 
     def name_of(self, job: object) -> str:
         """Return the job's registered name, even if the job was stored under an alias."""
         assert isinstance(job, Job)
-        return self._registry.name_of(job)
+        return self._resources.registry.name_of(job)
 
     def keep_extending(self, what: str, extend: Callable[[], bool], *, seconds: float) -> Callable[[], None]:
         """Call `extend` at intervals shorter than `seconds`. Returns a function that stops the calls."""

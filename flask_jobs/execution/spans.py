@@ -1,0 +1,48 @@
+"""Records the outcome of an attempt on its OpenTelemetry span."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from ..control import JobStopped
+from ..driver.stop_requests import read_cancel_request
+from ..errors import ConnectionLost, MaxAttemptsExceeded
+from .outcome import Cancelled, Done, Interrupted, Outcome, Released, Skipped
+from .pipeline import JobRun
+
+if TYPE_CHECKING:
+    from opentelemetry.trace import Span
+
+    from ..tracing import Tracing
+
+_RELEASED, _OUTCOME, _REASON, _DELAY = "put back", "flask_jobs.outcome", "flask_jobs.reason", "flask_jobs.delay"
+
+
+def _find_outcome(run: JobRun) -> Outcome | None:
+    """Return the attempt's outcome. The span ends before the worker distinguishes a cancellation from a stop."""
+    # A job that its first worker could not cancel may have no attempt left.
+    if run.outcome is not None and isinstance(getattr(run.outcome, "error", None), JobStopped | MaxAttemptsExceeded):
+        with suppress(ConnectionLost):
+            if read_cancel_request(run.driver, run.reservation):
+                return Cancelled(run.outcome)
+    return run.outcome
+
+
+def record_outcome(tracing: Tracing, span: Span, run: JobRun) -> None:
+    """Record the attempt's outcome on the span: whether the job was released, or which error it raised."""
+    if (outcome := _find_outcome(run)) is not None:
+        span.set_attribute(_OUTCOME, type(outcome).__name__.lower())
+    match outcome:
+        case None | Done() | Cancelled():
+            pass
+        case Skipped(reason):
+            span.set_attribute(_REASON, reason)
+        case Released(delay, reason):
+            span.add_event(_RELEASED, {_REASON: reason, _DELAY: delay})
+        case Interrupted(reason):
+            span.add_event(_RELEASED, {_REASON: reason})
+        case _:
+            error = getattr(outcome, "error", None)
+            if isinstance(error, BaseException):
+                tracing.record_error(span, error)
