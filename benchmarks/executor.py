@@ -21,7 +21,7 @@ from flask_jobs.driver.envelope import Counters, Envelope, Reservation
 from flask_jobs.driver.pushes import Push, Pushed
 from flask_jobs.drivers.memory.driver import MemoryDriver
 from flask_jobs.execution.attempt_log import AttemptLog
-from flask_jobs.execution.runner import HeldJob, JobRunner
+from flask_jobs.execution.processor import HeldJob, ReservationProcessor
 from flask_jobs.execution.runtime import WorkerRuntime
 from flask_jobs.execution.timeouts import SignalTimer
 from flask_jobs.scoreboard.scoreboard import RING_SIZE, MessageRing, Scoreboard
@@ -48,7 +48,7 @@ def executor_alone(state: AppState, jobs: int) -> float:
     held_jobs = [_held_job(envelope) for envelope in _envelopes(state, jobs)]
     with _scoreboard_writer() as scoreboard, SignalTimer() as timer:
         executor = state.executor(state.config.default)
-        runner = JobRunner(
+        runner = ReservationProcessor(
             WorkerRuntime(MemoryDriver(), timer=timer, scoreboard=scoreboard), executor, jitter=random.random
         )
         began = time.process_time()
@@ -67,8 +67,8 @@ def memory_driver(state: AppState, jobs: int) -> float:
         attempt_log = AttemptLog(lambda message: ring.write(message) or bool(ring.read()))
         context = WorkerContext(writer, attempt_log=attempt_log)
         settings = WorkerSettings(queues=(QUEUE,), stop_when_empty=True)
-        executor, events = state.executor(name), state.events(name)
-        worker = Worker(driver, executor, events=events, settings=settings, context=context)
+        executor = state.executor(name)
+        worker = Worker(driver, executor, settings=settings, context=context)
         began = time.process_time()
         worker.run()
         return time.process_time() - began

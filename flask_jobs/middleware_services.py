@@ -14,11 +14,11 @@ from ._internal.app_warnings import warn
 from ._internal.threads import start_with_signals_blocked
 from .config import MEMORY
 from .driver import KeepsLocks, Transactional
-from .driver.locks import LockBackend, Store
+from .driver.locks import Store
 from .drivers.memory.lock_backend import MemoryLockBackend
 from .errors import ConfigurationError, ConnectionLost, StoreRefused
 from .job import Job
-from .registry.limits import Limit
+from .registry.limits import Limit, LockBackend
 from .resources import AppResources
 from .sessions.transactions import holds_write_lock
 
@@ -44,24 +44,23 @@ class MiddlewareServices:
         self.timezone = resources.config.timezone
         self._resources = resources
         self._connection = connection
-        self._connections = resources.connections
         self._local = local
         self._test_backend = test_backend
         self.is_test = test_backend is not None
 
     def lock_backend(self, name: str | None) -> LockBackend:
         """Return the named store (a connection, or "memory"), or the JOBS_STORE default if `name` is None."""
-        lock_seconds = self._connections.settings(self._connection).retry_after
-        store = self._connections.config.store if name is None else name
+        lock_seconds = self._resources.connections.settings(self._connection).retry_after
+        store = self._resources.config.store if name is None else name
         connection = self._connection if store is None else store
         if store is not None and store != MEMORY:
-            self._connections.settings(store)  # rejects an unknown name, even in a test
+            self._resources.connections.settings(store)  # rejects an unknown name, even in a test
         if self._test_backend is not None:
             found = self._test_backend(connection)
             return LockBackend(found, lock_seconds, shares_connection=found is self._test_backend(self._connection))
         if store == MEMORY:
             return LockBackend(self._local.named_backend(), lock_seconds, shares_connection=False)
-        driver = self._connections.driver(connection)
+        driver = self._resources.connections.driver(connection)
         if isinstance(driver, KeepsLocks):
             return LockBackend(driver.store, lock_seconds, shares_connection=connection == self._connection)
         if driver.runs_inline and connection == self._connection:
@@ -74,8 +73,8 @@ class MiddlewareServices:
 
     def write_lock_check(self, name: str | None) -> Callable[[], None]:
         """Return a function that raises, in any thread, while the job's transaction locks the named SQLite store."""
-        connection = name or self._connections.config.store or self._connection
-        driver = None if self.is_test or connection == MEMORY else self._connections.driver(connection)
+        connection = name or self._resources.config.store or self._connection
+        driver = None if self.is_test or connection == MEMORY else self._resources.connections.driver(connection)
         if not isinstance(driver, Transactional) or not driver.has_one_writer:
             return lambda: None
         session = self._resources.sessions.current() if self._resources.sessions.engines() else None

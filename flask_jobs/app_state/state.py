@@ -30,7 +30,7 @@ from ..drivers import DriverFactory, Surroundings
 from ..drivers.connections import Connections
 from ..errors import InvalidArgument
 from ..events import JobEvents
-from ..execution.executor import Executor
+from ..execution.executor import AppContextExecutor
 from ..execution.inline import run_inline
 from ..execution.runtime import JobLoader
 from ..execution.timeouts import SignalTimer
@@ -88,7 +88,7 @@ class AppState(DispatchingApp):
         self._factories = factories
         self._surroundings = surroundings
         self._events: dict[str, JobEvents] = {}
-        self._executors: dict[str, Executor] = {}
+        self._executors: dict[str, AppContextExecutor] = {}
         self._local_services = LocalServices()
         # This timer is never started, so it never interrupts a job. Each app has one, so its warning is logged once.
         self._no_timer = SignalTimer()
@@ -191,7 +191,7 @@ class AppState(DispatchingApp):
             self._events[connection] = _AppEvents(self.records, connection)
         return self._events[connection]
 
-    def executor(self, connection: str) -> Executor:
+    def executor(self, connection: str) -> AppContextExecutor:
         """Return the executor for a connection's stored jobs. Raises if they must be signed and there is no key.
 
         The app is fully configured by the time stored jobs run, so this also stops session discovery.
@@ -200,7 +200,7 @@ class AppState(DispatchingApp):
         self.stop_session_discovery()
         return self.inline_executor(connection)
 
-    def inline_executor(self, connection: str) -> Executor:
+    def inline_executor(self, connection: str) -> AppContextExecutor:
         """Return the executor for jobs that never leave this process, and so need neither a store nor a signature."""
         if connection not in self._executors:
             self._executors[connection] = self.new_executor(connection)
@@ -213,9 +213,9 @@ class AppState(DispatchingApp):
         simulation: Simulation | None = None,
         *,
         loader: JobLoader | None = None,
-    ) -> Executor:
+    ) -> AppContextExecutor:
         """Create an executor. `test_backend` returns a test's store for locks and limits."""
-        return Executor(
+        return AppContextExecutor(
             self.resources,
             loader=loader or JobLoader(self.resources),
             records=ConnectionRecords(self.records, connection, simulation),

@@ -92,7 +92,6 @@ class EnvelopeBuilder:
         self._resources = resources
         self._app = app
         self._check_options = Checker()
-        self._config = resources.config
 
     def connection_for(self, job: Job | None, options: Options, subject: Subject = ()) -> NamedConnection:
         """Return the connection passed by the caller, falling back to the job's connection and then to the default.
@@ -100,7 +99,7 @@ class EnvelopeBuilder:
         `subject` describes what will use the connection's driver, and defaults to the job's class.
         """
         name = read_option(job, "connection") if job is not None and options.connection is None else options.connection
-        settings = self._config.connection(name)
+        settings = self._resources.config.connection(name)
         if job is not None and not subject:
             subject = (type(job),)
         return NamedConnection(settings, self._resources.connections.driver_of(settings, subject))
@@ -235,7 +234,7 @@ class EnvelopeBuilder:
         if uses_broker or must_poll or not _is_due_in_order(push) or not isinstance(connection.driver, RunsLines):
             return push
         redactor = self._resources.serializer_for(connection.driver).redactor(envelope) if job.sensitive else None
-        if (line := line_at_dispatch(layers, envelope, settings.name, self._config, redactor or str)) is None:
+        if (line := line_at_dispatch(layers, envelope, settings.name, self._resources.config, redactor or str)) is None:
             return push
         return replace(push, envelope=replace(envelope, ties=replace(envelope.ties or Ties(), line=line)))
 

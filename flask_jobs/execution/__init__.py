@@ -2,10 +2,10 @@
 
 An attempt passes through these stages:
 
-- `runner.JobRunner` runs a reserved job and decides how to settle it.
-- `executor.Executor` opens an app context, rebuilds the job, and removes the job's sessions afterwards.
-- `pipeline.JobRun` calls the middleware and `handle()` within the time limit.
-- `outcome` has a class for each way an attempt can end.
+- `processor.ReservationProcessor` runs a reserved job and decides how to settle it.
+- `executor.AppContextExecutor` opens an app context, rebuilds the job, and removes the job's sessions afterwards.
+- `attempt.Attempt` calls the middleware and `handle()` within the time limit.
+- `outcome` has a class for each way an attempt can end. `executor.AttemptResult` carries one out of the app context.
 - `policy.decide` turns the outcome into a settlement: ack, release or fail.
 - `reporter.OutcomeReporter` calls `failed()`, sends signals and logs, once the settlement is stored.
 

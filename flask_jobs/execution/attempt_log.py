@@ -13,7 +13,7 @@ from ..driver.causes import cause_of
 from ..driver.envelope import Ack, Event, Fail, Settled, Settlement
 from ..driver.holds import held_entries
 from ..driver.notes import LONGEST_NOTE
-from .executor import Attempt, AttemptAndSettlement
+from .executor import AttemptAndSettlement, AttemptResult
 
 DONE, SKIPPED, FAILED, RETRIED, RELEASED = OUTCOMES = ("done", "skipped", "failed", "retried", "released")
 """The outcomes of an attempt. The first three are final. `retried` means that the job runs again after an error."""
@@ -101,7 +101,7 @@ def count_done(message: bytes) -> int:
     return sum(row[3] == DONE for row in marshal.loads(message)[1])
 
 
-def _row(attempt: Attempt, settlement: Settlement, keep_fields: bool) -> tuple[object, ...]:
+def _row(attempt: AttemptResult, settlement: Settlement, keep_fields: bool) -> tuple[object, ...]:
     held = settlement.reservation
     job, cause, postponed = held.envelope, "", None
     has_expired = False

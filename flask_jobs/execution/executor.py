@@ -1,6 +1,6 @@
 """Runs one attempt of a job, from the stored envelope to its outcome.
 
-Workers, the sync driver and the test tools all run jobs through `Executor`.
+Workers, the sync driver and the test tools all run jobs through `AppContextExecutor`.
 """
 
 from __future__ import annotations
@@ -35,10 +35,10 @@ from ..resources import AppResources
 from ..serializer.metadata import options_of
 from ..sessions.write_tracker import start_tracking
 from . import policy, sentry
+from .attempt import GRACE, Attempt, JobRecords
 from .coroutines import await_result
 from .hook_context import HookContext
 from .outcome import Interrupted, NewerThanWorker, Outcome, Raised, Skipped, UnknownJobName, Unretryable
-from .pipeline import GRACE, JobRecords, JobRun
 from .runtime import AttemptRecord, JobLoader, WorkerRuntime
 from .skipping import missing_row_reason
 from .spans import record_outcome
@@ -46,7 +46,7 @@ from .spans import record_outcome
 logger = logging.getLogger(__name__)
 
 
-class Executor:
+class AppContextExecutor:
     """Rebuilds a job in a fresh app context and `contextvars.Context`, and runs its attempt or `failed()` there."""
 
     def __init__(
@@ -76,7 +76,7 @@ class Executor:
         report: Callable[[Progress], None],
         now: float,
         max_lag: float = 0.0,
-    ) -> Attempt:
+    ) -> AttemptResult:
         """Run the job once and return the attempt. The app context is closed before this returns.
 
         The job's errors are returned rather than raised, including `SystemExit` and `KeyboardInterrupt`. An interactive
@@ -86,9 +86,9 @@ class Executor:
         """
         began, defaults = clock.monotonic(), worker.defaults
         # Pass the arguments positionally, because keyword arguments would allocate a dictionary for every job.
-        run = JobRun(reservation, worker, self._loader, self._records, self._services, report, now)
+        run = Attempt(reservation, worker, self._loader, self._records, self._services, report, now)
         run.max_clock_lag = max_lag
-        attempt = partial(self._attempt if self._tracing is None else self._attempt_in_span, run, defaults, now)
+        attempt = partial(self._attempt if self._tracing is None else self._attempt_in_span, run, defaults)
         scope = sentry.new_scope(reservation, self.resources)
         call_in_app = self._call_in_app if scope is None else partial(scope.call, self._call_in_app)
         try:
@@ -104,24 +104,24 @@ class Executor:
         if isinstance(run.outcome, Skipped) or run.progress is not None or run.swallowed is not None:
             self._records.remember_ending(run)
         seconds, undo = clock.monotonic() - began, run.undo_calls()
-        return Attempt(
+        return AttemptResult(
             run.outcome, options, run.job, seconds, undo, now, run.redactor, run.checkpoints, scope, run.line_limit
         )
 
-    def _attempt_in_span(self, run: JobRun, defaults: WorkerDefaults, now: float) -> BaseException | None:
+    def _attempt_in_span(self, run: Attempt, defaults: WorkerDefaults) -> BaseException | None:
         assert self._tracing is not None
         metadata = self.resources.serializer.metadata(run.reservation.envelope)
         span, token = self._tracing.start_attempt(run.reservation, metadata)
         try:
-            return self._attempt(run, defaults, now)
+            return self._attempt(run, defaults)
         finally:
             self._tracing.detach(token)
             record_outcome(self._tracing, span, run)
             span.end()
 
-    def _attempt(self, run: JobRun, defaults: WorkerDefaults, now: float) -> BaseException | None:
+    def _attempt(self, run: Attempt, defaults: WorkerDefaults) -> BaseException | None:
         """Rebuild the job, check whether it may start, and run it. Returns the error that ended the attempt."""
-        reservation = run.reservation
+        reservation, now = run.reservation, run.started_at
         run.writes = start_tracking(self.resources.sessions)
         overrides = options_of(reservation.envelope)
         try:
@@ -254,7 +254,7 @@ class Executor:
 
 
 @dataclass(slots=True, eq=False, repr=False)
-class Attempt:
+class AttemptResult:
     """The result of one attempt.
 
     `job` is None if it could not be rebuilt. `seconds` is the attempt's duration, including rebuilding. `undo` frees
@@ -283,7 +283,7 @@ class Attempt:
                 log.exception(logger, message, level=logging.WARNING)
 
 
-AttemptAndSettlement = tuple[Attempt, Settlement]
+AttemptAndSettlement = tuple[AttemptResult, Settlement]
 """A finished attempt and its settlement."""
 
 

@@ -15,7 +15,7 @@ from ..errors import ConnectionLost, MaxAttemptsExceeded, StoreRefused, WorkerDi
 from ..events import log_fields
 from ..job import Job
 from ..registry.options import resolve
-from .executor import Attempt, Executor
+from .executor import AppContextExecutor, AttemptResult
 from .outcome import NewerThanWorker, UnknownJobName, Unretryable
 from .runtime import WorkerRuntime
 
@@ -32,19 +32,17 @@ class FailedHooks:
     def __init__(
         self,
         worker: WorkerRuntime,
-        executor: Executor,
+        executor: AppContextExecutor,
         *,
         requests: deque[str] | None = None,
         on_call: Callable[[], None] = lambda: None,
     ) -> None:
-        self._driver = worker.driver
         self._executor = executor
-        self._scoreboard = worker.scoreboard
         self._worker = worker
         self._requests: deque[str] = deque() if requests is None else requests
         self._on_call = on_call
 
-    def call(self, attempt: Attempt, fail: Fail, error: BaseException) -> None:
+    def call(self, attempt: AttemptResult, fail: Fail, error: BaseException) -> None:
         """Call `failed()` for a job that has failed in this process."""
         if _may_have_hook(attempt):
             self._call(fail.reservation, error, timeout=attempt.options.timeout)
@@ -55,7 +53,7 @@ class FailedHooks:
         """Call all requested hooks. If the store is unavailable, raise its error and keep the remaining requests."""
         while self._requests:
             job_id = self._requests[0]
-            self._scoreboard.busy()
+            self._worker.scoreboard.busy()
             try:
                 self._call_stored(job_id)
             except (ConnectionLost, StoreRefused):
@@ -63,7 +61,7 @@ class FailedHooks:
             except Exception:  # an unreadable record must not block other jobs and hooks
                 log.exception(logger, "Could not call failed() of job %s; continuing without it.", job_id)
             finally:
-                self._scoreboard.idle()
+                self._worker.scoreboard.idle()
             self._requests.popleft()
             self._on_call()
 
@@ -77,13 +75,13 @@ class FailedHooks:
 
     def _call_stored(self, job_id: str) -> None:
         """Call `failed()` for a stored failed job, unless the hook has already been called."""
-        if not isinstance(self._driver, StoresFailedJobs):
+        if not isinstance(self._worker.driver, StoresFailedJobs):
             return
-        failed = self._driver.find_failed(job_id)
+        failed = self._worker.driver.find_failed(job_id)
         if failed is None or failed.hook is not Hook.PENDING:
             return
         # Record this first, so that no other worker repeats the call if the hook kills this process.
-        self._driver.note_hook(job_id, Hook.RAISED)
+        self._worker.driver.note_hook(job_id, Hook.RAISED)
         reservation = Reservation(
             failed.envelope, failed.counters, "", failed.failed_at, failed.pushed_at, history=failed.history
         )
@@ -91,23 +89,23 @@ class FailedHooks:
 
     def _call(self, reservation: Reservation, error: BaseException, *, timeout: float | None) -> None:
         rebuilding_limit = resolve(None, self._worker.defaults).timeout if timeout is None else timeout
-        self._scoreboard.limit_changed(rebuilding_limit)
+        self._worker.scoreboard.limit_changed(rebuilding_limit)
         hook = self._executor.run_hook(reservation, error, self._worker, timeout=timeout)
-        self._scoreboard.timer_stopped()
+        self._worker.scoreboard.timer_stopped()
         self._record(reservation, hook)
 
     def _record(self, reservation: Reservation, hook: Hook) -> None:
-        if not isinstance(self._driver, StoresFailedJobs):
+        if not isinstance(self._worker.driver, StoresFailedJobs):
             return
         job_id = reservation.envelope.id
         try:
-            self._driver.note_hook(job_id, hook)
+            self._worker.driver.note_hook(job_id, hook)
         except (ConnectionLost, StoreRefused):
             message = "Could not record that failed() of job %s %s."
             log.exception(logger, message, job_id, hook.value, fields=log_fields(reservation))
 
 
-def _may_have_hook(attempt: Attempt) -> bool:
+def _may_have_hook(attempt: AttemptResult) -> bool:
     if attempt.job is None:
         if isinstance(attempt.outcome, Unretryable) and isinstance(attempt.outcome.error, JobStopped):
             return True

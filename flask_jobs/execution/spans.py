@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 from ..control import JobStopped
 from ..driver.stop_requests import read_cancel_request
 from ..errors import ConnectionLost, MaxAttemptsExceeded
+from .attempt import Attempt
 from .outcome import Cancelled, Done, Interrupted, Outcome, Released, Skipped
-from .pipeline import JobRun
 
 if TYPE_CHECKING:
     from opentelemetry.trace import Span
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 _RELEASED, _OUTCOME, _REASON, _DELAY = "put back", "flask_jobs.outcome", "flask_jobs.reason", "flask_jobs.delay"
 
 
-def _find_outcome(run: JobRun) -> Outcome | None:
+def _find_outcome(run: Attempt) -> Outcome | None:
     """Return the attempt's outcome. The span ends before the worker distinguishes a cancellation from a stop."""
     # A job that its first worker could not cancel may have no attempt left.
     if run.outcome is not None and isinstance(getattr(run.outcome, "error", None), JobStopped | MaxAttemptsExceeded):
@@ -29,7 +29,7 @@ def _find_outcome(run: JobRun) -> Outcome | None:
     return run.outcome
 
 
-def record_outcome(tracing: Tracing, span: Span, run: JobRun) -> None:
+def record_outcome(tracing: Tracing, span: Span, run: Attempt) -> None:
     """Record the attempt's outcome on the span: whether the job was released, or which error it raised."""
     if (outcome := _find_outcome(run)) is not None:
         span.set_attribute(_OUTCOME, type(outcome).__name__.lower())

@@ -14,7 +14,7 @@ from functools import cached_property
 from typing import NoReturn
 
 from .. import clock
-from ..control import CallLimit, JobStopped, ReleaseJob, Run
+from ..control import CallLimit, CurrentAttempt, JobStopped, ReleaseJob
 from ..driver.holds import BEFORE_A_CALL, booked_limits, has_waited_for, rate_limit_reason
 from ..driver.locks import Granted, Turn
 from .rate_limited import CLOCK_MARGIN
@@ -29,7 +29,7 @@ _TICK = 0.02
 class AttemptCallLimit(CallLimit):
     """One attempt's use of a limiter."""
 
-    def __init__(self, run: Run, job: object, limiter: str, store: str | None) -> None:
+    def __init__(self, run: CurrentAttempt, job: object, limiter: str, store: str | None) -> None:
         self._run = run
         self._limiter = limiter
         self._limits = run.services.limits(limiter, job)

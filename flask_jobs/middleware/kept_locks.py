@@ -13,11 +13,12 @@ from __future__ import annotations
 from functools import partial
 
 from .._internal.redaction import redact
-from ..control import PauseKind, Run
+from ..control import CurrentAttempt, PauseKind
 from ..driver import Inspectable, history
 from ..driver.envelope import WaitingLine
-from ..driver.locks import Held, Holder, LockBackend, Taken
+from ..driver.locks import Held, Holder, Taken
 from ..driver.stored import State
+from ..registry.limits import LockBackend
 from .lock_holders import find_kept_holder, holders_by_key, is_mirror, is_semaphore, kept_holder
 
 KEPT_SECONDS = 600.0
@@ -44,7 +45,7 @@ class AttemptLock:
 
     def __init__(
         self,
-        run: Run,
+        run: CurrentAttempt,
         backend: LockBackend,
         key: str,
         *,

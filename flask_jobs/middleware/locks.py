@@ -9,7 +9,7 @@ from typing import Any, Self
 
 from .._internal.redaction import redact
 from ..config import Config
-from ..control import Run, current_job
+from ..control import CurrentAttempt, current_job
 from ..driver.envelope import MAX_LINE_LIMIT, Envelope, WaitingLine
 from ..driver.holds import lock_reason
 from ..driver.validation import count
@@ -107,7 +107,7 @@ class ConcurrencyLimit(ReleasingMiddleware):
             run.reload_rows()  # the previous lock holder may have changed the job's model instances
             call_next()
 
-    def _prepare_attempt(self, run: Run, name: str) -> tuple[AttemptLock, LockLine]:
+    def _prepare_attempt(self, run: CurrentAttempt, name: str) -> tuple[AttemptLock, LockLine]:
         lock = AttemptLock(
             run,
             run.services.lock_backend(self._store),

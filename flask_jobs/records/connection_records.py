@@ -10,7 +10,7 @@ from ..dispatch.results import Batch, Options
 from ..driver import Driver, KeepsRecords, history
 from ..driver.envelope import Envelope, Reservation
 from ..errors import MalformedEnvelope, NewerVersion
-from ..execution.pipeline import JobRecords, JobRun
+from ..execution.attempt import Attempt, JobRecords
 from ..execution.runtime import AttemptRecord
 from ..job import Job
 from . import endings
@@ -31,7 +31,7 @@ class ConnectionRecords(JobRecords):
         """Whether the job has `keep_result`, `atomic` or metadata."""
         return self._records.options_for(envelope) is not None
 
-    def open_checkpoints(self, run: JobRun) -> AttemptRecord:
+    def open_checkpoints(self, run: Attempt) -> AttemptRecord:
         """Create the checkpoints of an attempt."""
         return CheckpointsWithWaits(self._records, self._connection, self._simulation, run)
 
@@ -75,6 +75,6 @@ class ConnectionRecords(JobRecords):
             return None
         return self._records.workflows.find_batch(envelope.ties.batch, Options(connection=self._connection))
 
-    def remember_ending(self, run: JobRun) -> None:
+    def remember_ending(self, run: Attempt) -> None:
         """Store why the job was skipped, its last progress, and whether it swallowed an interruption."""
         endings.remember_ending(self._records, run)

@@ -19,8 +19,8 @@ from ..driver.notes import Note
 from ..driver.stored import FailedJob, StoredJob, StoredRecord
 from ..errors import MalformedEnvelope, NewerVersion, SchemaMissing
 from ..events import log_fields
+from ..execution.attempt import Attempt
 from ..execution.outcome import Done, Skipped, Yielded
-from ..execution.pipeline import JobRun
 from ..serializer.metadata import options_of
 from ..serializer.records import RecordData, load_record
 from ..serializer.signing import Unsigned
@@ -37,7 +37,7 @@ _MAX_STORED, _MAX_IN_MEMORY = 10_000, 1_000
 _MAX_MESSAGE = 2_000
 
 
-def remember_ending(records: AppRecords, run: JobRun) -> None:
+def remember_ending(records: AppRecords, run: Attempt) -> None:
     """Store why the job was skipped, or else the attempt's last progress, which its settlement clears."""
     match run.outcome:
         case Skipped(has_expired=has_expired):
@@ -54,7 +54,7 @@ def remember_ending(records: AppRecords, run: JobRun) -> None:
         _report_swallowed(records, run)
 
 
-def _report_swallowed(records: AppRecords, run: JobRun) -> None:
+def _report_swallowed(records: AppRecords, run: Attempt) -> None:
     """Warn about a job that succeeded by swallowing its interruption, and store the warning for the job's page."""
     job, names = run.reservation, (run.reservation.envelope.id, run.reservation.envelope.name)
     message = (

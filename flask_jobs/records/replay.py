@@ -16,8 +16,8 @@ from typing import NoReturn
 from .._internal.redaction import redact
 from ..control import DiscardJob, JobInterrupted
 from ..driver import history
+from ..execution.attempt import Attempt
 from ..execution.outcome import Interrupted
-from ..execution.pipeline import JobRun
 from ..serializer.records import StoredWait, WaitKind
 from .writer import RecordWriter
 
@@ -55,7 +55,7 @@ class Replay:
     - `latest_work`: the step, check or cursor that it has last worked on, or None to keep the one in the record.
     """
 
-    def __init__(self, record: RecordWriter, run: JobRun, simulation: Simulation) -> None:
+    def __init__(self, record: RecordWriter, run: Attempt, simulation: Simulation) -> None:
         self.visited: set[str] = set()
         self.has_worked = False
         self.has_effects = False

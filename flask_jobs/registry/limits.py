@@ -1,4 +1,4 @@
-"""Rate limits, and the registered limiters that choose them for a job."""
+"""Rate limits, the registered limiters that choose them for a job, and the backend that counts them."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, TypeVar
 
+from ..driver.locks import Store
 from ..driver.rate_limits import Quota
 from ..driver.validation import count, did_you_mean, is_reload, job_name, require_called, stable_text
 from ..driver.validation import seconds as as_seconds
@@ -156,3 +157,16 @@ class Limiters:
             if key not in tightest or limit.amount < tightest[key].amount:
                 tightest[key] = limit
         return list(tightest.values())
+
+
+@dataclass(frozen=True, slots=True)
+class LockBackend:
+    """A store for locks and limits.
+
+    `shares_connection` means that the store belongs to the job's own connection, so a lock expires with the job's
+    reservation. In any other store a lock expires after `lock_seconds`, unless the worker extends it.
+    """
+
+    store: Store
+    lock_seconds: float
+    shares_connection: bool

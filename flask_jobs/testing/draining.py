@@ -17,7 +17,7 @@ from ..drivers.fake import FakeDriver, Recording, replaces_store
 from ..errors import UnreliableTestWarning
 from ..execution import policy
 from ..execution.outcome import Yielded
-from ..execution.runner import HeldJob
+from ..execution.processor import HeldJob
 from ..worker.wildcard import WILDCARD
 from .run import Result, executor_for, run_attempt
 

@@ -15,7 +15,7 @@ from .._internal.threads import PeriodicThread
 from ..driver import Driver, Renewable, Transactional
 from ..driver.envelope import Counters, Envelope, Reservation
 from ..events import log_fields
-from ..execution.runner import HeldJob
+from ..execution.processor import HeldJob
 from ..scoreboard.layout import HeldEntry
 from ..scoreboard.writer import NullWriter
 

@@ -122,7 +122,6 @@ def create_threads(
         Worker,
         bound.driver,
         executor,
-        events=events,
         settings=settings.worker,
         budget=JobBudget.of(settings.worker),
         fetcher=fetcher,

@@ -14,7 +14,7 @@ from .._internal.threads import start_with_signals_blocked
 from ..driver import Driver
 from ..driver.envelope import Reservation
 from ..errors import ConnectionLost, StoreRefused
-from ..execution.runner import HeldJob
+from ..execution.processor import HeldJob
 from ..scoreboard.writer import NullWriter
 from .context import JobBudget
 from .settler import Settler

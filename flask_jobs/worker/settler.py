@@ -13,8 +13,8 @@ from ..driver.envelope import Ack, Settled, Settlement
 from ..errors import ConnectionLost, StoreRefused
 from ..execution.attempt_log import AttemptLog
 from ..execution.executor import AttemptAndSettlement
+from ..execution.processor import FinishedJob, HeldJob
 from ..execution.reporter import OutcomeReporter
-from ..execution.runner import FinishedJob, HeldJob
 from ..scoreboard.writer import NullWriter
 from .outage import Outage, sleep
 

@@ -15,7 +15,7 @@ from flask_jobs.driver.notes import Note
 from flask_jobs.driver.rate_limits import Quota
 from flask_jobs.drivers.database import metadata
 from flask_jobs.execution.inline import InlineWorker
-from flask_jobs.execution.runner import HeldJob
+from flask_jobs.execution.processor import HeldJob
 from flask_jobs.execution.runtime import WorkerRuntime
 from flask_jobs.registry.options import WorkerDefaults
 from flask_jobs.testing.contract.support import holder, pop
@@ -115,7 +115,7 @@ class Load:
             leave_expiring_data(self.driver, f"{key}/{number}")
 
     def work(self, queues):
-        runner = self.worker.runner
+        runner = self.worker.processor
         while reservations := pop(self.driver, *queues).reservations:
             for held in map(HeldJob, reservations):
                 attempt = runner.attempt(held)

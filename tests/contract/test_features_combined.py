@@ -26,7 +26,7 @@ from flask_jobs.cli import jobs_cli
 from flask_jobs.driver.envelope import Ack
 from flask_jobs.driver.stored import State
 from flask_jobs.execution.inline import InlineWorker
-from flask_jobs.execution.runner import HeldJob
+from flask_jobs.execution.processor import HeldJob
 from flask_jobs.execution.runtime import WorkerRuntime
 from flask_jobs.registry.options import WorkerDefaults
 from flask_jobs.testing.contract.support import pop
@@ -207,7 +207,7 @@ class FeaturesMachine(RuleBasedStateMachine):
     def run(self, pick, outcome):
         job, script[:] = choose(list(self.reservations), pick), [outcome]
         reservation = self.reservations.pop(job)
-        assert not self.worker.settle(self.worker.runner.run(HeldJob(reservation))).stale
+        assert not self.worker.settle(self.worker.processor.run(HeldJob(reservation))).stale
         if not script:
             self.expect_outcome(job, outcome)
         elif blocked := self.driver.find(reservation.envelope.id):

@@ -33,7 +33,7 @@ UNNAMED = {
     "events.py": 6,
     "execution/executor.py": 1,
     "execution/failed_hooks.py": 1,
-    "execution/pipeline.py": 1,
+    "execution/attempt.py": 1,
     "middleware_services.py": 1,
     "operations/jobs/queries.py": 1,
     "operations/notes/audit_log.py": 1,

@@ -21,7 +21,7 @@ from flask_jobs.driver.envelope import (
 from flask_jobs.driver.pushes import Push
 from flask_jobs.drivers.memory.driver import MemoryDriver
 from flask_jobs.execution.attempt_log import AttemptLog, EndedAttempt, read_attempts
-from flask_jobs.execution.executor import Attempt
+from flask_jobs.execution.executor import AttemptResult
 from flask_jobs.execution.outcome import Done
 from flask_jobs.registry.options import WorkerDefaults, resolve
 from flask_jobs.scoreboard.scoreboard import RING_SIZE, MessageRing
@@ -43,9 +43,9 @@ def settlements() -> list[Settlement]:
     ]
 
 
-def with_attempt(settlement: Settlement) -> tuple[Attempt, Settlement]:
+def with_attempt(settlement: Settlement) -> tuple[AttemptResult, Settlement]:
     started_at = settlement.reservation.now + 1.0
-    return Attempt(Done(), resolve(None, WorkerDefaults()), None, 0.25, started_at=started_at), settlement
+    return AttemptResult(Done(), resolve(None, WorkerDefaults()), None, 0.25, started_at=started_at), settlement
 
 
 class Reader:

@@ -21,7 +21,7 @@ from flask_jobs import (
 from flask_jobs._internal.ids import new_id
 from flask_jobs.driver.envelope import After, Entry, Event, Release
 from flask_jobs.driver.notes import Note as NewNote
-from flask_jobs.execution import pipeline
+from flask_jobs.execution import attempt
 from flask_jobs.testing.contract.support import pop_one
 from tests.support.apps import Burst, Note, note
 from tests.support.brokers import own_queues, required_rabbitmq
@@ -47,7 +47,7 @@ def break_note_reads(jobs, monkeypatch, error):
 def stopped_job(jobs, monkeypatch):
     """A job class that is stopped during its first attempt, which then ends in the given way."""
     real, skipped = clock.monotonic, []
-    monkeypatch.setattr(pipeline, "clock", SimpleNamespace(now=clock.now, monotonic=lambda: real() + sum(skipped)))
+    monkeypatch.setattr(attempt, "clock", SimpleNamespace(now=clock.now, monotonic=lambda: real() + sum(skipped)))
 
     @jobs.register("stopped")
     class Stopped(Job):

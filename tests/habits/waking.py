@@ -11,7 +11,7 @@ import time_machine
 from sqlalchemy.orm import Mapped, mapped_column
 
 from flask_jobs import Job, WithoutOverlapping, current_job
-from flask_jobs.execution.pipeline import JobRun
+from flask_jobs.execution.attempt import Attempt
 from tests.habits.application import Base, Entry
 from tests.habits.blocking import HOUR, Shop, list_effects
 
@@ -125,7 +125,7 @@ class WokenRun:
         """Wake the job at these hours and at all later ones until it ends, and then send its mails."""
         with (
             time_machine.travel(dt.datetime.now(dt.UTC), tick=False) as clock,
-            patch.object(JobRun, "should_yield", lambda run: self._waking is Waking.YIELDING),
+            patch.object(Attempt, "should_yield", lambda run: self._waking is Waking.YIELDING),
         ):
             self._sent = self._dispatch(self._program_job(self.shop.order))
             while not self._has_ended():

@@ -265,7 +265,6 @@ def worker(
     return Worker(
         state.connections.driver(name),
         state.executor(name),
-        events=state.events(name),
         settings=settings,
         context=context,
     )

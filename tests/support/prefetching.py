@@ -8,7 +8,7 @@ import sqlalchemy as sa
 from flask_jobs import clock
 from flask_jobs._internal.ids import new_id
 from flask_jobs.driver.envelope import Room
-from flask_jobs.execution.runner import HeldJob
+from flask_jobs.execution.processor import HeldJob
 from flask_jobs.testing.run import run_attempt
 from flask_jobs.worker import row_loader
 from flask_jobs.worker.row_loader import RowLoader

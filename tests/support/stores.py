@@ -13,8 +13,8 @@ import time_machine
 
 from flask_jobs import clock, current_job
 from flask_jobs.cli import jobs_cli
-from flask_jobs.execution import pipeline
-from flask_jobs.execution.runner import HeldJob
+from flask_jobs.execution import attempt
+from flask_jobs.execution.processor import HeldJob
 from tests.support.apps import InProcessShop, Order, copy_template_database
 from tests.support.databases import MARIADB, POSTGRESQL
 from tests.support.servers import own_prefix, required_redis
@@ -118,7 +118,7 @@ def server_clock(running_clock):
 def use_half_the_timeout(monkeypatch):
     """Moves the attempt's clock past half of a 60-second time limit."""
     real, calls = clock.monotonic, []
-    monkeypatch.setattr(pipeline, "clock", SimpleNamespace(now=clock.now, monotonic=lambda: real() + 31 * len(calls)))
+    monkeypatch.setattr(attempt, "clock", SimpleNamespace(now=clock.now, monotonic=lambda: real() + 31 * len(calls)))
     return lambda: calls.append(None)
 
 

@@ -37,7 +37,7 @@ class GatedWorkers:
             store.settle([Release(held, NOW, Counters(interruptions=1), Entry(Event.WORKER_DIED, held.now, 1, "died"))])
         self.may_end[job_id] = threading.Event()
         settings = WorkerSettings(queues=(queue,), stop_when_empty=True)
-        worker = Worker(store, app.executor, events=app.events, settings=settings, timer=ThreadTimer(), gate=self.gate)
+        worker = Worker(store, app.executor, settings=settings, timer=ThreadTimer(), gate=self.gate)
         self.workers[job_id] = worker
         self._threads.append(threading.Thread(target=worker.run))
         self._threads[-1].start()

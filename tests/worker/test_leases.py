@@ -12,7 +12,7 @@ from flask_jobs.driver.envelope import Reservation, Room
 from flask_jobs.driver.pushes import Push
 from flask_jobs.drivers.memory.driver import MemoryDriver
 from flask_jobs.errors import ConnectionLost, StoreRefused
-from flask_jobs.execution.runner import HeldJob
+from flask_jobs.execution.processor import HeldJob
 from flask_jobs.job import Job
 from flask_jobs.worker.leases import LeaseRenewer
 from tests.support.in_memory.values import NOW, envelope, reservation

@@ -10,7 +10,7 @@ from typing import Any
 
 from ..._internal import log
 from ...events import log_fields
-from ...execution.pipeline import JobRun
+from ...execution.attempt import Attempt
 from ...serializer.records import StoredWait
 from ..caught import CaughtErrors
 from ..names import numbered
@@ -29,7 +29,7 @@ _REUSED_ERROR = (
 class ImpliedRetry:
     """The implied retries of one attempt. They precede the call of `sleep`, so the record says which are due."""
 
-    def __init__(self, record: RecordWriter, *, run: JobRun, replay: Replay, caught: CaughtErrors) -> None:
+    def __init__(self, record: RecordWriter, *, run: Attempt, replay: Replay, caught: CaughtErrors) -> None:
         self._record = record
         self._run = run
         self._replay = replay

@@ -12,7 +12,7 @@ from flask_jobs.driver.envelope import Envelope, Hook, Reservation
 from flask_jobs.drivers.memory.driver import MemoryDriver
 from flask_jobs.errors import ConfigurationError, UnknownJob
 from flask_jobs.events import JobEvents
-from flask_jobs.execution.executor import Attempt, Executor
+from flask_jobs.execution.executor import AppContextExecutor, AttemptResult
 from flask_jobs.execution.runtime import WorkerRuntime, never, untimed
 from flask_jobs.job import Job
 from flask_jobs.registry.options import WorkerDefaults
@@ -72,7 +72,9 @@ class App:
             serializer=SimpleNamespace(redactor=lambda envelope: None, retry_options=lambda envelope: {}),
             find_tracing=lambda: None,
         )
-        self.executor = Executor(resources, loader=self, records=NoRecords(), services=NoServices(), events=self.events)
+        self.executor = AppContextExecutor(
+            resources, loader=self, records=NoRecords(), services=NoServices(), events=self.events
+        )
 
     def reload(self, envelope: Envelope) -> None:
         pass
@@ -100,8 +102,8 @@ class App:
         self.calls.append("cleanup")
         self.on_cleanup()
 
-    def run(self, job: Job | Callable[[], Job], **overrides: Any) -> Attempt:
-        """Run one attempt of the job. `overrides` replaces arguments of `Executor.run` and `WorkerRuntime`."""
+    def run(self, job: Job | Callable[[], Job], **overrides: Any) -> AttemptResult:
+        """Run one attempt. `overrides` replaces arguments of `AppContextExecutor.run` and `WorkerRuntime`."""
         self.jobs["demo"] = (lambda: job) if isinstance(job, Job) else job
         held = overrides.pop("held", None) or reservation()
         report, now = overrides.pop("report", lambda progress: None), overrides.pop("now", held.now)

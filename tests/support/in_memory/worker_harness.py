@@ -127,7 +127,6 @@ class WorkerHarness:
         return Worker(
             self.store,
             self.app.executor,
-            events=self.app.events,
             settings=WorkerSettings(**settings),
             jitter=lambda: 1.0,
             context=context,

@@ -19,7 +19,7 @@ from ..errors import ConnectionLost, JobsError, StoreRefused
 from ..events import log_fields
 from ..resources import AppResources
 from . import policy
-from .executor import Attempt, Executor
+from .executor import AppContextExecutor, AttemptResult
 from .inline_cancellation import InlineCancellation
 from .outcome import Cancelled, Done, Unretryable
 from .runtime import WorkerRuntime
@@ -31,7 +31,7 @@ logger = logging.getLogger("flask_jobs.execution.runner")
 _WRITE_INTERVAL = 0.5
 
 
-class JobRunner:
+class ReservationProcessor:
     """Turns a worker's reservations into settlements: it honors stop requests, runs the job and applies the policy.
 
     `jitter` returns a number from 0 to 1. With `polls_cancellation`, a running job checks for its own cancellation.
@@ -40,7 +40,7 @@ class JobRunner:
     def __init__(
         self,
         worker: WorkerRuntime,
-        executor: Executor,
+        executor: AppContextExecutor,
         *,
         jitter: Callable[[], float],
         polls_cancellation: bool = False,
@@ -55,7 +55,7 @@ class JobRunner:
         """Run the job and decide its settlement. The settlement is not sent to the store."""
         return self.decide(held_job, self.attempt(held_job))
 
-    def attempt(self, held_job: HeldJob) -> Attempt:
+    def attempt(self, held_job: HeldJob) -> AttemptResult:
         """Run the job, unless it has been stopped or its batch has been cancelled."""
         reservation = held_job.reservation
         if not was_released(reservation.history) and reservation.envelope.id not in self._worker.announced_stops:
@@ -71,7 +71,7 @@ class JobRunner:
         attempt = self._execute(held_job, _raising(self._worker, stopped(request.by)))
         return attempt if isinstance(attempt.outcome, Done) else replace(attempt, outcome=_stopped_outcome(request))
 
-    def _execute(self, held_job: HeldJob, worker: WorkerRuntime) -> Attempt:
+    def _execute(self, held_job: HeldJob, worker: WorkerRuntime) -> AttemptResult:
         reservation = held_job.reservation
         driver = self._progress_driver
         progress = None if driver is None else ProgressWriter(driver, reservation, self._executor.resources)
@@ -86,7 +86,7 @@ class JobRunner:
             progress.close()
         return attempt
 
-    def decide(self, held_job: HeldJob, attempt: Attempt) -> FinishedJob:
+    def decide(self, held_job: HeldJob, attempt: AttemptResult) -> FinishedJob:
         """Decide how to settle the job after this attempt. A stopped or cancelled job is not retried."""
         settlement = self._apply_policy(held_job, attempt)
         request = None
@@ -116,7 +116,7 @@ class JobRunner:
             settlement = self._apply_policy(held_job, attempt)
         return FinishedJob(held_job, attempt, settlement)
 
-    def _apply_policy(self, held_job: HeldJob, attempt: Attempt) -> Settlement:
+    def _apply_policy(self, held_job: HeldJob, attempt: AttemptResult) -> Settlement:
         decide = policy.decide if attempt.redactor is None else redacting(attempt.redactor)(policy.decide)
         return decide(
             held_job.reservation,
@@ -149,7 +149,7 @@ class FinishedJob:
     """A job that has run but whose settlement has not been sent to the store yet."""
 
     held_job: HeldJob
-    attempt: Attempt
+    attempt: AttemptResult
     settlement: Settlement
 
     @property

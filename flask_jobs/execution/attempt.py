@@ -21,7 +21,17 @@ from .._internal import log
 from .._internal.app_warnings import warn
 from .._internal.cron import time_zone
 from .._internal.redaction import Redactor, redact
-from ..control import DiscardJob, FailJob, JobInterrupted, JobStopped, JobTimeout, Only, PauseKind, ReleaseJob, Run
+from ..control import (
+    CurrentAttempt,
+    DiscardJob,
+    FailJob,
+    JobInterrupted,
+    JobStopped,
+    JobTimeout,
+    Only,
+    PauseKind,
+    ReleaseJob,
+)
 from ..driver import Driver, HoldsKeys, RunsLines
 from ..driver.envelope import Envelope, Event, Progress, Reservation
 from ..driver.locks import Store
@@ -65,14 +75,14 @@ class JobRecords(CheckpointFinder, Protocol):
     """What an attempt needs from the layers above it. Implemented by `ConnectionRecords`."""
 
     def needs_record(self, envelope: Envelope) -> bool: ...
-    def open_checkpoints(self, run: JobRun) -> AttemptRecord: ...
+    def open_checkpoints(self, run: Attempt) -> AttemptRecord: ...
     def decode_resumed(self, envelope: Envelope) -> Job: ...
     def read_meta(self, driver: Driver, reservation: Reservation) -> Mapping[str, Any]: ...
     def find_batch(self, envelope: Envelope) -> Batch | None: ...
-    def remember_ending(self, run: JobRun) -> None: ...
+    def remember_ending(self, run: Attempt) -> None: ...
 
 
-class JobRun(Run):
+class Attempt(CurrentAttempt):
     """A single attempt of a job. `run` calls the middleware and `handle()`, and sets `outcome`.
 
     Middleware accesses this object through `current_job.run`. `started_at` is on the store's clock. Both it and

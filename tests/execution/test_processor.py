@@ -2,14 +2,14 @@ from __future__ import annotations
 
 from flask_jobs import clock
 from flask_jobs.driver.envelope import Fail
-from flask_jobs.execution.runner import HeldJob, JobRunner
+from flask_jobs.execution.processor import HeldJob, ReservationProcessor
 from flask_jobs.execution.runtime import WorkerRuntime
 from tests.support.in_memory.values import NOW, reservation
 from tests.support.in_memory.worker_harness import WorkerHarness
 
 
-def runner(harness: WorkerHarness) -> JobRunner:
-    return JobRunner(WorkerRuntime(harness.store), harness.app.executor, jitter=lambda: 1.0)
+def runner(harness: WorkerHarness) -> ReservationProcessor:
+    return ReservationProcessor(WorkerRuntime(harness.store), harness.app.executor, jitter=lambda: 1.0)
 
 
 def delivery(waited: float, **overrides: float) -> HeldJob:
