@@ -138,8 +138,8 @@ class StoredSchedule:
         # A host with different time zone data can also store an unexpected tick. The second condition rules that out.
         return self.restarted(timing, now + ON_TIME).next < self.next and timing.after(self.next - 1) == self.next
 
-    def has_runs_since(self, timestamp: float) -> bool:
-        """Whether the history is complete from this timestamp onward."""
+    def has_all_ticks_since(self, timestamp: float) -> bool:
+        """Whether the list of ticks is complete from this timestamp onward."""
         is_complete = len(self.ticks) < KEPT_TICKS
         return not self.ticks or self.ticks[0].at <= timestamp or (is_complete and self.declared_at <= timestamp)
 
@@ -187,7 +187,7 @@ def _corrected(stored: StoredSchedule, timing: Timing, now: float) -> StoredSche
     """Rewind the schedule if the clock was set back. If a tick could then fire twice, `status` reports it instead."""
     if stored.next in stored.fired_early:  # written by an earlier release, which does not skip these ticks
         return replace(stored, next=stored.next_unfired(timing, stored.next))
-    if stored.next > now and stored.has_runs_since(now) and stored.is_ahead(timing, now):
+    if stored.next > now and stored.has_all_ticks_since(now) and stored.is_ahead(timing, now):
         return stored.restarted(timing, now)
     return stored
 

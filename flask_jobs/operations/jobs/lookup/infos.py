@@ -99,7 +99,7 @@ def describe_stored(
 def describe_ended(records: AppRecords, job_id: str, data: RecordData, lookup: LookupResult) -> JobInfo[Any]:
     """Describe a job that has left the store."""
     if (stored := lookup.outcomes.get(job_id)) is not None:
-        data = _with_history(data, stored)
+        data = _with_outcome(data, stored)
     workflow_id = lookup.workflow_of(job_id)
     is_unused_catch = (
         was_never_queued(stored) and job_id == part_id(workflow_id, MAX_PART) and workflow_id not in lookup.batches
@@ -159,7 +159,7 @@ def as_time(timestamp: float | None) -> datetime | None:
     return None if timestamp is None else clock.as_datetime(timestamp)
 
 
-def _with_history(data: RecordData, stored: StoredOutcome) -> RecordData:
+def _with_outcome(data: RecordData, stored: StoredOutcome) -> RecordData:
     return replace(
         data,
         name=data.name or stored.name,
