@@ -260,16 +260,7 @@ def work(**options: Any) -> None:
     handle = SupervisorHandle.take()
     command = None if options["in_process"] or handle is not None or not can_supervise() else _own_command_line()
     options["reload"] = current_state().app.debug if options["reload"] is None else options["reload"]
-    _reject_unavailable_options(click.get_current_context().params)
-    reject_green_threads()
-    # A worker gets its pool from the supervisor, because JOBS_POOLS may have been edited since the command started.
-    pools = select_pools(work, options) if handle is None else []
-    options = apply_connection_defaults(options, pools)
-    pool_defaults = dict(options)
-    options |= merge_pools(pools, is_supervised=command is not None) if pools else _sent_options(handle)
-    target = CommandTarget.of(options["connection"])
-    _check(target)
-    plan = [] if command is None else plan_pools(target, pool_defaults, pools)
+    options, plan, pools = _plan_or_refuse(options, is_supervised=command is not None, handle=handle)
     fork_server = None
     if options["preload"]:
         if command is not None:
@@ -307,20 +298,30 @@ def validate_options(given: Options) -> tuple[Options, list[WorkSettings], list[
 
     Return them merged with those of its pools, the settings of its workers, and the pools.
     """
-    given = {**given, "reload": bool(given["reload"])}
     is_supervised = can_supervise() and not given["in_process"]
-    _reject_unavailable_options(given)
+    options, plan, pools = _plan_or_refuse({**given, "reload": bool(given["reload"])}, is_supervised=is_supervised)
+    return options, plan or [build_settings(CommandTarget.of(options["connection"]), options)], pools
+
+
+def _plan_or_refuse(
+    given: Options, *, is_supervised: bool, handle: SupervisorHandle | None = None
+) -> tuple[dict[str, Any], list[WorkSettings], list[Options]]:
+    """Apply the refusals that `work`, `check` and `serve` share. The plan is empty without a supervisor."""
+    parsed = click.get_current_context().params
+    _reject_unavailable_options(parsed)
     reject_green_threads()
-    pools = select_pools(work, given)
-    given = apply_connection_defaults(given, pools)
-    options = {**given, **merge_pools(pools, is_supervised=is_supervised)} if pools else given
+    # A worker gets its pool from the supervisor, because JOBS_POOLS may have been edited since the command started.
+    pools = select_pools(work, given) if handle is None else []
+    defaults = apply_connection_defaults(given, pools)
+    options = {**defaults, **(merge_pools(pools, is_supervised=is_supervised) if pools else _sent_options(handle))}
     target = CommandTarget.of(options["connection"])
     _check(target)
-    if not is_supervised:
-        _reject_supervisor_options(given)
-    plan = plan_pools(target, given, pools) if is_supervised else []
-    settings = build_settings(target, options)
-    return options, plan or [settings], pools
+    plan = plan_pools(target, defaults, pools) if is_supervised else []
+    if handle is None:
+        build_settings(target, options)  # raises if the options conflict
+        if not is_supervised:
+            _reject_supervisor_options(parsed)
+    return options, plan, pools
 
 
 def _sent_options(handle: SupervisorHandle | None) -> dict[str, Any]:
@@ -383,8 +384,6 @@ def _supervise(
     from ..supervisor import main  # deferred, so that worker processes start faster
 
     options = click.get_current_context().params
-    if command is None:
-        _reject_supervisor_options(options)
 
     def on_ready() -> None:
         for pool in plan or [settings]:
