@@ -12,8 +12,8 @@ An attempt makes these transitions, all through its `RecordWriter`:
 
 - absent to empty: `Claim.acquire`. A job with `keep_result`, `atomic` or metadata claims its record before it is
   rebuilt, and any other job at its first step, cursor, wait or metadata update.
-- to checkpointed: `CheckpointsWithSteps`, when a step returns or a cursor is committed.
-- to waiting: `CheckpointsWithWaits`, before the job yields. A later attempt stores the end of the wait as a step.
+- to checkpointed: `DurableSteps`, when a step returns or a cursor is committed.
+- to waiting: `DurableWaits`, before the job yields. A later attempt stores the end of the wait as a step.
 - to finished: `Checkpoints.conclude` once the middleware has returned, or `Checkpoints.call_body` for an atomic job.
 
 A record also says how the job got there. `paused_at` names the wait, step or cursor at which it paused, and `Replay`

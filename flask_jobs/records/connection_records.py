@@ -16,7 +16,7 @@ from ..job import Job
 from . import endings
 from .replay import Simulation
 from .service import AppRecords
-from .waits import CheckpointsWithWaits
+from .waits import DurableWaits
 
 
 class ConnectionRecords(JobRecords):
@@ -33,7 +33,7 @@ class ConnectionRecords(JobRecords):
 
     def open_checkpoints(self, run: Attempt) -> AttemptRecord:
         """Create the checkpoints of an attempt."""
-        return CheckpointsWithWaits(self._records, self._connection, self._simulation, run)
+        return DurableWaits(self._records, self._connection, self._simulation, run)
 
     def has_checkpoint(self, driver: Driver, reservation: Reservation, *, surely: bool = False) -> bool:
         """Whether an earlier attempt reached a checkpoint.

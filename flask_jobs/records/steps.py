@@ -3,19 +3,19 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Awaitable, Coroutine, Iterator
+from collections.abc import Awaitable, Coroutine, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import cached_property, partial
-from typing import Any
+from typing import Any, NoReturn
 
-from ..control import Cursor, Only
+from ..control import Cursor, Only, running
 from ..execution.coroutines import close_coroutine
 from ..job import Job, Task
-from ..serializer.records import RecordData
+from ..serializer.records import WAIT_PREFIX, RecordData, StoredWait, WaitKind
 from ..sessions import transactions
 from . import rules, step_values
-from .failed_steps import CheckpointsWithErrors
+from .checkpoints import Checkpoints
 from .replay import quote
 
 # How many pages must show that a loop works after its commit. A yield is about to skip that work, so fewer suffice.
@@ -29,6 +29,24 @@ _AFTER_COMMIT = (
 _EARLIER_PAGE = (
     "Its step or wait {step} ran on an earlier page of the cursor {cursor}, so later pages skip it. If it is "
     "inside the loop, put the cursor's value in its name. If it precedes the loop, call cursor() after it."
+)
+
+# A loop with a time limit can make any number of extra tries, but it takes about as long as it did before.
+_MAX_EXTRA_TRIES, _MAX_EXTRA_SECONDS = 100, 30.0
+
+_MORE_TRIES = (
+    "It tries the step {step} more often than before. It had already given up on that step, so each extra try raises "
+    "the last error without running. Use a fixed number of tries, or retry inside the step."
+)
+
+_ENDLESS_TRIES = (
+    "The job keeps trying the step {step}, which cannot succeed, because an earlier attempt gave it up and went on to "
+    "{work}. Limit the number of tries, or use `flask jobs retry --from-start` to repeat all of the job's steps."
+)
+
+_RETRIED_BY_SLEEP = (
+    "It called current_job.sleep() after an error of the step {step}, so that step runs again. Use current_job.wait(), "
+    "which only waits. To keep the retry, call the step again after the wait, in a loop."
 )
 
 
@@ -50,8 +68,8 @@ class _Loop:
         return self._fits and self._pages >= pages
 
 
-class CheckpointsWithSteps(CheckpointsWithErrors):
-    """Adds `step` and `cursor` to the checkpoints of an attempt."""
+class DurableSteps(Checkpoints):
+    """Runs each step and cursor page as a checkpoint, or replays its stored value or error."""
 
     # The step that began last, and the checksum of its rows.
     _latest_step: str | None = None
@@ -59,6 +77,9 @@ class CheckpointsWithSteps(CheckpointsWithErrors):
     _steps_reached = 0
     # A step or check of an earlier page that the job has replayed since it opened its latest cursor.
     _earlier_step: str | None = None
+    # Whether the attempt has reached a `wait_until` since it opened a cursor, and whether it moved a cursor without.
+    _has_reached_check = False
+    _waits_after_pages = False
 
     def step(self, name: str, function: object, *, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         """Return the step's stored value, or call the function and store its result."""
@@ -93,6 +114,7 @@ class CheckpointsWithSteps(CheckpointsWithErrors):
 
     def cursor(self, name: str, start: object) -> Cursor[Any]:
         """Return the cursor at its stored position, or at `start`."""
+        self._has_reached_check = self._waits_after_pages = False
         self._declare(name)
         self._replay.open_cursor()
         self._earlier_step = None
@@ -136,6 +158,10 @@ class CheckpointsWithSteps(CheckpointsWithErrors):
 
     def _move_cursor(self, name: str, data: RecordData) -> RecordData:
         """Note that the cursor moves, and return the record to store."""
+        if name in self._record.claimed.cursors and not self._simulation.is_dry_run:
+            self._reject_bypassed_gate()
+        self._waits_after_pages |= not self._has_reached_check
+        data = with_waits(data, self._implied_retry.drop_elapsed(data.waits))
         self._restart_if_success_was_missed()
         self._replay.note_latest_work(name)
         self._replay.begin_work(f"move the cursor {quote(name)}")
@@ -145,6 +171,19 @@ class CheckpointsWithSteps(CheckpointsWithErrors):
         self._names.end_page()
         self._caught.has_overflowed = False  # a resumed job does not replay this page
         return replace(data, paged_steps=len(data.steps))
+
+    def _reject_bypassed_gate(self) -> None:
+        """Fail a job whose loop has resumed past a `wait_until`. Running on without an approval would be worse."""
+        name = self._replay.unreached
+        if name is None or (wait := self._record.claimed.waits.get(name)) is None:
+            return
+        if wait.kind == WaitKind.GATE or (wait.follows_cursor and not self._replay.has_elapsed(wait)):
+            self._reject(
+                f"The job resumed from its cursor and went past the unfinished wait {quote(name)}. In a loop, wait at "
+                "the top, before the work and cursor.commit(), and include the cursor's value in the wait's name. If "
+                "the wait follows the loop, fix the loop's last key in a step before it, as in last_id = "
+                'current_job.step("last id", find_last_id).'
+            )
 
     def _expect_await(self, name: str, step: Coroutine[Any, Any, Any], *inner: object) -> Coroutine[Any, Any, Any]:
         self._unawaited[name] = [step, *inner]
@@ -272,6 +311,84 @@ class CheckpointsWithSteps(CheckpointsWithErrors):
     def _pass(self, name: str | None) -> None:
         self._implied_retry.on_pass(name)
         self._caught.on_pass()
+
+    def _had_given_up(self, name: str) -> bool:
+        """Whether an earlier attempt went on from this step's errors to work that this one has yet to reach."""
+        if name in self._data.steps or not self._record.claimed.errors.get(name):
+            return False
+        return self._replay.is_behind and name not in self.steps_run
+
+    def _reject_endless_tries(self, name: str) -> None:
+        """Fail a job whose loop around a step that it had given up shows no sign of ending."""
+        extra_seconds = self._run.store_time() - self._run.started_at - self._record.claimed.run_seconds
+        is_overdue = extra_seconds > _MAX_EXTRA_SECONDS or len(self._data.sleeps) > _MAX_EXTRA_TRIES
+        if is_overdue and self._caught.count_extra_tries(name) > _MAX_EXTRA_TRIES:
+            self._reject(_ENDLESS_TRIES.format(step=quote(name), work=quote(self._record.claimed.latest_work or "")))
+
+    def _declare_call(self, name: str, call: partial[Any] | None) -> None:
+        """Declare a step or wait, and raise its error if that is already known."""
+        failed = self._failed_commit
+        if failed is not None and failed.step == name:
+            self._failed_commit = None
+        self._declare(name)
+        self._warn_of_uncommitted_step()
+        if (error := self._find_known_error(name, call)) is None:
+            return
+        if failed is not None and error is failed.error:  # this call has not retried it after all
+            self._failed_commit = failed
+        self._used_names.discard(name)
+        raise error
+
+    def _find_known_error(self, name: str, call: partial[Any] | None) -> BaseException | None:
+        """Return the error that this call raises without running, or None."""
+        if not self._caught.has_failed_before(name):
+            if not self._had_given_up(name):
+                return self._implied_retry.reuse_error(name, call)
+            self.warn("more-tries", _MORE_TRIES.format(step=quote(name)))
+            self._reject_endless_tries(name)
+        elif self._implied_retry.begin(name, call):
+            self.warn("sleep", _RETRIED_BY_SLEEP.format(step=quote(name)))
+            return None
+        if (error := self._caught.restore(name, partial(self._restart_for_attribute, name))) is None:
+            self._warn_of_rerun(name, "that cannot be restored, such as one whose class is local or was renamed")
+        return error
+
+    def _restart_for_attribute(self, name: str, attribute: str) -> NoReturn:
+        """Yield and run the step again, because the job needs a part of its error that was not stored."""
+        if not self._is_in_body or running.get(None) is not self._run:
+            raise AttributeError(f"The attribute {attribute!r} of this error was not stored.")
+        if self._record.ending is None:
+            self._replay.end_dry_run()
+            self._warn_of_rerun(name, f"whose attribute {attribute!r} cannot be restored")
+            self._caught.give_up(name)
+        self._restart()
+
+    def _warn_of_rerun(self, name: str, problem: str) -> None:
+        self.warn(
+            "error",
+            f"It catches an error {problem}, so the step {quote(name)} runs again each time the job resumes. Catch the "
+            "error inside the step, and return a value.",
+        )
+
+    def _store_caught_errors(self) -> None:
+        """Store new errors before the next step. If that is a fallback, a crash in it must not revive its primary."""
+        if self._caught.stored == self._data.errors and not self._is_leaving_failed_step():
+            return
+        data, session = self._with_caught_errors(self._data), self._context.sessions.existing()
+        if session is None or not session.in_transaction() or not transactions.holds_server_state(session):
+            self._commit(data)
+        elif not self._options.atomic:  # a commit would release the job's locks; an atomic step fails as a whole
+            self._record.write(data)
+
+    def _is_leaving_failed_step(self) -> bool:
+        latest = self._data.latest_work
+        has_failed = bool(latest and self._data.errors.get(latest)) and latest not in self._data.steps
+        return has_failed and self._replay.latest_work not in (latest, None)
+
+
+def with_waits(data: RecordData, waits: Mapping[str, StoredWait]) -> RecordData:
+    cursors = {name: value for name, value in data.cursors.items() if not name.startswith(WAIT_PREFIX)}
+    return replace(data, cursors=cursors | {WAIT_PREFIX + name: list(wait) for name, wait in waits.items()})
 
 
 async def _ready(value: object) -> object:

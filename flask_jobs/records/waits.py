@@ -6,7 +6,7 @@ import datetime as dt
 import inspect
 import sys
 import time
-from collections.abc import Awaitable, Callable, Generator, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Generator, Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from dataclasses import replace
 from functools import partial
@@ -14,16 +14,17 @@ from itertools import count
 from typing import Any
 
 from ..clock import utc_text
-from ..control import Cursor, Only, PauseKind
+from ..control import Only, PauseKind
 from ..driver import history, validation
 from ..driver.envelope import instant
 from ..errors import InvalidArgument
 from ..execution.outcome import Yielded
-from ..serializer.records import MAX_CHECKPOINTS, NO_DEADLINE, WAIT_PREFIX, RecordData, StoredWait, WaitKind
+from ..execution.runtime import AttemptRecord
+from ..serializer.records import MAX_CHECKPOINTS, NO_DEADLINE, StoredWait, WaitKind
 from ..sessions import transactions
 from .names import numbered
 from .replay import CLOCK_MARGIN, SAME_PATH, quote
-from .steps import CheckpointsWithSteps
+from .steps import DurableSteps, with_waits
 
 # A webhook may call `run_now` before the job has yielded, so the first checks follow each other closely.
 _FIRST_INTERVAL = 1.0
@@ -49,12 +50,8 @@ class _Awaitable:
         return False
 
 
-class CheckpointsWithWaits(CheckpointsWithSteps):
-    """Adds `wait`, `sleep` and `wait_until` to the checkpoints of an attempt."""
-
-    # Whether the attempt has reached a `wait_until` since it opened a cursor, and whether it moved a cursor without.
-    _has_reached_check = False
-    _waits_after_pages = False
+class DurableWaits(DurableSteps, AttemptRecord):
+    """Pauses a job until a time or a condition, and then stores the wait as a step."""
 
     def wait(self, name: str, duration: object) -> object:
         """Return once the time is over, and yield until then. Does not pause with the `sync` driver."""
@@ -110,11 +107,6 @@ class CheckpointsWithWaits(CheckpointsWithSteps):
         with self._inside_check(key, timeout) as wait:
             return conclude(key, wait, call())
 
-    def cursor(self, name: str, start: object) -> Cursor[Any]:
-        """Return the cursor at its stored position, or at `start`."""
-        self._has_reached_check = self._waits_after_pages = False
-        return super().cursor(name, start)
-
     def _pause(self, name: str, duration: object, *, follows: str | None = None) -> object:
         with self._inside_sleep():
             if not self._has_completed(name):
@@ -169,26 +161,6 @@ class CheckpointsWithWaits(CheckpointsWithSteps):
             self._replay.report_repeated_effect(f"in the unmet check of {quote(name)}")
         self._roll_back_sessions()
         self._writes.reset()
-
-    def _move_cursor(self, name: str, data: RecordData) -> RecordData:
-        if name in self._record.claimed.cursors and not self._simulation.is_dry_run:
-            self._reject_bypassed_gate()
-        self._waits_after_pages |= not self._has_reached_check
-        waits = self._implied_retry.drop_elapsed(data.waits)
-        return super()._move_cursor(name, _with_waits(data, waits))
-
-    def _reject_bypassed_gate(self) -> None:
-        """Fail a job whose loop has resumed past a `wait_until`. Running on without an approval would be worse."""
-        name = self._replay.unreached
-        if name is None or (wait := self._record.claimed.waits.get(name)) is None:
-            return
-        if wait.kind == WaitKind.GATE or (wait.follows_cursor and not self._replay.has_elapsed(wait)):
-            self._reject(
-                f"The job resumed from its cursor and went past the unfinished wait {quote(name)}. In a loop, wait at "
-                "the top, before the work and cursor.commit(), and include the cursor's value in the wait's name. If "
-                "the wait follows the loop, fix the loop's last key in a step before it, as in last_id = "
-                'current_job.step("last id", find_last_id).'
-            )
 
     def _interval(self, every: object) -> float:
         try:
@@ -264,7 +236,7 @@ class CheckpointsWithWaits(CheckpointsWithSteps):
         self._replay.judge(f"wait for {quote(name)}", is_stuck=misses > 0)
         if misses >= _MAX_MISSES:
             self._reject(f"The job left {misses} waits in a row unfinished, and now begins {quote(name)}. {SAME_PATH}")
-        data = _with_waits(self._data, {**self._unreached_waits(name), name: wait._replace(misses=misses)})
+        data = with_waits(self._data, {**self._unreached_waits(name), name: wait._replace(misses=misses)})
         data = self._with_caught_errors(replace(data, paused_at=name, only=self._only_after(only)))
         if data != self._data or self._run.progress not in (None, data.progress):
             self._checkpoint(name, data, advances=False)
@@ -305,11 +277,6 @@ class CheckpointsWithWaits(CheckpointsWithSteps):
 def _has_changed_kind(stored: StoredWait, kind: WaitKind) -> bool:
     """Whether a deploy has swapped `wait` and `wait_until`. The duration of one is no timeout for the other."""
     return stored.kind is not None and (stored.kind == WaitKind.SLEEP) != (kind is WaitKind.SLEEP)
-
-
-def _with_waits(data: RecordData, waits: Mapping[str, StoredWait]) -> RecordData:
-    cursors = {name: value for name, value in data.cursors.items() if not name.startswith(WAIT_PREFIX)}
-    return replace(data, cursors=cursors | {WAIT_PREFIX + name: list(wait) for name, wait in waits.items()})
 
 
 async def _do_nothing() -> None:
