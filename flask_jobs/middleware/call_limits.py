@@ -33,7 +33,7 @@ class AttemptCallLimit(CallLimit):
         self._run = run
         self._limiter = limiter
         self._limits = run.services.limits(limiter, job)
-        self._store = run.services.lock_backend(store).store
+        self._backend = run.services.lock_backend(store).store
         self._check_write_lock = run.services.write_lock_check(store)
         self._lock = threading.Lock()
         self._task_locks: dict[asyncio.AbstractEventLoop, asyncio.Lock] = defaultdict(asyncio.Lock)
@@ -41,7 +41,7 @@ class AttemptCallLimit(CallLimit):
         booked = booked_limits(run.reservation.history) if self._has_turn else None
         self._was_raised = booked is not None and booked.is_raised_by(map(str, self._limits))
         self._due_at = 0.0
-        run.undo.append(lambda: self._has_turn and self._store.give_back(run.reservation.envelope.id))
+        run.undo.append(lambda: self._has_turn and self._backend.give_back(run.reservation.envelope.id))
 
     def __enter__(self) -> None:
         while seconds := self._take_turn():
@@ -83,14 +83,14 @@ class AttemptCallLimit(CallLimit):
         if not self._limits:
             return Granted(())
         self._check_write_lock()
-        if (self._store, self._limiter) in self._run.prepaid_calls:
-            self._run.prepaid_calls -= {(self._store, self._limiter)}
+        if (self._backend, self._limiter) in self._run.prepaid_calls:
+            self._run.prepaid_calls -= {(self._backend, self._limiter)}
             return Granted(())
         quotas = [limit.quota(self._limiter) for limit in self._limits]
         if self._was_raised:  # the supervisor has woken the job, so that it can book an earlier turn
-            self._store.give_back(self._run.reservation.envelope.id)
+            self._backend.give_back(self._run.reservation.envelope.id)
             self._was_raised = self._has_turn = False
-        book = self._store.claim if self._has_turn else self._store.book
+        book = self._backend.claim if self._has_turn else self._backend.book
         return book(quotas, owner=self._run.reservation.envelope.id, name=self._limiter)
 
     def _release_until(self, turn: Turn) -> ReleaseJob:
