@@ -27,7 +27,7 @@ from sybil.parsers.markdown import CodeBlockParser
 from .sandbox import ID, Sandbox
 
 ROOT = Path(__file__).resolve().parents[2]
-_OUTSIDE_MANUAL = ("README.md", "CONTRIBUTING.md", "example_app/README.md", "tests/README.md")
+_OUTSIDE_MANUAL = ("README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "example_app/README.md", "tests/README.md")
 PAGES = sorted([*(ROOT / name for name in _OUTSIDE_MANUAL), *(ROOT / "docs").rglob("*.md")])
 
 _FILE = re.compile(r"<!-- (file|change|append): (\S+) -->\n\s*$")

@@ -20,7 +20,7 @@ GUIDES = [page for page in PAGES if page.parent.name == "guides" and python_bloc
 
 each_page = pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 
-# Base folders of the relative paths in CONTRIBUTING.md and tests/README.md.
+# Base folders of the relative paths in the contributor guides.
 BASE_FOLDERS = (ROOT, ROOT / "flask_jobs", ROOT / "flask_jobs/cli", ROOT / "flask_jobs/operations", ROOT / "benchmarks")
 
 
@@ -81,7 +81,9 @@ def test_no_page_installs_the_package_by_its_pypi_name(page: Path) -> None:
 
 
 def test_paths_in_the_contributor_guides_exist() -> None:
-    text = "".join((ROOT / page).read_text("utf-8") for page in ("CONTRIBUTING.md", "tests/README.md"))
+    text = "".join(
+        (ROOT / page).read_text("utf-8") for page in ("ARCHITECTURE.md", "CONTRIBUTING.md", "tests/README.md")
+    )
     paths = re.findall(r"`((?:[\w.]+/)*(?:\w+\.py|\w+/))`", text)
 
     assert len(paths) > 50
