@@ -16,7 +16,7 @@ from .._internal.introspection import signature_of
 from ..driver.validation import count, did_you_mean, queue_name, seconds
 from ..errors import ConfigurationError, InvalidArgument
 from ..job import Middleware
-from ..job.validation import checked_middleware, find_async_middleware
+from ..job.base import checked_middleware, find_async_middleware
 from .job_defaults import JobDefaults, apply_pool, read_job_option
 from .normalize import COMMON_OPTIONS, SETTINGS, DriverKeys, available_job_options, normalize
 from .urls import WEBHOOK_URL, is_webhook_url, masked_repr, resolve_relative_sqlite

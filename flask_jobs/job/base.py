@@ -1,13 +1,15 @@
-"""The `Job` class that applications subclass."""
+"""The `Job` class that applications subclass, and the interface of its middleware."""
 
 from __future__ import annotations
 
 import datetime as dt
+import inspect
 import uuid
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, ClassVar, Literal, Protocol
 
 from .._internal.redaction import sensitive_names
+from ..errors import InvalidArgument
 
 Duration = float | dt.timedelta
 """A duration in the public API: a number of seconds or a timedelta."""
@@ -26,6 +28,22 @@ class Middleware(Protocol):
 
     def handle(self, job: Any, call_next: Callable[[], None]) -> None:
         """Call `call_next()` to run the inner middleware and the job itself."""
+
+
+def checked_middleware(value: object, *, what: str) -> tuple[Middleware, ...]:
+    """Return a list of middleware as a tuple, or raise `InvalidArgument`."""
+    if isinstance(value, list | tuple) and all(hasattr(m, "handle") and not isinstance(m, type) for m in value):
+        return tuple(value)
+    raise InvalidArgument(
+        f"{what} must be a list of instances with a handle(job, call_next) method, such as [RateLimited('emails')]."
+    )
+
+
+def find_async_middleware(layers: object) -> Iterator[str]:
+    """Yield a message for each asynchronous middleware in the list, since it would make every job fail."""
+    for layer in layers if isinstance(layers, list | tuple) else ():
+        if inspect.iscoroutinefunction(layer.handle) or inspect.isasyncgenfunction(layer.handle):
+            yield f"{type(layer).__name__}.handle() is async. Write it with def: it also wraps async jobs."
 
 
 class Job:

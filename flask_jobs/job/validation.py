@@ -1,14 +1,13 @@
-"""Validates the jobs and middleware that an application passes in."""
+"""Validates the jobs that an application registers or dispatches."""
 
 from __future__ import annotations
 
 import inspect
-from collections.abc import Iterator
 
 from .._internal.introspection import signature_of
 from .._internal.unused_jobs import unused
 from ..errors import InvalidArgument
-from .base import Job, Middleware
+from .base import Job
 from .tasks import Task
 
 
@@ -51,19 +50,3 @@ def _describe(thing: object) -> str:
     if inspect.isfunction(thing):
         return f"the function {thing.__qualname__}: put @jobs.task('some.name') above it and call it"
     return f"an object of type {type(thing).__qualname__}"
-
-
-def checked_middleware(value: object, *, what: str) -> tuple[Middleware, ...]:
-    """Return a list of middleware as a tuple, or raise `InvalidArgument`."""
-    if isinstance(value, list | tuple) and all(hasattr(m, "handle") and not isinstance(m, type) for m in value):
-        return tuple(value)
-    raise InvalidArgument(
-        f"{what} must be a list of instances with a handle(job, call_next) method, such as [RateLimited('emails')]."
-    )
-
-
-def find_async_middleware(layers: object) -> Iterator[str]:
-    """Yield a message for each asynchronous middleware in the list, since it would make every job fail."""
-    for layer in layers if isinstance(layers, list | tuple) else ():
-        if inspect.iscoroutinefunction(layer.handle) or inspect.isasyncgenfunction(layer.handle):
-            yield f"{type(layer).__name__}.handle() is async. Write it with def: it also wraps async jobs."

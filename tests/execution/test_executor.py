@@ -38,7 +38,7 @@ from flask_jobs.execution.outcome import (
     Unretryable,
 )
 from flask_jobs.job import Job, Task, TaskJob
-from flask_jobs.job.task_classes import task_job
+from flask_jobs.job.tasks import task_job
 from flask_jobs.registry.options import WorkerDefaults
 from tests.support.in_memory.app import App, job
 from tests.support.in_memory.values import NOW, reservation
