@@ -200,7 +200,8 @@ if not TYPE_CHECKING:  # type checkers would otherwise accept any attribute
             for module in ("testing.fake",) if name == "FakeQueue" else _MODULES:  # only tests need `FakeQueue`
                 members = vars(import_module(f".{module}", __name__))
                 globals().update({public: members[public] for public in __all__ if public in members})
-            return globals()[name]
+                if name in members:
+                    return members[name]
         if name.isidentifier() and not name.startswith("_") and find_spec(f".{name}", __name__):
             return import_module(f".{name}", __name__)
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
