@@ -40,7 +40,7 @@ class RowQuery:
             for_each = for_each.statement
         if not isinstance(for_each, sa.Select):
             raise InvalidArgument(
-                f"for_each must be a model, a select() or query of one, or a function that returns any of these, not "
+                f"for_each must be a model or a select() or query of one, or a function that returns one, not "
                 f"{type(for_each).__name__}."
             )
         if not for_each.compare(for_each.limit(None).offset(None)):
