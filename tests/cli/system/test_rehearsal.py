@@ -23,6 +23,7 @@ from tests.support.databases import MARIADB, POSTGRESQL, run_statements
 from tests.support.faults.stores import own_server
 from tests.support.processes import free_port, wait_until
 from tests.support.servers import own_prefix, required_redis
+from tests.support.tiers import first_then
 
 ROOT = Path(__file__).parents[3]
 
@@ -166,7 +167,9 @@ def deployment(tmp_path, server, store):
 
 @pytest.mark.timeout(300)  # five apps start, which is slow on a busy machine
 @pytest.mark.parametrize("store", ["database", "redis"])
-@pytest.mark.parametrize("server", [POSTGRESQL, MARIADB], ids=["postgresql", "mariadb"])
+@pytest.mark.parametrize(
+    "server", first_then(pytest.mark.release, [POSTGRESQL, MARIADB]), ids=["postgresql", "mariadb"]
+)
 def test_every_job_succeeds_once_during_a_deployment(deployment, server, store):
     migrations = MIGRATIONS[server] + ([REBUILD_JOBS_TABLE[server]] if store == "database" else [])
     # A worker with threads also prefetches rows.
@@ -208,7 +211,7 @@ def cap_connections(admin, user, limit):
 
 @pytest.mark.timeout(400)
 @pytest.mark.parametrize("store", ["database", "redis"])
-@pytest.mark.parametrize("kind", ["postgresql", "mariadb"])
+@pytest.mark.parametrize("kind", first_then(pytest.mark.release, ["postgresql", "mariadb"]))
 def test_no_job_loses_its_only_attempt_to_a_restart_closed_connections_or_a_connection_cap(tmp_path, kind, store):
     gate = tmp_path / "gate"
     with ExitStack() as stack:
