@@ -367,7 +367,7 @@ def test_internal_error_between_prefetched_jobs_runs_none_twice(
     script = Script(harness)
     ids = [harness.store.add("demo") for _ in range(5)]
     worker = supervised()
-    run = worker._runner.run
+    run = worker._processor.run
 
     def broken(delivery: object) -> object:
         finished = run(delivery)  # type: ignore[arg-type]
@@ -375,7 +375,7 @@ def test_internal_error_between_prefetched_jobs_runs_none_twice(
             raise KeyError("a bug")
         return finished
 
-    worker._runner.run = broken  # type: ignore[method-assign,assignment]
+    worker._processor.run = broken  # type: ignore[method-assign,assignment]
 
     worker.run()
 
