@@ -216,7 +216,7 @@ def test_the_eviction_policy_warning_says_what_can_be_lost(tmp_path, open_driver
         problems = driver.problems()
 
     warned = [record.getMessage() for record in caplog.records]
-    assert problems == warned
+    assert warned == [f"{problem} [eviction-policy]" for problem in problems]
     assert len(warned) == (expected is not None)
     assert all(expected in text and f"is {policy}. Set maxmemory-policy to noeviction" in text for text in warned)
 
