@@ -340,9 +340,9 @@ class _AppEvents(JobEvents):
     """Adds the parts of a report that need the app's serializer, records or tracer."""
 
     def __init__(self, records: AppRecords, connection: str) -> None:
-        super().__init__(records.context.app, connection)
+        super().__init__(records.resources.app, connection)
         self._records = records
-        self._resources = records.context
+        self._resources = records.resources
 
     def trace_failure(self, operation: str, envelope: Envelope, error: BaseException | str) -> None:
         with suppress(Exception):  # an error in the app's span processor must not replace the store's error

@@ -257,11 +257,11 @@ class Attempt(CurrentAttempt):
     def should_yield(self) -> bool:
         """Whether the worker is stopping or half of the job's time limit has elapsed."""
         assert self.options is not None
-        return self._worker.is_stopping() or clock.monotonic() >= self._deadline - self.options.timeout / 2
+        return self._worker.stop_state.is_stopping() or clock.monotonic() >= self._deadline - self.options.timeout / 2
 
     def should_stop(self) -> bool:
         """Whether the worker is stopping or the job is close to its time limit."""
-        return self._worker.is_stopping() or self.seconds_left() < 0
+        return self._worker.stop_state.is_stopping() or self.seconds_left() < 0
 
     def seconds_left(self) -> float:
         """Return the time until the job is close to its time limit."""
@@ -477,7 +477,7 @@ class Attempt(CurrentAttempt):
             case ReleaseJob():
                 spends = self.services.releases_spend_attempts if error.spend_attempt is None else error.spend_attempt
                 # As with an interruption, a job that releases itself because the worker is stopping uses no attempt.
-                has_run = self.has_started and not error.undoes_start and not self._worker.is_stopping()
+                has_run = self.has_started and not error.undoes_start and not self._worker.stop_state.is_stopping()
                 line = error.line if isinstance(self.driver, RunsLines) else None
                 has_committed = error.undoes_start and self.writes is not None and self.writes.has_committed
                 return Released(error.delay, redact(error.reason), has_run, spends, line, has_committed=has_committed)
@@ -493,7 +493,7 @@ class Attempt(CurrentAttempt):
                 return TimedOut(self.options.timeout, error)
             case JobInterrupted():
                 return Interrupted(str(error) or "the worker is stopping")
-            case KeyboardInterrupt() if self._worker.is_stopping():
+            case KeyboardInterrupt() if self._worker.stop_state.is_stopping():
                 return Interrupted("KeyboardInterrupt while the worker stops")
             case BaseExceptionGroup() if (resolved := resolve_group(error)) is not error:  # from middleware
                 return self._outcome_of(resolved)

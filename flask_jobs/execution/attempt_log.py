@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import marshal
 import threading
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from functools import partial
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 from ..driver import history
 from ..driver.causes import cause_of
@@ -55,14 +55,20 @@ _as_attempt = partial(tuple.__new__, EndedAttempt)
 _FIELD_COUNT, _BODY = len(EndedAttempt._fields), EndedAttempt._fields.index("body")
 
 
+class SendMessage(Protocol):
+    """Implemented by `MessageRing.write` in a supervised worker, and by `Recorder.add` elsewhere."""
+
+    def __call__(self, message: bytes, /) -> bool:
+        """Send the message without blocking. Return False if there is no room for it."""
+
+
 class AttemptLog:
     """Sends finished attempts to the supervisor, with one message per group of settlements. Thread-safe.
 
-    `send` must not block, and returns False if there is no room for the message. Unsent attempts are counted and
-    dropped.
+    Unsent attempts are counted and dropped.
     """
 
-    def __init__(self, send: Callable[[bytes], bool], *, keep_fields: bool = False) -> None:
+    def __init__(self, send: SendMessage, *, keep_fields: bool = False) -> None:
         self._send = send
         self._keep_fields = keep_fields
         self._lock = threading.Lock()

@@ -7,12 +7,12 @@ from dataclasses import dataclass, replace
 
 from ..driver.envelope import Progress, Reservation
 from ..driver.stop_requests import read_cancel_request
-from .runtime import WorkerRuntime
+from .runtime import StopState, WorkerRuntime
 from .timeouts import stopped
 
 
 @dataclass(frozen=True, slots=True)
-class InlineCancellation:
+class InlineCancellation(StopState):
     """Raises `JobStopped` in a cancelled job when it starts, reports progress, could yield, or returns.
 
     `cancel()` itself cannot raise it, because its caller may be a view that a test calls from within the job.
@@ -24,7 +24,7 @@ class InlineCancellation:
 
     def runtime(self) -> WorkerRuntime:
         """Return a copy of `worker` that checks for the cancellation."""
-        return replace(self.worker, timer=self._run_timed, is_stopping=self._is_stopping, announced_stops=self)
+        return replace(self.worker, timer=self._run_timed, stop_state=self, announced_stops=self)
 
     def report(self, progress: Progress) -> None:
         """Store the progress, unless the job has been cancelled."""
@@ -40,9 +40,9 @@ class InlineCancellation:
         self._raise_if_cancelled()
         return swallowed
 
-    def _is_stopping(self) -> bool:
+    def is_stopping(self) -> bool:
         self._raise_if_cancelled()
-        return self.worker.is_stopping()
+        return self.worker.stop_state.is_stopping()
 
     def _raise_if_cancelled(self) -> None:
         if request := read_cancel_request(self.worker.driver, self.reservation):

@@ -29,15 +29,15 @@ _GUARDED = "flask_jobs.atomic"
 class AtomicRequirements:
     """Checks the configuration and the transactions of one app's atomic jobs."""
 
-    def __init__(self, context: AppResources, dispatcher: Dispatcher) -> None:
-        self._context = context
+    def __init__(self, resources: AppResources, dispatcher: Dispatcher) -> None:
+        self._resources = resources
         self._dispatcher = dispatcher
         self._verified: set[sa.Engine] = set()
 
     def check(self, name: str, settings: ConnectionSettings, driver: Driver, *, connect: bool) -> None:
         """Raise `ConfigurationError` unless the job `name` can be atomic on this connection."""
         try:
-            self._context.sessions.for_deferral()
+            self._resources.sessions.for_deferral()
         except (ConfigurationError, InvalidArgument):
             raise ConfigurationError(
                 f"{name} is atomic, but the app has no session for the library to commit. Use Flask-SQLAlchemy, "
@@ -58,9 +58,9 @@ class AtomicRequirements:
 
     def find_other_binds(self, cls: type[Job]) -> list[str]:
         """Return the job's arguments that are annotated with models from a database other than the job store's."""
-        context, session = self._context, self._context.sessions.current()
-        engines = self.faked_engines(context.config.connection(read_or_default(cls, "connection")))
-        models = {field: model for field, model in annotated_classes(cls) if context.registry.model_of(model)}
+        resources, session = self._resources, self._resources.sessions.current()
+        engines = self.faked_engines(resources.config.connection(read_or_default(cls, "connection")))
+        models = {field: model for field, model in annotated_classes(cls) if resources.registry.model_of(model)}
         return [field for field, model in models.items() if session.get_bind(mapper=model).engine not in engines]
 
     def join(self, session: Session, settings: ConnectionSettings, driver: Driver) -> sa.Connection | None:
@@ -106,12 +106,12 @@ class AtomicRequirements:
             if driver.shares(engine):
                 return state.connections[engine]
         # The session may be bound to a connection, as in a test that rolls everything back.
-        binds = (*self._context.sessions.bound_connections(), session.bind)
+        binds = (*self._resources.sessions.bound_connections(), session.bind)
         bind = next((each for each in binds if each is not None and driver.shares(each.engine)), None)
         return session.connection(bind_arguments={"bind": bind or self._shared_engine(driver)})
 
     def _engines(self) -> list[sa.Engine]:
-        sessions = self._context.sessions
+        sessions = self._resources.sessions
         return [bind.engine for bind in (sessions.engine(), *sessions.engines()) if bind is not None]
 
     def _shared_engine(self, driver: Driver) -> sa.Engine | None:
@@ -126,7 +126,7 @@ class AtomicRequirements:
 
         A `sync` or `fake` connection may stand in for any of the app's database connections.
         """
-        config, sessions = self._context.config, self._context.sessions
+        config, sessions = self._resources.config, self._resources.sessions
         if settings.driver in WITHOUT_STORE:
             stored = (each for each in config.connections.values() if each.driver == "database")
             return [engine for each in stored for engine in self.faked_engines(each)] or self._engines()[:1]

@@ -84,7 +84,7 @@ class BatchRecords:
     def _find_values(self, driver: KeepsRecords, batch_id: str, name: str) -> Iterator[bool]:
         """Yield whether there is a result, for each member's record that may belong to this job."""
         callbacks = {part_id(batch_id, number) for number in BATCH_PARTS.values()}
-        job_class = self._records.context.registry.job_class
+        job_class = self._records.resources.registry.job_class
         for record in records_in(driver, batch_id):
             data = self._records.load(record)
             with suppress(UnknownJob):

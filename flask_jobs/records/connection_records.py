@@ -59,7 +59,7 @@ class ConnectionRecords(JobRecords):
 
     def decode_resumed(self, envelope: Envelope) -> Job:
         """Rebuild the job, with placeholders for rows that have been deleted."""
-        return self._records.context.serializer.decode(envelope, self._records.load_rows, restores=True)
+        return self._records.resources.serializer.decode(envelope, self._records.load_rows, restores=True)
 
     def read_meta(self, driver: Driver, reservation: Reservation) -> Mapping[str, Any]:
         """Return the metadata of the job's dispatch, with the updates in its record."""

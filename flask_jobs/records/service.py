@@ -37,18 +37,18 @@ _CLAIMS_PER_SWEEP, _SWEEP_LIMIT = 100, 200
 class AppRecords:
     """Signs and parses an app's job records, and checks whether a connection supports records."""
 
-    def __init__(self, context: AppResources, dispatcher: Dispatcher, workflows: WorkflowDispatcher) -> None:
-        self.context = context
+    def __init__(self, resources: AppResources, dispatcher: Dispatcher, workflows: WorkflowDispatcher) -> None:
+        self.resources = resources
         self.dispatcher = dispatcher
         self.workflows = workflows
         self._claims = itertools.count(1)
         self._signers: dict[bool, Signing] = {}
-        self.atomic = AtomicRequirements(context, dispatcher)
+        self.atomic = AtomicRequirements(resources, dispatcher)
 
     @cached_property
     def values(self) -> ValueSerializer:
         """The serializer for results, step values and cursors."""
-        context = self.context
+        resources = self.resources
         codec = ValueCodec(
             "flask_jobs.batch",
             Batch,
@@ -56,7 +56,10 @@ class AppRecords:
             lambda stored: self.workflows.restore_batch(*stored),
         )
         return ValueSerializer(
-            context.registry, context.serializer.references, batch_codec=codec, max_payload=context.config.max_payload
+            resources.registry,
+            resources.serializer.references,
+            batch_codec=codec,
+            max_payload=resources.config.max_payload,
         )
 
     def load(self, record: StoredRecord) -> RecordData:
@@ -70,7 +73,7 @@ class AppRecords:
     def options_of(self, name: str) -> RecordOptions | None:
         """Return a job's `keep_result` and `atomic` options, or None if it sets neither or the name is unknown."""
         try:
-            return record_options(self.context.registry.job_class(name))
+            return record_options(self.resources.registry.job_class(name))
         except UnknownJob:
             return None
 
@@ -98,7 +101,7 @@ class AppRecords:
     def result_of(self, name: str | None, data: RecordData) -> object:
         """Decode the result of a job that has ended, or raise `NoResult`."""
         if name is not None and data.has_value:
-            body = body_of(self.context.registry.job_class(name))
+            body = body_of(self.resources.registry.job_class(name))
             value = self.values.decode(data.value, body, f"the result of {name}", load=self._reload_rows)
             restore_dispatches(value, data)
             return value
@@ -113,8 +116,8 @@ class AppRecords:
 
     def load_rows(self, row_references: Collection[Reference]) -> Mapping[Reference, object]:
         """Load the referenced rows. Deleted rows become detached placeholders that hold only the primary key."""
-        keep_transaction_open(self.context.sessions.current())
-        rows, deleted = self.context.serializer.references.load_remaining(row_references)
+        keep_transaction_open(self.resources.sessions.current())
+        rows, deleted = self.resources.serializer.references.load_remaining(row_references)
         if (tracker := current_tracker.get()) is not None:
             tracker.deleted_rows.update(deleted)
         return {**rows, **deleted}
@@ -126,7 +129,7 @@ class AppRecords:
             return
         require_records(driver, settings.name)
         if options.atomic:
-            self.atomic.check(self.context.registry.name_of(cls), settings, driver, connect=connect)
+            self.atomic.check(self.resources.registry.name_of(cls), settings, driver, connect=connect)
 
     def sweep_occasionally(self, driver: KeepsRecords) -> None:
         """Periodically delete expired records, at twice the rate at which they are created. Call once per claim."""
@@ -135,19 +138,19 @@ class AppRecords:
                 driver.delete_old_records(_SWEEP_LIMIT)
 
     def _signed_options(self, envelope: Envelope) -> metadata.Metadata:
-        return metadata.options_of(envelope) if self.context.serializer.metadata(envelope) else {}
+        return metadata.options_of(envelope) if self.resources.serializer.metadata(envelope) else {}
 
     def _signer(self) -> Signing:
-        has_key = bool(self.context.app.secret_key)  # the key may be configured after the first use
+        has_key = bool(self.resources.app.secret_key)  # the key may be configured after the first use
         if has_key not in self._signers:
-            self._signers[has_key] = self.context.new_signer(RECORD_SALT)
+            self._signers[has_key] = self.resources.new_signer(RECORD_SALT)
         return self._signers[has_key]
 
     def _reload_rows(self, row_references: Collection[Reference]) -> Mapping[Reference, object]:
         """Reload the rows in a job's result, because the caller may have loaded them before the job committed."""
-        self.context.sessions.end_snapshot()
-        keep_transaction_open(self.context.sessions.current())
-        return self.context.serializer.references.reload(row_references)
+        self.resources.sessions.end_snapshot()
+        keep_transaction_open(self.resources.sessions.current())
+        return self.resources.serializer.references.reload(row_references)
 
 
 def store_of(driver: Driver) -> Driver:

@@ -129,7 +129,7 @@ class DurableSteps(Checkpoints):
             self._warn_of_uncommitted_step()
             with self._rolling_back(is_page=True):
                 self._reject_unawaited()
-                self._reject_if(rules.find_open_stream(self._context.sessions.existing(), name))
+                self._reject_if(rules.find_open_stream(self._resources.sessions.existing(), name))
                 self._flush(what)
                 self._caught.move_on()
                 loop.add_page(self._steps_reached, has_effects=self._writes.has_effects or self._has_deferred_jobs())
@@ -150,11 +150,11 @@ class DurableSteps(Checkpoints):
         return Cursor(self._decode(stored[name], source, what) if name in stored else start, commit)
 
     def _has_uncommitted_work(self) -> bool:
-        session = self._context.sessions.existing()
+        session = self._resources.sessions.existing()
         return session is not None and (transactions.has_uncommitted_work(session) or self._has_deferred_jobs())
 
     def _has_deferred_jobs(self) -> bool:
-        return bool(transactions.queued_for(self._context.sessions.existing(), self._records.dispatcher))
+        return bool(transactions.queued_for(self._resources.sessions.existing(), self._records.dispatcher))
 
     def _move_cursor(self, name: str, data: RecordData) -> RecordData:
         """Note that the cursor moves, and return the record to store."""
@@ -374,7 +374,7 @@ class DurableSteps(Checkpoints):
         """Store new errors before the next step. If that is a fallback, a crash in it must not revive its primary."""
         if self._caught.stored == self._data.errors and not self._is_leaving_failed_step():
             return
-        data, session = self._with_caught_errors(self._data), self._context.sessions.existing()
+        data, session = self._with_caught_errors(self._data), self._resources.sessions.existing()
         if session is None or not session.in_transaction() or not transactions.holds_server_state(session):
             self._commit(data)
         elif not self._options.atomic:  # a commit would release the job's locks; an atomic step fails as a whole

@@ -150,7 +150,7 @@ class DurableWaits(DurableSteps, AttemptRecord):
 
     @contextmanager
     def _inside_check(self, name: str, timeout: object) -> Iterator[StoredWait]:
-        kind, context = WaitKind.GATE if self._waits_after_pages else WaitKind.CHECK, self._context
+        kind, context = WaitKind.GATE if self._waits_after_pages else WaitKind.CHECK, self._resources
         holding = transactions.holding_back(self._records.dispatcher) if context.sessions.can_defer else nullcontext()
         self._caught.on_pass()
         with self._inside_step(name), holding:

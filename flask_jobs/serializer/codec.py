@@ -15,7 +15,7 @@ import uuid
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple, Protocol, TypeAlias
 from zoneinfo import ZoneInfo
 
 from ..errors import JobsError
@@ -58,8 +58,10 @@ class ColumnValue:
         return str(self.value)
 
 
-LoadRows = Callable[[Collection[Reference]], Mapping[Reference, object]]
-"""A function that loads rows, and returns them keyed by reference."""
+class LoadRows(Protocol):
+    """Loads referenced rows. Implemented by `ModelReferences.load`, `RowLoader` and `AppRecords.load_rows`."""
+
+    def __call__(self, references: Collection[Reference], /) -> Mapping[Reference, object]: ...
 
 
 class InvalidValue(Exception):

@@ -10,7 +10,7 @@ from types import FrameType
 
 from .. import clock
 from ..control import JobInterrupted, JobTimeout
-from ..execution.runtime import Timer, never
+from ..execution.runtime import Timer
 from ..execution.timeouts import JobTimer
 from ..scoreboard.writer import NullWriter
 from . import subprocesses
@@ -35,18 +35,10 @@ class AbortingTimer(Timer):
     A call that fails because the shutdown has terminated its subprocess also raises `JobInterrupted`.
     """
 
-    def __init__(
-        self,
-        timer: JobTimer,
-        statements: StatementCanceller,
-        scoreboard: NullWriter,
-        *,
-        is_stopping: Callable[[], bool] = never,
-    ) -> None:
-        self._is_stopping = is_stopping
+    def __init__(self, timer: JobTimer, statements: StatementCanceller, scoreboard: NullWriter) -> None:
         self._timer = timer
         self._statements = statements
-        self._connections = HeldConnections(scoreboard.backends_changed)
+        self._connections = HeldConnections(scoreboard)
         self._thread = self._native_id = 0
         self._began = 0.0
         self._subprocesses: list[subprocesses.Process] = []
@@ -83,9 +75,9 @@ class AbortingTimer(Timer):
         # A process pool does not expose the exit codes of its processes.
         if codes & _SIGNAL_EXIT_CODES or subprocesses.is_from_broken_pool(error):
             # The host may signal the subprocess before this process.
-            sleep(SAME_REQUEST_SECONDS, until=self._is_stopping)
-            return self._is_stopping()
-        return _HANDLED_SIGNAL_EXIT_CODE in codes and self._is_stopping()
+            sleep(SAME_REQUEST_SECONDS, until=self._timer.stop_state.is_stopping)
+            return self._timer.stop_state.is_stopping()
+        return _HANDLED_SIGNAL_EXIT_CODE in codes and self._timer.stop_state.is_stopping()
 
     def _on_interrupt(self) -> None:
         # Collect them now: on an error `subprocess.run` kills only its direct child, orphaning the rest of the tree.

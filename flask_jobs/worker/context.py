@@ -59,8 +59,8 @@ class JobBudget:
 class WorkerContext:
     """Tells a worker whether to pause or stop, and how to handle a stop signal.
 
-    This class is for workers without a supervisor. `stop_reason` and `is_paused` check the process, for example its
-    memory use. The signal handler calls `on_stop_signal` for each stop signal.
+    This class is for workers without a supervisor. `stop_reason` and `is_paused` check the process, as
+    `memory_limit` and `maintenance_check` do. The signal handler calls `on_stop_signal` for each stop signal.
 
     The worker records its jobs on `scoreboard`, and their outcomes in the optional `attempt_log`. `hook_requests` holds
     the ids of failed jobs whose `failed()` the worker must call. `stop_requests` maps a job's receipt to the operator

@@ -29,6 +29,7 @@ from .. import clock
 from .._internal.ids import new_id
 from ..driver import Driver
 from ..driver.envelope import Exchange, Popped, Reservation, Room, Settled, Settlement
+from ..scoreboard.writer import NullWriter
 from .wildcard import QueueWildcard, WildcardRotation, wait_for_jobs
 
 if TYPE_CHECKING:
@@ -51,13 +52,13 @@ _KEPT_BUSY, _SHORT_SECONDS = 2, 0.1
 class FetchRequest:
     """One worker's request to store `settlements` and reserve up to `limit` jobs.
 
-    `announce` is called with the pop's token before the pop is sent. `alone` keeps the request out of shared fetches.
+    The pop's token is written to `scoreboard` before the pop is sent. `alone` keeps the request out of shared fetches.
     It is set after a fetch fails, in case this request caused the failure.
     """
 
     settlements: Sequence[Settlement]
     limit: int
-    announce: Callable[[str], None]
+    scoreboard: NullWriter
     alone: bool = False
     token: str = ""
     # None tells this worker to send the next shared fetch.
@@ -255,7 +256,7 @@ class _SharedFetch:
 
     def join(self, request: FetchRequest) -> None:
         request.token = self.token
-        request.announce(self.token)
+        request.scoreboard.fetching(self.token)
         self.requests.append(request)
 
 

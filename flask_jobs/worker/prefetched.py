@@ -15,6 +15,7 @@ from ..driver import Driver
 from ..driver.envelope import Reservation
 from ..errors import ConnectionLost, StoreRefused
 from ..execution.processor import HeldJob
+from ..execution.runtime import StopState
 from ..scoreboard.writer import NullWriter
 from .context import JobBudget
 from .settler import Settler
@@ -54,10 +55,10 @@ class PrefetchBuffer:
         if len(jobs) > 1:
             self._watchdog.schedule(_RETURN_AFTER)
 
-    def next(self, *, must_not_start: Callable[[], bool]) -> HeldJob | None:
-        """Return the next job, or None if the buffer is empty, the lease has expired, or `must_not_start()` is true."""
+    def next(self, stop_state: StopState) -> HeldJob | None:
+        """Return the next job, or None if the buffer is empty, the lease has expired, or no job may start."""
         with self._watchdog.lock:
-            if not self._jobs or self._jobs[0].has_expired or must_not_start():
+            if not self._jobs or self._jobs[0].has_expired or stop_state.must_not_start():
                 return None
             held_job = self._jobs.popleft()
             self._kept.add(held_job.reservation.envelope.id)

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 from .._internal import log
 from ..driver import ContextFactory
+from ..scoreboard.writer import NullWriter
 
 if TYPE_CHECKING:
     import sqlalchemy as sa
@@ -61,24 +62,24 @@ _MYSQL_LOCK_WAITS = (
 
 
 class HeldConnections:
-    """The connections that a worker thread has checked out. Each change is reported to the `publish` callback."""
+    """The connections that a worker thread has checked out. Each change is written to its scoreboard."""
 
-    def __init__(self, publish: Callable[[str], None]) -> None:
+    def __init__(self, scoreboard: NullWriter) -> None:
         self.backends: dict[ConnectionPoolEntry, str] = {}
         self.lock = threading.RLock()
         """Held during a cancellation, so that no connection is handed to a different job in the meantime."""
-        self._publish = publish
+        self._scoreboard = scoreboard
 
     def add(self, entry: ConnectionPoolEntry, backend: str) -> None:
         """Record a checkout."""
         self.backends[entry] = backend
-        self._publish(" ".join(self.backends.values()))
+        self._scoreboard.backends_changed(" ".join(self.backends.values()))
 
     def remove(self, entry: ConnectionPoolEntry) -> None:
         """Record a checkin."""
         with self.lock:
             self.backends.pop(entry, None)
-            self._publish(" ".join(self.backends.values()))
+            self._scoreboard.backends_changed(" ".join(self.backends.values()))
 
 
 class StatementCanceller:

@@ -37,11 +37,17 @@ from flask_jobs.execution.outcome import (
     UnknownJobName,
     Unretryable,
 )
+from flask_jobs.execution.runtime import StopState
 from flask_jobs.job import Job, Task, TaskJob
 from flask_jobs.job.tasks import task_job
 from flask_jobs.registry.options import WorkerDefaults
 from tests.support.in_memory.app import App, job
 from tests.support.in_memory.values import NOW, reservation
+
+
+class Stopping(StopState):
+    def is_stopping(self):
+        return True
 
 
 @pytest.fixture
@@ -196,7 +202,7 @@ def test_any_other_exception_is_a_job_error(app: App, error: BaseException):
 
 
 def test_keyboard_interrupt_during_shutdown_interrupts_the_job(app: App):
-    attempt = app.run(job(raising(KeyboardInterrupt())), is_stopping=lambda: True)
+    attempt = app.run(job(raising(KeyboardInterrupt())), stop_state=Stopping())
 
     assert isinstance(attempt.outcome, Interrupted)
 
@@ -406,7 +412,7 @@ def test_there_is_no_current_job_after_the_attempt(app: App):
 def test_stopping_flag_is_set_while_the_worker_shuts_down(app: App):
     seen: list[bool] = []
 
-    app.run(job(lambda self: seen.append(current_job.stopping)), is_stopping=lambda: True)
+    app.run(job(lambda self: seen.append(current_job.stopping)), stop_state=Stopping())
 
     assert seen == [True]
 

@@ -15,6 +15,7 @@ from flask_jobs.driver.stored import Sizes
 from flask_jobs.errors import StoreRefused
 from flask_jobs.scoreboard.layout import HEADER_SIZE, SECTION_SIZE
 from flask_jobs.scoreboard.scoreboard import Scoreboard
+from flask_jobs.scoreboard.writer import NullWriter
 from flask_jobs.worker.context import WorkerContext
 from flask_jobs.worker.fetcher import MAX_PREFETCH, Fetcher, FetchRequest, FetchResult
 from flask_jobs.worker.stopping import StopReason
@@ -49,6 +50,13 @@ class Gate(Store):
         assert self.go.acquire(timeout=30)
 
 
+class TokenLog(NullWriter):
+    """A scoreboard that collects the token of each pop."""
+
+    def __init__(self, tokens: list[str]) -> None:
+        self.fetching = tokens.append
+
+
 class Requester(threading.Thread):
     """Sends a fetch request from its own thread and stores the result or error."""
 
@@ -56,7 +64,7 @@ class Requester(threading.Thread):
         super().__init__(daemon=True)
         self._fetcher = fetcher
         self.tokens: list[str] = []
-        self.request = FetchRequest(settlements, limit, self.tokens.append, alone=alone)
+        self.request = FetchRequest(settlements, limit, TokenLog(self.tokens), alone=alone)
         self.result: FetchResult | None = None
         self.error: Exception | None = None
         self.start()
@@ -127,7 +135,7 @@ def test_with_a_saturated_cpu_a_fetch_waits_for_all_but_two_busy_threads(
     store, fetcher, monkeypatch, is_saturated, threads, limits
 ):
     def fetch():
-        return fetcher.fetch(FetchRequest((), 1, tokens.append))
+        return fetcher.fetch(FetchRequest((), 1, TokenLog(tokens)))
 
     tokens = []
     store.go.release(100)

@@ -13,10 +13,8 @@ from flask_jobs.drivers.memory.driver import MemoryDriver
 from flask_jobs.errors import ConfigurationError, UnknownJob
 from flask_jobs.events import JobEvents
 from flask_jobs.execution.executor import AppContextExecutor, AttemptResult
-from flask_jobs.execution.runtime import WorkerRuntime, never, untimed
+from flask_jobs.execution.runtime import WorkerRuntime
 from flask_jobs.job import Job
-from flask_jobs.registry.options import WorkerDefaults
-from flask_jobs.scoreboard.writer import NullWriter
 
 from .values import reservation
 
@@ -107,7 +105,7 @@ class App:
         self.jobs["demo"] = (lambda: job) if isinstance(job, Job) else job
         held = overrides.pop("held", None) or reservation()
         report, now = overrides.pop("report", lambda progress: None), overrides.pop("now", held.now)
-        worker = WorkerRuntime(MemoryDriver(), WorkerDefaults(), untimed, never, NullWriter())
+        worker = WorkerRuntime(MemoryDriver())
         return self.executor.run(held, replace(worker, **overrides), report=report, now=now)
 
     def run_hook(self, error: BaseException, **overrides: Any) -> Hook:

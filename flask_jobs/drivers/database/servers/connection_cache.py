@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import threading
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Protocol
 
 import sqlalchemy as sa
 from sqlalchemy.engine.interfaces import DBAPIConnection
@@ -25,11 +25,14 @@ SPARE_CONNECTION_IDLE = 5.0
 # The longest wait for a shared connection, in seconds. Nobody waits for one that has been in use for longer.
 _MAX_WAIT = 0.25
 
-IsUsable = Callable[[], bool]
-"""Checks whether a connection is still usable."""
-
 _IS_USABLE = "flask_jobs.is_usable"
 _RETURNED_AT = "flask_jobs.returned_at"
+
+
+class IsUsable(Protocol):
+    """A health check, implemented by `OpenFile.is_current`, `_MysqlSession.is_usable` and `_postgresql_session`."""
+
+    def __call__(self) -> bool: ...
 
 
 class ConnectionOrigin:
