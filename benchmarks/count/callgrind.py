@@ -54,8 +54,8 @@ def measure(row: Row, *, keep: Path | None, cancelled: threading.Event) -> Readi
 
 
 def count_round_trips(trace: str) -> int:
-    """Return the number of messages sent between the two marks in valgrind's system call trace."""
-    counted = trace.split(") sys_getsid ")[1]
+    """Return the number of messages sent between each pair of marks in valgrind's system call trace."""
+    counted = "".join(trace.split(") sys_getsid ")[1::2])
     if not (messages := counted.count(") sys_sendto ")):
         raise SideError("Valgrind's system call trace shows no round trips.")
     return messages

@@ -9,7 +9,15 @@ from .readings import REQUESTS, STORE_NAMES, Reading, Row
 
 MAX_RISE = 0.01
 
-MAX_RATIO_TO_HUEY = {"default": 1.02, "prefetch_rows": 0.89}
+MAX_RATIO_TO_HUEY = {
+    "default": ("huey", {"Redis": 1.02, "PostgreSQL": 1.02}),
+    "prefetch_rows": ("huey", {"Redis": 0.89, "PostgreSQL": 0.89}),
+    "typical-id": ("typical-huey", {"Redis": 1.0, "PostgreSQL": 1.0}),
+    "typical-row": ("typical-huey", {"Redis": 1.1, "PostgreSQL": 1.1}),
+    "typical-request": ("typical-huey-request", {"Redis": 1.1, "PostgreSQL": 1.25}),
+}
+"""For a row of flask_jobs, the row of Huey that it is compared with, and the maximum ratio on each store."""
+
 MAX_INSTRUCTIONS = {
     Row("Redis", "request"): 2_950_000,
     Row("PostgreSQL", "request"): 3_600_000,
@@ -21,7 +29,7 @@ MAX_INSTRUCTIONS = {
     Row("PostgreSQL", "all"): 4_420_000,
 }
 
-_LINE = "{:<26}{:>14}{:>10}{:>14}{:>10}"
+_LINE = "{:<32}{:>14}{:>10}{:>14}{:>10}"
 HEADER = _LINE.format("per job or request", "instructions", "change", "round trips", "change")
 
 _METHOD = """\
@@ -74,14 +82,14 @@ def find_regressions(measured: Mapping[Row, Reading], accepted: Mapping[Row, Rea
 def compare_with_targets(measured: Mapping[Row, Reading], references: Mapping[Row, Reading]) -> Iterator[str]:
     """Yield a line for each measured row that has a target. Huey's readings are taken from `references`."""
     for row, reading in measured.items():
-        huey = references.get(Row(row.store, "huey"))
+        reference, maximums = MAX_RATIO_TO_HUEY.get(row.name, ("", {}))
         if row in MAX_INSTRUCTIONS:
             verdict = _judge(reading.instructions, MAX_INSTRUCTIONS[row])
             yield f"{row}: {reading.instructions:,} instructions ({verdict})"
-        elif huey and row.name in MAX_RATIO_TO_HUEY:
+        elif huey := references.get(Row(row.store, reference)):
             ratio = reading.instructions / huey.instructions
             yield (
-                f"{row}: {ratio:.3f} × Huey's instructions ({_judge(ratio, MAX_RATIO_TO_HUEY[row.name])}), "
+                f"{row}: {ratio:.3f} × Huey's instructions ({_judge(ratio, maximums[row.store])}), "
                 f"{reading.round_trips / huey.round_trips:.2f} × its round trips"
             )
 

@@ -1,4 +1,4 @@
-/* Starts and ends callgrind's count. The otherwise unused getsid() marks both points in the system call trace. */
+/* Starts and ends callgrind's count. The otherwise unused getsid() marks each point in the system call trace. */
 
 #include <unistd.h>
 #include <valgrind/callgrind.h>
@@ -11,4 +11,10 @@ void begin(void) {
 void end(void) {
     getsid(0);
     CALLGRIND_DUMP_STATS;
+}
+
+/* Pauses or resumes the count of the calling thread. */
+void toggle(void) {
+    CALLGRIND_TOGGLE_COLLECT;
+    getsid(0);
 }

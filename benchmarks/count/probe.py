@@ -14,11 +14,14 @@ import signal
 import sys
 import threading
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
 from flask import request_finished
+from flask.testing import FlaskClient
 
 from .. import record
 
@@ -59,6 +62,17 @@ class Probe:
             while True:
                 signal.pause()
 
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        """Count neither the block's work nor its requests."""
+        is_counting = self._finished >= WARM_UP
+        if is_counting:
+            self.marks.toggle()
+        with request_finished.muted():
+            yield
+        if is_counting:
+            self.marks.toggle()
+
 
 def main() -> None:
     """Install the probe, and run the module as `python -m` does."""
@@ -68,12 +82,17 @@ def main() -> None:
     _lengthen_waits()
     if module == PRODUCER:
         request_finished.connect(probe.advance)
+        _leave_out_read_only_requests(probe)
     else:
         record.record = probe.advance
     if module == "flask":
         _replace_clock(probe)
         _count_supervisor_on_signal(probe)
     runpy.run_module(module, run_name="__main__", alter_sys=True)
+
+
+def _leave_out_read_only_requests(probe: Probe) -> None:
+    FlaskClient.get = probe.paused()(FlaskClient.get)  # type: ignore[method-assign]  # patched for the whole process
 
 
 def _lengthen_waits() -> None:

@@ -8,7 +8,19 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
 from ..contenders import OURS, Contender
-from ..shop.sections import BARE, DEFAULTS, DRAMATIQ_LOCKED, HUEY, HUEY_LOCKED, LOCKED, POSTGRESQL, PREFETCHING
+from ..shop.sections import (
+    BARE,
+    DEFAULTS,
+    DRAMATIQ_LOCKED,
+    HUEY,
+    HUEY_LOCKED,
+    HUEY_TYPICAL,
+    LOCKED,
+    POSTGRESQL,
+    PREFETCHING,
+    TYPICAL_ID,
+    TYPICAL_ROW,
+)
 
 STORE_NAMES = ("Redis", "PostgreSQL")
 
@@ -25,10 +37,15 @@ CONTENDERS = {
     "all": replace(DEFAULTS, variant="all three"),
     "request": DEFAULTS,
     "no-dispatch": replace(DEFAULTS, variant="no dispatch", stores=POSTGRESQL),
+    "typical-huey": HUEY_TYPICAL,
+    "typical-id": TYPICAL_ID,
+    "typical-row": TYPICAL_ROW,
+    "typical-huey-request": HUEY_TYPICAL,
+    "typical-request": TYPICAL_ROW,
 }
 """The library of each row."""
 
-REQUESTS = {"request": "plain", "no-dispatch": "none"}
+REQUESTS = {"request": "plain", "no-dispatch": "none", "typical-huey-request": "plain", "typical-request": "plain"}
 """The rows that measure a request, each with what it dispatches. The others measure a job."""
 
 

@@ -12,7 +12,9 @@ import sys
 import time
 from collections.abc import Callable
 
-from .app import STORE, Order, app, db
+from flask.testing import FlaskClient
+
+from .app import IS_TYPICAL, STORE, Order, app, db
 
 CHUNK_SIZE = 1_000
 
@@ -27,6 +29,10 @@ def main() -> None:
         db.session.flush()
         library.commit_and_dispatch(order)
         return ""
+
+    @app.get("/")
+    def show_order() -> str:
+        return str(db.session.get(Order, 1))
 
     with app.app_context():
         if STORE == "SQLite":
@@ -46,8 +52,17 @@ def main() -> None:
                 dispatch(int(amount))
         else:
             for _ in range(int(amount)):
+                if IS_TYPICAL:
+                    began += _browse(client)
                 client.post("/")
         print(time.perf_counter() - began, flush=True)
+
+
+def _browse(client: FlaskClient) -> float:
+    """Serve a read-only request, and return its seconds. Its rollback makes psycopg drop its prepared statements."""
+    began = time.perf_counter()
+    client.get("/")
+    return time.perf_counter() - began
 
 
 def _fill(dispatch_many: Callable[[range], object], amount: int, *, with_orders: bool) -> None:

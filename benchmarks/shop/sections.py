@@ -32,6 +32,8 @@ PGQUEUER, PGQUEUER_8 = Contender("PgQueuer", POSTGRESQL), Contender("PgQueuer", 
 CELERY, RQ = Contender("Celery", REDIS | RABBITMQ), Contender("RQ", REDIS)
 PROCRASTINATE = Contender("Procrastinate", POSTGRESQL)
 LOCKED, HUEY_LOCKED, DRAMATIQ_LOCKED = (replace(each, variant="lock") for each in (DEFAULTS, HUEY, DRAMATIQ))
+HUEY_TYPICAL = replace(HUEY, variant="typical app")
+TYPICAL_ROW, TYPICAL_ID = (replace(DEFAULTS, variant=f"typical app, {argument}") for argument in ("row", "id"))
 
 # Huey is the reference, so its turn is adjacent to both of ours.
 ONE_THREAD = (BARE, DEFAULTS, HUEY, PREFETCHING, DRAMATIQ, CELERY, RQ, PGQUEUER, PROCRASTINATE)
@@ -63,7 +65,7 @@ def _format_row(name: str, rows: Rows) -> dict[str, str]:
     row = rows[name]
     cells = {column: _format(column, values) for column, values in row.items() if column != TURN_RATES}
     if TURN_RATES in row:
-        reference = HUEY.label if HUEY.label in rows else next(each for each in rows if TURN_RATES in rows[each])
+        reference = next(each for each in (HUEY.label, HUEY_TYPICAL.label, *rows) if TURN_RATES in rows.get(each, ()))
         ratios = compute_ratios(row[TURN_RATES], rows[reference][TURN_RATES])
         cells[f"ratio to {reference}"] = "–" if name == reference else format_ratios(ratios)
     return cells
@@ -101,6 +103,11 @@ The app keeps SQLAlchemy's default connection pool.
 | PgQueuer | jobs run in a thread pool, up to 20 reserved | after the commit |
 | Procrastinate | periodic retry of stalled jobs | in the transaction |
 | RQ | retries; forks for each job | after the commit |"""
+
+_TYPICAL = """\
+The shop workload in an app with a session listener that writes to a log file, and a custom column type. A read-only
+request precedes each dispatching request, and is not timed. The job takes either the row or its id. Huey's job takes
+the id."""
 
 _LOCK = """\
 The shop workload with a lock for each order, without contention. flask_jobs takes the key from the row, so it reads the
@@ -157,6 +164,9 @@ than 15 s are not repeated."""
 SECTIONS = {
     "throughput": Section(
         "Shop workload", _THROUGHPUT, throughput.measure_locally, EVERYWHERE, [*ONE_THREAD, *EIGHT_THREADS]
+    ),
+    "typical": Section(
+        "A typical app", _TYPICAL, throughput.measure_locally, SERVERS, [TYPICAL_ID, HUEY_TYPICAL, TYPICAL_ROW]
     ),
     "lock": Section(
         "A job with a lock",

@@ -105,6 +105,12 @@ class OrderedExport(Export):
         return self.customer
 
 
+@jobs.task("by-id")
+def invoice_by_id(order_id: int) -> None:
+    """The job as it is ported from another library."""
+    invoice(db.session.get_one(Order, order_id))
+
+
 @jobs.task("gate")
 def wait_at_gate() -> None:
     """Block the worker for as long as the benchmark holds the lock on the file `gate`."""
@@ -118,10 +124,17 @@ wait = jobs.task("wait")(sleep if VARIANT == "async" else perform)
 jobs.init_app(app)
 logging.getLogger("flask_jobs").setLevel(logging.WARNING)
 
-DEFAULT_JOB = {"lock": LockedInvoice, "rate limit": LimitedInvoice, "all three": GuardedInvoice}.get(VARIANT, Invoice)
+_JOBS: dict[str, Callable[[Order], Job]] = {
+    "lock": LockedInvoice,
+    "rate limit": LimitedInvoice,
+    "all three": GuardedInvoice,
+    "typical app, id": lambda order: invoice_by_id(order.id),
+}
+
+DEFAULT_JOB = _JOBS.get(VARIANT, Invoice)
 """The job of this contender, unless a request asks for another."""
 
-VARIANTS: dict[str, type[Invoice]] = {
+VARIANTS: dict[str, Callable[[Order], Job]] = {
     "plain": DEFAULT_JOB,
     "limit": LimitedInvoice,
     "lock": LockedInvoice,
