@@ -55,7 +55,7 @@ def attach(app: Flask, *, registry: Registry, session: Any, factories: Mapping[s
         exclude_tables_from_autogenerate()  # Flask-Migrate may have been imported since `Jobs()`
 
     def on_first_request(sender: Flask, **_: object) -> None:
-        request_started.disconnect(on_first_request, app)
+        request_started.disconnect(on_first_request)  # with the sender, blinker would still look for receivers
         if app.testing or state.config.connection(None).driver == "fake":
             watch_requests(app)
             begin_request(app)

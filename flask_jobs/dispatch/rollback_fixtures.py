@@ -56,14 +56,14 @@ class RollbackFixture:
         if not isinstance(driver, DatabaseDriver) or (connection := self.find_connection(driver)) is None:
             return False
         pushes, queues = [push for package in packages for push in pushes_in(package)], queues_on(connection)
-        connection.execution_options(**{QUEUE: ()})  # do not attribute these statements to any session
+        setattr(connection, QUEUE, ())  # do not attribute these statements to any session
         try:
             if _would_block(connection, driver, pushes):
                 self.release_savepoint()
                 within(connection)
                 return True
         finally:
-            connection.execution_options(**{QUEUE: queues})
+            setattr(connection, QUEUE, queues)
         ids = [push.envelope.id for push in pushes] + [each.id for each in packages if not isinstance(each, Push)]
         sa.event.listen(connection, "rollback", partial(_remove, driver, ids), once=True)
         return False

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 Item = TypeVar("Item")
 
 QUEUE = "flask_jobs.commit_queue"
-"""The key under which commit queues are stored in `Session.info` and in a connection's execution options."""
+"""The key under which commit queues are stored in `Session.info` and as an attribute of a connection."""
 
 
 class CommitQueue:

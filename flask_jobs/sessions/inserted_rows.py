@@ -14,6 +14,7 @@ class InsertedRows:
 
     def __init__(self) -> None:
         self._keys: set[object] = set()
+        self._flushed: list[InstanceState[object]] = []
         # Tables with rows whose keys are unknown, from before and after the start of the latest flush.
         self._earlier_tables: set[str] = set()
         self._recent_tables: set[str] = set()
@@ -30,11 +31,17 @@ class InsertedRows:
         """Record that the rows reported from now on do not account for the inserts so far."""
         self._earlier_tables |= self._recent_tables
 
-    def record_flushed(self, row: InstanceState[object]) -> None:
-        """Record a row that the flush has inserted."""
-        self._keys.add(row.identity_key)
-        if self._recent_tables:
-            self._recent_tables -= _table_names(row.mapper)
+    def record_flushed(self, rows: Iterable[InstanceState[object]]) -> None:
+        """Record the new rows of a flush, which get their keys when it ends."""
+        self._flushed = list(rows)
+
+    def end_flush(self) -> None:
+        """Record the keys of the rows that the flush has inserted."""
+        mappers = {row.key: row.mapper for row in self._flushed if row.key is not None}
+        self._flushed = []
+        self._keys.update(mappers)
+        for mapper in set(mappers.values()):
+            self._recent_tables -= _table_names(mapper)
 
     def may_include(self, model: type, identity: tuple[object, ...]) -> bool:
         """Whether the row with this primary key is, or could be, an inserted row with a generated id."""

@@ -17,6 +17,7 @@ from typing import Any
 import sqlalchemy as sa
 from sqlalchemy import event
 from sqlalchemy.orm import InstanceState, Session, SessionTransaction, scoped_session, sessionmaker
+from sqlalchemy.orm.attributes import instance_state
 
 from ..errors import CheckpointError, StoreRefused
 from .commit_queue import QUEUE, CommitQueue, QueuedItem
@@ -76,9 +77,10 @@ def watch_engine(engine: sa.Engine) -> None:
             event.listen(engine, name, on_execute)
         if engine.dialect.name == "postgresql":
             event.listen(engine, "do_execute", execute_own_read)
-        # Only SQLite reuses ids, and this listener runs for every inserted row.
-        if engine.dialect.name == "sqlite" and not event.contains(Session, "pending_to_persistent", _on_new_row):
-            event.listen(Session, "pending_to_persistent", _on_new_row, raw=True)
+        # Only SQLite reuses ids.
+        if engine.dialect.name == "sqlite" and not event.contains(Session, "after_flush", _after_flush):
+            event.listen(Session, "after_flush", _after_flush, insert=True)
+            event.listen(Session, "after_flush_postexec", _on_flush_end, insert=True)
         event.listen(engine, "handle_error", on_error, insert=True)
         setattr(engine.dialect, _WATCHED, True)
 
@@ -191,7 +193,7 @@ def _on_connection_begin(session: Session, transaction: SessionTransaction, conn
         listen_to_commit(connection, queue.queued())
     if others := queues_on(connection):
         others = tuple(other for other in others if other.state.frames and other is not queue)
-    connection.execution_options(**{QUEUE: (*others, queue)})
+    setattr(connection, QUEUE, (*others, queue))
 
 
 def _before_expunge_all(session: Session) -> None:
@@ -233,9 +235,14 @@ def _before_flush(session: Session, *_: object) -> None:
         queue.state.inserted_rows.begin_flush()
 
 
-def _on_new_row(session: Session, row: InstanceState[object]) -> None:
-    if (queue := _queue_in_transaction(session)) is not None:
-        queue.state.record_new_row(row)
+def _after_flush(session: Session, *_: object) -> None:
+    if (queue := _queue_in_transaction(session)) is not None and queue.state.inserted_rows is not None:
+        queue.state.inserted_rows.record_flushed(map(instance_state, session.new))
+
+
+def _on_flush_end(session: Session, *_: object) -> None:
+    if (queue := _queue_in_transaction(session)) is not None and queue.state.inserted_rows is not None:
+        queue.state.inserted_rows.end_flush()
 
 
 def _on_deleted_row(session: Session, row: InstanceState[object]) -> None:

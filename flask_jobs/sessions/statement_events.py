@@ -21,11 +21,13 @@ from .write_tracker import rolled_back, tracker_of
 # An attribute of a connection that has the listener `_after_execute`, and of a statement for which it has work.
 _AFTER_LOCK = "_flask_jobs_after_lock"
 
+# An attribute of an execution context: the write that was recorded for it. A flush may send that once for each row.
+_RECORDED = "_flask_jobs_recorded"
+
 
 def queues_on(connection: sa.Connection) -> tuple[CommitQueue, ...]:
     """Return the queues of the sessions that use this connection."""
-    queues: tuple[CommitQueue, ...] = connection.get_execution_options().get(QUEUE, ())
-    return queues
+    return getattr(connection, QUEUE, ())
 
 
 def context_id() -> int | None:
@@ -36,27 +38,35 @@ def context_id() -> int | None:
 def on_execute(cursor: object, sql: object, *arguments: Any) -> None:
     """Classify a statement that is about to run."""
     context: DefaultExecutionContext | None = arguments[-1]  # a statement may have no parameters before it
-    if context is None or QUEUE not in context.execution_options:
+    if context is None or getattr(context, _RECORDED, None) == sql:
         return
-    connection = context.root_connection
-    queues = [queue for queue in queues_on(connection) if queue.state.frames]
-    if not queues:
-        return
+    connection, options = context.root_connection, context.execution_options
+    queues: Sequence[CommitQueue] = getattr(connection, QUEUE, ())
     if len(queues) > 1:
-        # The originating session is unknown, so count the statement for every session joined in this context.
-        queues = [queue for queue in queues if queue.state.app_context == context_id()] or queues
-    statement = statements.text_of(sql, context)
-    effect, options = statements.effect_of(statement, context), context.execution_options
+        queues = _find_senders(queues)
+    if not queues or not queues[0].state.frames:
+        return
+    effect = getattr(context.compiled, statements.EFFECT, None)
+    if effect is None:
+        effect = statements.effect_of(statements.text_of(sql, context), context)
     is_streamed = options.get("stream_results") or options.get("yield_per")
     # A stream locks its rows as they are fetched.
     if effect.takes_lock and not is_streamed:
         _refresh_after_lock(queues, context)
     for queue in queues:
-        queue.state.record_statement(connection.engine, effect)
+        if effect is not statements.READ or not queue.state.effects:  # a plain read counts only as the first statement
+            queue.state.record_statement(connection.engine, effect)
         if effect.writes:
-            _on_write(queue, cursor, statement, context)
+            _on_write(queue, cursor, statements.text_of(sql, context), context)
+            setattr(context, _RECORDED, sql)
         elif is_streamed:
             queue.state.record_stream(context)
+
+
+def _find_senders(queues: Sequence[CommitQueue]) -> list[CommitQueue]:
+    """Return the queues of every session joined in this context, because a statement's own session is unknown."""
+    joined = [queue for queue in queues if queue.state.frames]
+    return [queue for queue in joined if queue.state.app_context == context_id()] or joined
 
 
 def _refresh_after_lock(queues: Sequence[CommitQueue], context: ExecutionContext) -> None:

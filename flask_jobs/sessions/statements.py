@@ -7,11 +7,9 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache, wraps
 from typing import Any, NamedTuple, TypeVar
-from weakref import WeakKeyDictionary
 
 import sqlalchemy as sa
 from sqlalchemy.engine.interfaces import ExecutionContext
-from sqlalchemy.sql.compiler import Compiled
 from sqlalchemy.sql.expression import GenerativeSelect, UpdateBase
 from sqlalchemy.sql.visitors import iterate
 
@@ -108,8 +106,8 @@ _MYSQL_DDL = frozenset({"CREATE", "ALTER", "DROP", "RENAME", "TRUNCATE", "ANALYZ
 # A longer statement probably contains its values, so it is unlikely to recur and would only use memory.
 _LONGEST_CACHED = 4_000
 
-# The text of a wide query is too long for `_cached`, but SQLAlchemy reuses its compiled form.
-_select_effects: WeakKeyDictionary[Compiled, Effect] = WeakKeyDictionary()
+EFFECT = "_flask_jobs_effect"
+"""The attribute in which a compiled query keeps its effect. The text of a wide query is too long for `_cached`."""
 
 T = TypeVar("T")
 
@@ -148,8 +146,10 @@ def effect_of(statement: str, context: ExecutionContext | None) -> Effect:
         return WRITE
     if compiled is None or not isinstance(element, GenerativeSelect):
         return _effect_of_text(statement, "" if context is None else context.dialect.name)
-    if (effect := _select_effects.get(compiled)) is None:
-        effect = _select_effects[compiled] = _effect_of_select(element, _code_of(statement, compiled.dialect.name))
+    effect: Effect | None = getattr(compiled, EFFECT, None)
+    if effect is None:
+        effect = _effect_of_select(element, _code_of(statement, compiled.dialect.name))
+        setattr(compiled, EFFECT, effect)
     return effect
 
 

@@ -41,5 +41,5 @@ def _describe_settings(tracker: WriteTracker) -> tuple[int, list[object]]:
     for engine, connection in queue.state.connections.items():
         defaults = {**engine.get_execution_options(), **getattr(session, "execution_options", {})}
         given = connection.get_execution_options().items()
-        options += [(name, value) for name, value in given if name != QUEUE and defaults.get(name) != value]
+        options += [(name, value) for name, value in given if defaults.get(name) != value]
     return queue.state.setting_count, options

@@ -15,7 +15,7 @@ from .inserted_rows import InsertedRows
 if TYPE_CHECKING:
     import sqlalchemy as sa
     from sqlalchemy.engine.default import DefaultExecutionContext
-    from sqlalchemy.orm import InstanceState, Session, SessionTransaction
+    from sqlalchemy.orm import Session, SessionTransaction
 
     from .statements import Effect
 
@@ -239,11 +239,6 @@ class TransactionState:
         """Record that a flush has inserted a row with this key, which may be that of a deleted row."""
         for frame in self.frames:
             frame.deleted_rows.discard(key)
-
-    def record_new_row(self, row: InstanceState[object]) -> None:
-        """Record a row that a flush has inserted."""
-        if self.inserted_rows is not None:
-            self.inserted_rows.record_flushed(row)
 
     def add_deletion_check(self, check: DeletionCheck) -> None:
         """Have a function called if the transaction, which need not have begun yet, commits a deletion."""

@@ -200,7 +200,7 @@ def is_pinned(session: Session) -> bool:
 def _holds_state(session: Session, state: TransactionState) -> bool:
     """Whether the transaction holds a lock or setting. Assumed if the app has accessed the session's connection."""
     for engine, connection in state.connections.items():
-        defaults = {QUEUE, *engine.get_execution_options(), *getattr(session, "execution_options", ())}
+        defaults = {*engine.get_execution_options(), *getattr(session, "execution_options", ())}
         if not state.effects or not defaults.issuperset(connection.get_execution_options()):
             return True
     return state.is_pinned

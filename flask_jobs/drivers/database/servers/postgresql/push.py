@@ -8,6 +8,7 @@ from collections.abc import Sequence
 
 from .....driver import PORTION
 from .....driver.digests import digests_in
+from .....driver.envelope import NOW
 from .....driver.pushes import Push, Pushed
 from ...base import DatabaseBase
 from ...push import JobInserter, have_ties, have_unused_ids, key_digests, push_rows, results_of
@@ -32,6 +33,19 @@ class PostgresqlJobInserter(JobInserter):
         self._store_one = _for_each_target(sql.STORE_ONE, local_clock=local_clock)
         self._store_all_new = _for_each_target(sql.STORE_ALL_NEW, local_clock=local_clock)
         self._store_new = _for_each_target(sql.STORE_NEW, local_clock=local_clock)
+        self._store_plain = text_statement(sql.STORE_PLAIN, local_clock=local_clock)
+        self._index_plain = text_statement(sql.INDEX_PLAIN, local_clock=local_clock)
+
+    def store(self, transaction: Transaction, pushes: Sequence[Push]) -> list[Pushed]:
+        """Store the new jobs. The usual dispatch of a request gets a statement that is quick to parse."""
+        if len(pushes) == 1 and _is_plain(pushes[0]) and have_unused_ids(transaction, pushes):
+            job = pushes[0].envelope
+            digests = digests_in(job.body) if self.outcome_writer.is_enabled(transaction) else ()
+            if len(digests) <= 1:
+                row = {"id": job.id, "name": job.name, "queue": job.queue, "body": job.body, "digest": "".join(digests)}
+                transaction.run(self._index_plain if digests else self._store_plain, row)
+                return [Pushed(job.id)]
+        return super().store(transaction, pushes)
 
     def store_in_one_statement(self, pushes: Sequence[Push]) -> list[Pushed] | None:
         """Store the jobs in one statement. Return None if that is not possible."""
@@ -121,6 +135,12 @@ class PostgresqlJobInserter(JobInserter):
             result if result.stored else self.explain_conflict(transaction, row) or self.store_single(transaction, row)
             for result, row in zip(results, rows, strict=True)
         ]
+
+
+def _is_plain(push: Push) -> bool:
+    """Whether the job is due now at the end of its queue, and has no ties, deadline or predecessor."""
+    job = push.envelope
+    return push.due is NOW and not (push.front or push.retry_until or job.ties or job.retried_from)
 
 
 def _for_each_target(text: str, *, local_clock: bool) -> dict[tuple[bool, bool], Statement]:

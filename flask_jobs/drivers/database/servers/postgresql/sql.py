@@ -100,6 +100,16 @@ VALUES (
 ON CONFLICT {target} DO NOTHING"""
 """Stores one job with a newly generated id in the app's transaction. It reads no table, so there is nothing to plan."""
 
+STORE_PLAIN = """
+INSERT INTO flask_jobs (id, name, queue, state, at, token, pushed_at, body)
+VALUES (%(id)s::text, %(name)s::text, %(queue)s::text, 0, 0, '', {now}, %(body)s::text)"""
+"""Like `STORE_NEW`, for a job without options. psycopg forgets its plans at each rollback, so most runs are parsed."""
+
+INDEX_PLAIN = f"""
+WITH stored AS ({STORE_PLAIN})
+INSERT INTO flask_jobs_refs (digest, job_id, at) VALUES (%(digest)s::text, %(id)s::text, {{now}})"""
+"""Like `STORE_PLAIN`, for a job with one digest."""
+
 # `entries` maps each job's id to its digests, which are separated by commas.
 _INDEXED = """
 indexed AS (
