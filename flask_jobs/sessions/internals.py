@@ -7,7 +7,7 @@ the reason for the upper bound on SQLAlchemy's version.
 from __future__ import annotations
 
 import weakref
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Set
 from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import lru_cache, partial
 from itertools import chain
@@ -136,14 +136,16 @@ def has_listeners(target: Any, event: str) -> bool:
         return True
 
 
-def has_session_listeners(session: Session) -> bool:
-    """Whether the app may be listening for any event of this session."""
+def has_session_listeners(session: Session, *, ignored: Set[str] = frozenset()) -> bool:
+    """Whether the app may be listening for any event of this session, other than the ignored ones."""
     is_new = "dispatch" not in vars(session)  # so it has only the listeners of its class, which are quick to list
     try:
         dispatch: Any = session.dispatch
-        if not is_new and any(map(attrgetter("listeners"), attrgetter(*dispatch._event_names)(dispatch))):
-            return any(has_listeners(session, event) for event in dispatch._event_names)
-        return _includes_app_listener(chain(*map(attrgetter("parent_listeners"), dispatch._empty_listeners.values())))
+        events = dispatch._empty_listeners.keys() - ignored
+        if not is_new and any(map(attrgetter("listeners"), attrgetter(*events)(dispatch))):
+            return any(has_listeners(session, event) for event in events)
+        inherited = map(attrgetter("parent_listeners"), map(dispatch._empty_listeners.get, events))
+        return _includes_app_listener(chain(*inherited))
     except (AttributeError, TypeError):  # a release of SQLAlchemy that keeps its listeners elsewhere
         return True
 

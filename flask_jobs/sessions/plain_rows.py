@@ -6,7 +6,7 @@ the model, the session or the engine is anything but standard, it reads nothing,
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence, Set
+from collections.abc import Collection, Mapping, Sequence, Set
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any
@@ -33,15 +33,29 @@ _STANDARD_SESSIONS = ("sqlalchemy.orm.session", "flask_sqlalchemy.session")
 # The public methods through which a session loads rows and ends that transaction.
 _LOADING_METHODS = frozenset({"scalars", "execute", "get_bind", "connection", "commit"})
 
+# The session's events about writes. Their listeners take no part in a query.
+_WRITE_EVENTS = frozenset(
+    {
+        *("before_flush", "after_flush", "after_flush_postexec", "after_bulk_update", "after_bulk_delete"),
+        *("before_commit", "after_commit", "after_rollback", "after_soft_rollback"),
+        *("transient_to_pending", "pending_to_persistent", "persistent_to_deleted"),
+    }
+)
 
-@dataclass(frozen=True, slots=True)
+
+@dataclass(slots=True)
 class _Queries:
-    """The queries for one row and for several rows of a model. `names` are the attributes, in column order."""
+    """The queries for one row and for several rows of a model. `names` are the attributes, in column order.
+
+    The attributes in `decorated` are read as their underlying type, and converted afterwards.
+    """
 
     names: Sequence[str]
+    decorated: Mapping[str, sa.TypeDecorator[Any]]
     key_name: str
     one: sa.Select[Any]
     many: sa.Select[Any]
+    converts_with_session: bool = False
 
 
 def read_plain_rows(session: Session, mapper: Mapper[Any], keys: Sequence[object]) -> dict[object, object]:
@@ -83,11 +97,13 @@ def reread_plain_rows(session: Session, states: Set[InstanceState[Any]]) -> bool
 
 
 def _read_values(session: Session, mapper: Mapper[Any], keys: Sequence[object]) -> dict[object, dict[str, object]]:
-    queries = _build_queries(mapper, mapper.attrs)
-    if queries is None or internals.listeners_of(mapper.class_manager, "load") or not _is_standard(session):
+    if internals.listeners_of(mapper.class_manager, "load") or not _is_standard(session):
         return {}
     engine = session.get_bind(mapper=mapper)
     if not isinstance(engine, sa.Engine) or internals.has_connection_listeners(engine):
+        return {}
+    queries = _build_queries(mapper, mapper.attrs, engine.dialect)
+    if queries is None or queries.converts_with_session:
         return {}
     watch_engine(engine)  # no session may have used it yet
     rows: dict[object, dict[str, object]] = {}
@@ -95,7 +111,25 @@ def _read_values(session: Session, mapper: Mapper[Any], keys: Sequence[object]) 
         values = dict(zip(queries.names, columns, strict=True))
         # If a view repeats a key, the session also takes the first row.
         rows.setdefault(values[queries.key_name], values)
-    return rows
+    return rows if _convert(rows.values(), queries, session=session, dialect=engine.dialect) else {}
+
+
+def _convert(rows: Collection[dict[str, object]], queries: _Queries, *, session: Session, dialect: sa.Dialect) -> bool:
+    """Apply the app's types to the values. Return False if the session must load the rows after all.
+
+    A type may query the session, so this runs only once the connection is back in its pool.
+    """
+    try:
+        for name, decorator in queries.decorated.items():
+            for values in rows:
+                values[name] = decorator.process_result_value(values[name], dialect)
+    except Exception:  # the app's type may raise anything, and the session's query reports it
+        session.rollback()
+        return False
+    if session.in_transaction():
+        session.rollback()
+        queries.converts_with_session = True
+    return not queries.converts_with_session
 
 
 def _read(engine: sa.Engine, queries: _Queries, keys: Sequence[object]) -> Sequence[Sequence[object]]:
@@ -120,7 +154,7 @@ def _is_standard(session: Session) -> bool:
     cls: type = type(session)
     if not _is_standard_class(cls) or not vars(session).keys().isdisjoint(_LOADING_METHODS):
         return False
-    return not internals.has_session_listeners(session)
+    return not internals.has_session_listeners(session, ignored=_WRITE_EVENTS)
 
 
 @lru_cache(maxsize=64)
@@ -133,7 +167,7 @@ def _is_standard_class(cls: type[Session]) -> bool:
 
 
 @lru_cache(maxsize=256)
-def _build_queries(mapper: Mapper[Any], attributes: Collection[object]) -> _Queries | None:
+def _build_queries(mapper: Mapper[Any], attributes: Collection[object], dialect: sa.Dialect) -> _Queries | None:
     """Return None unless the model consists of the columns of one table, and has a key of one column.
 
     SQLAlchemy replaces `attributes` when the model gains one, which invalidates the cached result.
@@ -145,9 +179,20 @@ def _build_queries(mapper: Mapper[Any], attributes: Collection[object]) -> _Quer
     if not all(_is_plain(attribute, table) for attribute in attributes):
         return None
     (key,) = mapper.primary_key
-    select = sa.select(*(each.columns[0] for each in mapper.column_attrs)).execution_options(**{AUTOCOMMIT: True})
+    columns: dict[str, sa.ColumnElement[Any]] = {each.key: each.columns[0] for each in mapper.column_attrs}
+    decorated = {}
+    for name, column in columns.items():
+        if _is_standard_type(column.type):
+            continue
+        custom = column.type.dialect_impl(dialect)
+        if column is key or not isinstance(custom, sa.TypeDecorator) or not _only_converts_values(custom):
+            return None
+        if _overrides(custom, "process_result_value"):
+            columns[name], decorated[name] = sa.type_coerce(column, custom.impl_instance), custom
+    select = sa.select(*columns.values()).execution_options(**{AUTOCOMMIT: True})
     return _Queries(
         names=mapper.column_attrs.keys(),
+        decorated=decorated,
         key_name=mapper.get_property_by_column(key).key,
         one=select.where(key == sa.bindparam(_KEY, type_=key.type)),
         many=select.where(key.in_(sa.bindparam(_KEY, type_=key.type, expanding=True))),
@@ -161,6 +206,17 @@ def _is_plain(attribute: object, table: sa.Table) -> bool:
         return isinstance(attribute, SynonymProperty)
     column = attribute.columns[0]
     is_own_column = isinstance(column, sa.Column) and column.table is table and len(attribute.columns) == 1
-    # A type of the app's may use the session to convert a value.
-    has_standard_type = type(column.type).__module__.startswith("sqlalchemy.")
-    return is_own_column and has_standard_type and attribute.strategy_key == _PLAIN_COLUMN
+    return is_own_column and attribute.strategy_key == _PLAIN_COLUMN
+
+
+def _is_standard_type(column_type: object) -> bool:
+    return type(column_type).__module__.startswith("sqlalchemy.")
+
+
+def _only_converts_values(custom: sa.TypeDecorator[Any]) -> bool:
+    has_own_reading = _overrides(custom, "result_processor") or _overrides(custom, "column_expression")
+    return _is_standard_type(custom.impl_instance) and not has_own_reading
+
+
+def _overrides(custom: sa.TypeDecorator[Any], method: str) -> bool:
+    return getattr(type(custom), method) is not getattr(sa.TypeDecorator, method)

@@ -214,7 +214,7 @@ def _attach(rows: Rows, session: Session) -> Rows:
 
 
 def _attach_directly(rows: Rows, session: Session) -> Rows:
-    """Like `_attach`, for a session without listeners, as one that allows plain rows is."""
+    """Like `_attach`, for a session without attach listeners, as one that allows plain rows is."""
     states = set(map(instance_state, rows.values()))
     refresh_after_locks(session, states)
     track_idle(session)

@@ -3,6 +3,7 @@
 import datetime as dt
 import enum
 import importlib
+import re
 import uuid
 from contextlib import ExitStack
 from dataclasses import dataclass
@@ -62,6 +63,36 @@ class Point:
 class Upper(sa.TypeDecorator):
     impl = sa.String
     cache_ok = True
+    python_type = str
+
+    def process_result_value(self, value, dialect):
+        return (value or "none").upper()
+
+
+class UpperInSql(Upper):
+    cache_ok = True
+
+    def column_expression(self, column):
+        return sa.func.upper(column)
+
+
+class OwnProcessor(Upper):
+    cache_ok = True
+
+    def result_processor(self, dialect, coltype):
+        return str
+
+
+def decorate(impl, python_type, **methods):
+    return type("Custom", (sa.TypeDecorator,), {"impl": impl, "cache_ok": True, "python_type": python_type, **methods})
+
+
+def describe_value(self, value, dialect):
+    return f"{value!r} on {dialect.name}"
+
+
+def native_uuid_or_text(self, dialect):
+    return dialect.type_descriptor(sa.Uuid(native_uuid=dialect.name == "postgresql"))
 
 
 def with_subclass():
@@ -85,7 +116,11 @@ OTHER_MODELS = {
     "query expression": lambda: define_model(extra=orm.query_expression()),
     "composite": lambda: define_model(point=orm.composite(Point, mapped_column("x", sa.Integer, default=1))),
     "mutable": lambda: define_model(flags=mapped_column(MutableDict.as_mutable(sa.JSON()))),
-    "custom type": lambda: define_model(code=mapped_column(Upper)),
+    "custom key": lambda: define_model(id=mapped_column(Upper, primary_key=True)),
+    "custom SQL": lambda: define_model(code=mapped_column(UpperInSql)),
+    "custom processor": lambda: define_model(code=mapped_column(OwnProcessor)),
+    "nested custom types": lambda: define_model(code=mapped_column(decorate(Upper, str))),
+    "subclass of a type": lambda: define_model(code=mapped_column(type("Code", (sa.String,), {}))),
     "reconstructor": lambda: define_model(prepare=orm.reconstructor(lambda self: None)),
     "load listener": with_load_listener,
 }
@@ -107,7 +142,7 @@ def test_a_model_stops_being_plain_when_it_gains_an_eager_relationship(engine, l
 
 
 @pytest.mark.parametrize("target", ["factory", "session"])
-def test_any_listener_of_the_session_selects_the_session(engine, target):
+def test_a_listener_of_the_session_selects_the_session_unless_it_is_about_writes(engine, target):
     model = store_row(define_model(), engine)
     for event in Session.dispatch._event_names:
         factory = sessionmaker(engine)
@@ -117,8 +152,9 @@ def test_any_listener_of_the_session_selects_the_session(engine, target):
 
         sa.event.listen(*listener)
 
-        assert not is_plain(model, session), event
-        assert is_plain(model, factory()) is (target == "session"), event
+        is_about_writes = bool(re.search("flush|bulk|commit|rollback|to_pending|pending_to_p|to_deleted", event))
+        assert is_plain(model, session) is is_about_writes, event
+        assert is_plain(model, factory()) is (target == "session" or is_about_writes), event
         sa.event.remove(*listener)
 
 
@@ -158,6 +194,22 @@ def test_a_session_that_is_bound_to_a_connection_loads_its_own_rows(engine):
 
     with engine.connect() as connection:
         assert not is_plain(model, Session(connection))
+
+
+@pytest.mark.parametrize("statement", ["SELECT 1", "SELECT missing"])
+def test_a_type_that_queries_the_session_needs_no_second_connection_and_selects_the_session(tmp_path, statement):
+    def query(self, value, dialect):
+        checked_out.append(engine.pool.checkedout())
+        return session.scalar(sa.text(statement))
+
+    engine, checked_out = sa.create_engine(f"sqlite:///{tmp_path}/things.db"), []
+    model = store_row(define_model(code=mapped_column(decorate(sa.Text, str, process_result_value=query))), engine)
+
+    with Session(engine) as session:
+        assert read_plain_rows(session, orm.class_mapper(model), [1]) == {}
+        assert not session.in_transaction()
+    assert checked_out == [0]
+    engine.dispose()
 
 
 def test_the_first_row_is_read_if_a_key_is_not_unique(engine):
@@ -266,11 +318,15 @@ def assert_loads_alike(mapper, engine):
 
 
 @pytest.mark.parametrize("server", [None, POSTGRESQL, MARIADB], ids=["sqlite", "postgresql", "mariadb"])
-def test_every_standard_type_and_lazy_relationship_loads_as_through_the_session(request, engine, server):
+def test_every_plain_type_and_lazy_relationship_loads_as_through_the_session(request, engine, server):
     if server is not None:
         engine = sa.create_engine(request.getfixturevalue("databases").url(server), poolclass=sa.NullPool)
     types = [sa.Boolean, sa.Text, sa.LargeBinary, sa.Float, sa.Numeric, sa.Uuid, sa.Date, sa.Time, sa.DateTime]
     types += [sa.Interval, sa.JSON, sa.PickleType, sa.Enum(Colour, native_enum=False)]
+    types += [Upper(20), Upper(20).with_variant(Upper(30), "postgresql"), decorate(sa.Date, dt.date)]
+    types += [decorate(each, each().python_type, process_result_value=describe_value) for each in types[:10]]
+    types += [decorate(sa.JSON, str, process_result_value=describe_value)]
+    types += [decorate(sa.CHAR, uuid.UUID, process_result_value=describe_value, load_dialect_impl=native_uuid_or_text)]
     columns = {f"value_{index}": mapped_column(f"column {index}", each) for index, each in enumerate(types)}
     lazy = ["select", "raise", "raise_on_sql", "dynamic", "write_only"]
     relationships = {name: orm.relationship("Thing", lazy=name, viewonly=True) for name in lazy}
