@@ -54,6 +54,7 @@ class DatabaseBase(SchemaChecks, KeepsHistory):
 
     def close_idle(self) -> None:
         """Close the driver's idle connections."""
+        self.dialect.close_idle()
         self._connection_cache.return_idle()
         if self._owns_engine:
             self.engine.dispose()

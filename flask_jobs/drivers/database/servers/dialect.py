@@ -188,6 +188,9 @@ class Dialect(ABC):
         """Prepare a connection from the pool for the driver, and restore it afterwards."""
         return NO_OP
 
+    def close_idle(self) -> None:
+        """Release what was kept for the driver's idle connections."""
+
     def restart_timeout(self, connection: PoolProxiedConnection) -> None:
         """Restart the response timeout after the server has responded."""
 

@@ -17,6 +17,7 @@ from sqlalchemy.pool import PoolProxiedConnection
 from .....errors import JobsError, Stored
 from .....sessions.connections import without_preparing
 from ...schema import ended, failed, jobs, outcomes, schema
+from ..connection_cache import MAX_CONNECTION_AGE
 from ..dialect import NO_OP, IntervalWatch, OnConflictDialect, Rows, SingleStatement, Statement, StatementResult, Watch
 from ..errors import NotAllowed, describe_lagging_sequence
 from . import protocol, sessions
@@ -117,7 +118,7 @@ class Postgresql(OnConflictDialect):
     insert = postgresql.Insert
 
     def __init__(self) -> None:
-        self._response_timeout = ResponseTimeout(STATEMENT_SECONDS + 2)
+        self._response_timeout = ResponseTimeout(STATEMENT_SECONDS + 2, linger=MAX_CONNECTION_AGE)
         self._prepared = PreparedStatements()
 
     def as_double(self, timestamp: sa.BindParameter[float]) -> sa.ColumnElement[float]:
@@ -173,6 +174,9 @@ class Postgresql(OnConflictDialect):
                 self.rollback(connection)
             raise
         self.commit(connection)
+
+    def close_idle(self) -> None:
+        self._response_timeout.close_idle()
 
     def restart_timeout(self, connection: PoolProxiedConnection) -> None:
         raw: Any = connection.driver_connection

@@ -167,19 +167,20 @@ _CHECK_INTERVAL = 0.5
 # Seconds to wait beyond the statement timeout, so that the server can report the timeout itself.
 _MARGIN = 0.2
 
-# The thread exits after this many checks with no connection checked out.
-_IDLE_CHECKS = 2
-
 
 class ResponseTimeout:
     """Shuts down connections that get no response for `seconds`. Thread-safe.
 
     libpq waits indefinitely for a response, as long as the server's operating system keeps the connection alive. After
     the shutdown, the waiting thread gets a lost-connection error.
+
+    The thread that checks the deadlines exits `linger` seconds after the last checkout, or soon after `close_idle`.
     """
 
-    def __init__(self, seconds: float) -> None:
+    def __init__(self, seconds: float, *, linger: float = 1.0) -> None:
         self._seconds = seconds
+        self._linger = linger
+        self._exits_at = 0.0
         self._lock = threading.Lock()
         self._deadlines: dict[object, tuple[float, int, float]] = {}
         self._thread: threading.Thread | None = None
@@ -202,7 +203,9 @@ class ResponseTimeout:
     def _begin(self, descriptor: int, answer_within: float | None) -> object:
         token, seconds = object(), self._seconds if answer_within is None else answer_within + _MARGIN
         with self._lock:
-            self._deadlines[token] = (clock.monotonic() + seconds, descriptor, seconds)
+            now = clock.monotonic()
+            self._deadlines[token] = (now + seconds, descriptor, seconds)
+            self._exits_at = now + self._linger
             if self._thread is None:
                 self._thread = threading.Thread(target=self._check_deadlines, name="flask-jobs-limit", daemon=True)
                 self._thread.start()
@@ -215,14 +218,16 @@ class ResponseTimeout:
                 if watched == descriptor:
                     self._deadlines[token] = (clock.monotonic() + seconds, descriptor, seconds)
 
+    def close_idle(self) -> None:
+        """Let the thread exit as soon as no connection is checked out."""
+        self._exits_at = 0.0
+
     def _check_deadlines(self) -> None:
-        idle = 0
         while True:
             time.sleep(_CHECK_INTERVAL)
             with self._lock:
                 self._shut_overdue()
-                idle = 0 if self._deadlines else idle + 1
-                if idle > _IDLE_CHECKS:
+                if not self._deadlines and clock.monotonic() >= self._exits_at:
                     self._thread = None
                     return
 
