@@ -49,7 +49,7 @@ class AppResources:
     @property
     def sessions(self) -> Sessions:
         """The app's SQLAlchemy sessions. Discovery is repeated on each access until sessions are found."""
-        if isinstance(self._sessions, NoSessions):
+        if type(self._sessions) is NoSessions:  # `isinstance` is slow with an abstract base class
             self._sessions = sessions_of(self.app, self._session)
         return self._sessions
 

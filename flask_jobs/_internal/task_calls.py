@@ -63,5 +63,7 @@ class Parameters:
 
     def call(self, function: Callable[..., Any], arguments: Mapping[str, object]) -> Any:
         """Call a function with the arguments passed positionally, because its parameter names may differ."""
+        if tuple(arguments) == self._positional:
+            return function(*arguments.values())
         bound = inspect.BoundArguments(self._signature, dict(arguments))
         return function(*bound.args, **bound.kwargs)

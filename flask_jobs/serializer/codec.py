@@ -137,6 +137,8 @@ def write_int(value: int) -> JSON:
 
 def write_key_part(value: Any) -> JSON:
     """Encode part of a primary key. Codecs do not apply, and a subclass of a scalar is stored as its base class."""
+    if type(value) is int:
+        return write_int(value)
     if isinstance(value, ColumnValue):
         return {"$column": write_key_part(value.value)}
     if kind := next(filter(None, map(SCALARS_BY_CLASS.get, type(value).__mro__)), None):

@@ -316,7 +316,7 @@ _REASON_TEXTS = {
 }
 
 
-@dataclass(frozen=True, slots=True, eq=False)
+@dataclass(slots=True, eq=False)
 class QueuedItem:
     """One job (or cancellation) that waits for the commit, and the handler that will store it.
 

@@ -91,21 +91,22 @@ def _after_execute(
 
 def _on_write(queue: CommitQueue, cursor: object, statement: str, context: DefaultExecutionContext) -> None:
     state, connection = queue.state, context.root_connection
-    tracker, write = tracker_of(state.session), statements.parse_write(statement)
+    session = state.session
+    tracker, write = tracker_of(session), statements.parse_write(statement)
     if tracker is not None and tracker.reject_commit is not None:
         begin_on_sqlite(cursor)  # sqlite3 would commit DDL and WITH … INSERT immediately
     if write.verb == "ROLLBACK":
         _on_implicit_rollback(queue, connection, None)
         return
-    if tracker is not None and not internals.is_flushing(state.session):
+    if tracker is not None and not internals.is_flushing(session):
         tracker.on_write(statement)
     record_sqlite_write(connection, cursor)
     state.record_write(connection.engine, write.description)
     if write.inserts_into is not None and connection.dialect.name == "sqlite":
-        state.record_sqlite_insert(write.inserts_into, is_flush=internals.is_flushing(state.session))
+        state.record_sqlite_insert(write.inserts_into, is_flush=internals.is_flushing(session))
     if statements.commits_itself(write, connection):
         state.record_implicit_commit(connection.engine)
-    elif not context.executemany and write.reports_row_count:
+    elif write.reports_row_count and not context.executemany:
         state.await_row_count(connection.engine, context)
 
 

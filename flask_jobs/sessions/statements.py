@@ -107,7 +107,7 @@ _MYSQL_DDL = frozenset({"CREATE", "ALTER", "DROP", "RENAME", "TRUNCATE", "ANALYZ
 _LONGEST_CACHED = 4_000
 
 EFFECT = "_flask_jobs_effect"
-"""The attribute in which a compiled query keeps its effect. The text of a wide query is too long for `_cached`."""
+"""The attribute in which a compiled statement keeps its effect. The text of a wide query is too long for `_cached`."""
 
 T = TypeVar("T")
 
@@ -142,13 +142,13 @@ def effect_of(statement: str, context: ExecutionContext | None) -> Effect:
     """Classify a statement by its structure if SQLAlchemy built it, and by its text otherwise."""
     compiled = context.compiled if context is not None else None
     element = compiled.statement if compiled is not None else None
-    if isinstance(element, UpdateBase):
-        return WRITE
-    if compiled is None or not isinstance(element, GenerativeSelect):
+    if compiled is None or not isinstance(element, UpdateBase | GenerativeSelect):
         return _effect_of_text(statement, "" if context is None else context.dialect.name)
     effect: Effect | None = getattr(compiled, EFFECT, None)
     if effect is None:
-        effect = _effect_of_select(element, _code_of(statement, compiled.dialect.name))
+        effect = WRITE
+        if isinstance(element, GenerativeSelect):
+            effect = _effect_of_select(element, _code_of(statement, compiled.dialect.name))
         setattr(compiled, EFFECT, effect)
     return effect
 

@@ -323,10 +323,10 @@ class DatabaseDriver(TableDriver, CancelsWithin):
             check_names(pushes_in(package))
         if not packages:
             return []
-        if partitions_of(packages):
+        if groups := partitions_of(packages):
             self.require_table_within(connection, partitions)
         with self.within(connection) as transaction:
-            if lines := jobs_by_line(packages):
+            if lines := jobs_by_line(packages) if groups else {}:
                 self.check_lines(connection, transaction.schema)
             if lines and not self.has_one_writer:
                 transaction.provisional_heads = {id_ for jobs in lines.values() for id_ in provisional_heads(jobs)}

@@ -100,7 +100,7 @@ class PostgresqlJobInserter(JobInserter):
 
     def lock_keys(self, transaction: Transaction, pushes: Sequence[Push]) -> None:
         """Wait for other transactions that acquire any of the same unique keys. Locks are taken in a fixed order."""
-        if stripes := _stripes(pushes):
+        if len(pushes) > 1 and (stripes := _stripes(pushes)):
             transaction.rows(self._lock_keys, stripes)
 
     def insert_with_ties(self, transaction: Transaction, row: Parameters) -> bool:
