@@ -113,13 +113,12 @@ class Session:
 def _drain(raw: Any) -> bool:
     deadline = clock.monotonic() + _DRAIN_TIMEOUT
     while True:
-        if not raw.pgconn.is_busy():
+        raw.pgconn.consume_input()  # does not block, and the response has usually arrived
+        while not raw.pgconn.is_busy():
             if raw.pgconn.get_result() is None:
                 return True
-            continue
         if not wait_readable([raw.fileno()], deadline - clock.monotonic()):
             return False
-        raw.pgconn.consume_input()
 
 
 def register_session(entry: ConnectionPoolEntry, answer_within: float | None) -> Session:
