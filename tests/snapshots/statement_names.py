@@ -17,6 +17,8 @@ STATEMENTS: Mapping[str, str] = {
     "JobInserter._insert_with_ties": "push: stores a job that has a unique key or belongs to a chain or batch.",
     "PostgresqlJobInserter._store_one": "push: stores one job unless its id is stored, has failed or is remembered.",
     "PostgresqlJobInserter._store_new": "push_within: stores one job with a newly generated id.",
+    "PostgresqlJobInserter._store_plain": "push_within: stores one new job that has no options.",
+    "PostgresqlJobInserter._index_plain": "push_within: stores one new job that has no options, and one digest.",
     "PostgresqlJobInserter._store_all_new": "push_within: stores up to 1,000 jobs with newly generated ids.",
     "PostgresqlJobInserter._store": "push, push_within: stores up to 1,000 jobs, and gives the ids of the other jobs.",
     "PostgresqlJobInserter._lock_keys": "push: waits for transactions that take the same unique keys.",

@@ -8,7 +8,7 @@ import sqlalchemy as sa
 import time_machine
 
 from flask_jobs.driver.digests import MAX_DIGESTS, REFS, digest_of
-from flask_jobs.driver.envelope import Ack
+from flask_jobs.driver.envelope import Ack, After, At
 from flask_jobs.driver.pushes import Push
 from flask_jobs.drivers.database import DatabaseDriver, open_engine, schema
 from flask_jobs.errors import SchemaMissing
@@ -39,6 +39,25 @@ def job(queue="default"):
 
 def found(driver):
     return {job_id for job_id, _ in driver.find_by_digest(DIGESTS[-1])}
+
+
+@pytest.mark.parametrize("count", [0, 1, 2])
+@pytest.mark.parametrize("options", [{}, {"front": True}, {"due": After(600)}, {"retry_until": At(4e9)}], ids=str)
+def test_a_job_with_a_generated_id_is_stored_and_indexed_like_any_other(engines, count, options):
+    engine, app_engine = engines
+    driver = DatabaseDriver(engine, app_engine=app_engine, clock="local", owns_engine=False)
+    body = f'{REFS}{",".join(DIGESTS[-count:])}"}}' if count else "{}"
+    pushes = [Push(replace(envelope(queue=f"q{new}"), body=body), has_new_id=bool(new), **options) for new in (0, 1)]
+    columns = [each for each in schema.jobs.c if each.name not in ("seq", "id", "queue", "token")]
+
+    with time_machine.travel(time.time(), tick=False), app_engine.begin() as connection:
+        for push in pushes:
+            driver.push_within(connection, [push])
+        named, generated = connection.execute(sa.select(*columns)).all()
+
+    assert generated == named
+    assert found(driver) == {push.envelope.id for push in pushes if count}
+    driver.close()
 
 
 def test_pruning_keeps_only_the_newest_live_and_failed_jobs(engines):
