@@ -43,4 +43,6 @@ def create_app(config: Mapping[str, Any] | None = None) -> Flask:
     app.register_blueprint(jobs.dashboard(), url_prefix="/ops")  # accessible only locally, with `flask run --debug`
     with app.app_context():
         create_tables()
+        if db.engine.url.database not in (None, ":memory:"):  # an in-memory database would be lost
+            db.engine.dispose()  # workers use less memory if no connection is left open
     return app

@@ -261,7 +261,7 @@ def work(**options: Any) -> None:
     command = None if options["in_process"] or handle is not None or not can_supervise() else _own_command_line()
     options["reload"] = current_state().app.debug if options["reload"] is None else options["reload"]
     options, plan, pools = _plan_or_refuse(options, is_supervised=command is not None, handle=handle)
-    fork_server = None
+    fork_server, obstacles = None, ""
     if options["preload"]:
         if command is not None:
             try:
@@ -274,7 +274,8 @@ def work(**options: Any) -> None:
     elif observer and any(one.pool is None or one.pool.min_processes for one in plan):
         click.get_current_context().call_on_close(discard_early_worker)
         with suppress(OSError):  # only an optimization: the supervisor can start the worker itself
-            handle = fork_early_worker() if observer.is_safe_to_fork() else None
+            obstacles = "; ".join(observer.find_obstacles())
+            handle = None if obstacles else fork_early_worker()
     # A forked process gets new drivers. Look up the connection again, so the worker and its jobs share a driver.
     target = CommandTarget.of(options["connection"])
     settings = build_settings(target, options | _sent_options(handle))
@@ -284,6 +285,8 @@ def work(**options: Any) -> None:
     with ExitStack() as stack:
         stack.enter_context(thread_named(process_name))
         stack.enter_context(log_to_stderr(verbose=options["verbose"], name=process_name))
+        if obstacles:
+            log.write(logger, logging.DEBUG, "Not forking the first worker, because of: %s", obstacles)
         if options["as_json"]:
             stack.enter_context(json_events(target.state.app, process_name))
         if handle is not None:

@@ -43,30 +43,38 @@ class LoadObserver(ExitStack):
         # Python opens files with close-on-exec, so the others were inherited.
         self._files = {number: path for number, path in _list_files().items() if os.get_inheritable(number)}
         self._random_state = random.getstate()
-        self._callers: set[str] = set()
+        self._calls: set[tuple[str, str]] = set()
         for module, name in _OBSERVED:
             self._observe(vars(module), name, getattr(module, name))
 
-    def is_safe_to_fork(self) -> bool:
-        """Whether the process has nothing that a fork would share, lose or reset."""
+    def find_obstacles(self) -> Iterator[str]:
+        """Describe everything that a fork would share, lose or reset. A fork is safe if there is nothing."""
         with suppress(ChildProcessError):
             os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
-            return False  # a fork could not wait for this subprocess
-        return (
-            len(os.listdir("/proc/self/task")) == 1
-            and _list_files() == self._files
-            and b" rw-s " not in Path("/proc/self/maps").read_bytes()
-            and not any(
-                signal.getitimer(each)[0] for each in (signal.ITIMER_REAL, signal.ITIMER_PROF, signal.ITIMER_VIRTUAL)
-            )
-            and random.getstate() == self._random_state
-            and all(caller.startswith(_FORK_SAFE) for caller in self._callers)
-        )
+            yield "a subprocess"  # a fork could not wait for it
+        names = {thread.native_id: thread.name for thread in threading.enumerate()}
+        for task in Path("/proc/self/task").iterdir():
+            if int(task.name) != threading.get_native_id():
+                name = names.get(int(task.name)) or os.fsdecode((task / "comm").read_bytes()).strip()
+                yield f"the thread {name!r}"
+        files = _list_files()
+        yield from (_describe_file(number, path) for number, path in files.items() if self._files.get(number) != path)
+        yield from (f"the closed file descriptor {number}" for number in self._files if number not in files)
+        if b" rw-s " in Path("/proc/self/maps").read_bytes():
+            yield "shared memory"
+        if any(signal.getitimer(each)[0] for each in (signal.ITIMER_REAL, signal.ITIMER_PROF, signal.ITIMER_VIRTUAL)):
+            yield "an alarm or interval timer"
+        if random.getstate() != self._random_state:
+            yield "the use of random's shared generator"
+        for caller, function in sorted(self._calls):
+            if not caller.startswith(_FORK_SAFE):
+                yield f"a call to {function}() in {caller}"
 
     def _observe(self, namespace: dict[str, object], name: str, function: Callable[..., object]) -> None:
         def record_call(*args: object, **kwargs: object) -> object:
             frame = sys._getframe(1)
-            self._callers.add(f"{frame.f_globals.get('__name__')}.{frame.f_code.co_qualname}")
+            caller = f"{frame.f_globals.get('__name__')}.{frame.f_code.co_qualname}"
+            self._calls.add((caller, f"{namespace['__name__']}.{name}"))
             return function(*args, **kwargs)
 
         namespace[name] = observed = staticmethod(record_call)  # like a built-in function, it never binds as a method
@@ -184,6 +192,14 @@ def _is_sqlite(descriptor: int) -> bool:
     with suppress(OSError):  # not open for reading
         return os.path.isfile(descriptor) and os.pread(descriptor, len(_SQLITE), 0) == _SQLITE
     return False
+
+
+def _describe_file(descriptor: int, path: str) -> str:
+    if not path.startswith("socket:"):
+        return f"the file {path}"
+    # SOCK_NONBLOCK only keeps Python from applying a default timeout, which would make the original non-blocking.
+    with socket.socket(type=socket.SOCK_STREAM | socket.SOCK_NONBLOCK, fileno=os.dup(descriptor)) as connection:
+        return _describe(connection)
 
 
 def _describe(connection: socket.socket) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import signal
 import sqlite3
 import subprocess
@@ -15,6 +16,7 @@ from pathlib import Path
 import psutil
 import pytest
 
+from tests.docs.pages import ROOT, python_blocks
 from tests.support.processes import wait_until
 
 from .test_preload import PreloadShop
@@ -40,7 +42,33 @@ HABITS = {
     "exit handler": "import atexit; atexit.register(int)",
     "fork handler": "os.register_at_fork(after_in_child=int)",
     "driver": "with app.app_context(): jobs.driver()",
+    "log file": "import logging; app.logger.addHandler(logging.FileHandler('app.log'))",
+    "connection": "server = socket.create_server(('127.0.0.1', 0)); c = socket.create_connection(server.getsockname())",
+    "closed stdin": "os.close(0)",
 }
+
+CAUSES = {
+    "thread": r"the thread 'Thread-1 \(sleep\)'",
+    "native thread": "the thread '.+'",
+    "socket of a C library": "a socket.*",
+    "pooled connection": "the file /.*/shop.db",
+    "buffered file": "the file /.*/journal",
+    "shared memory": "shared memory",
+    "subprocess": "a subprocess",
+    "timer": "an alarm or interval timer",
+    "profiler": "an alarm or interval timer",
+    "pid": r"a call to os.getpid\(\) in shop.<module>",
+    "seed": "the use of random's shared generator",
+    "temporary directory": r"a call to os.getpid\(\) in tempfile",
+    "exit handler": r"a call to atexit.register\(\) in shop.<module>",
+    "fork handler": r"a call to os.register_at_fork\(\) in shop.<module>",
+    "driver": r"a call to os.getpid\(\) in flask_jobs.drivers",
+    "log file": "the file /.*/app.log",
+    "connection": r"the port (127.0.0.1:\d+); the connection to \1",
+    "closed stdin": "the closed file descriptor 0",
+}
+
+COUNT_LOADS = "\nwith open('loads', 'a') as loads: loads.write('1\\n')\n"
 
 
 @pytest.fixture
@@ -67,14 +95,68 @@ def test_only_the_first_worker_is_forked_and_its_jobs_see_the_same_environment(s
 
 
 @pytest.mark.parametrize("habit", HABITS)
-def test_the_first_worker_silently_loads_an_app_that_could_notice_a_fork(shop: PreloadShop, habit: str) -> None:
+def test_the_first_worker_loads_an_app_that_could_notice_a_fork_and_logs_why(shop: PreloadShop, habit: str) -> None:
     shop.dispatch("look")
 
-    worker = shop.work("--stop-when-empty", SHOP_LEAVES=CLOSE + HABITS[habit])
+    worker = shop.work("--stop-when-empty", "-v", SHOP_LEAVES=CLOSE + HABITS[habit])
 
     assert worker.wait() == 0, worker.log
     assert shop.noted("loads") == [worker.pid, shop.noted("looks")[0]["pid"]]
     assert worker.lines("WARNING") == []
+    (line,) = re.findall(".*Not forking.*", worker.log)
+    assert re.search(f"DEBUG.*{CAUSES[habit]}", line)
+
+
+def test_describing_a_socket_leaves_it_blocking(shop: PreloadShop) -> None:
+    code = """
+import atexit
+socket.setdefaulttimeout(60)
+atexit.register(lambda: note("blocking", os.get_blocking(logged.fileno())))
+"""
+
+    worker = shop.work("--stop-when-empty", SHOP_LEAVES=code)
+
+    assert worker.wait() == 0, worker.log
+    assert set(shop.noted("blocking")) == {True}
+    assert "Not forking" not in worker.log
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        pytest.param("cycle = [open('journal', 'a')]; cycle.append(cycle); del cycle", id="garbage"),
+        pytest.param("import logging; app.logger.addHandler(logging.FileHandler('app.log', delay=True))", id="log"),
+    ],
+)
+def test_a_file_that_is_not_in_use_does_not_prevent_the_fork(shop: PreloadShop, code: str) -> None:
+    worker = shop.work("--stop-when-empty", "-v", SHOP_LEAVES=CLOSE + code)
+
+    assert worker.wait() == 0, worker.log
+    assert shop.noted("loads") == [worker.pid]
+    assert "Not forking" not in worker.log
+
+
+@pytest.mark.parametrize("page", ["README.md", "docs/index.md", "docs/tutorial.md", "docs/guides/calling-apis.md"])
+def test_a_documented_app_is_loaded_once(shop: PreloadShop, page: str) -> None:
+    (source,) = (block for block in python_blocks(ROOT / page) if "create_all()" in block)
+    (shop.folder / "shop.py").write_text(source + COUNT_LOADS)
+    (shop.folder / "rich.py").write_text("raise ImportError")  # httpx imports it if it can, and it uses `random`
+
+    worker = shop.work("--stop-when-empty", "-v")
+
+    assert worker.wait() == 0, worker.log
+    assert shop.noted("loads") == [1], worker.log
+
+
+def test_the_example_app_is_loaded_once(shop: PreloadShop) -> None:
+    (shop.folder / "shop.py").write_text("from example_app import create_app" + COUNT_LOADS)
+
+    worker = shop.work(
+        "--queue", "default", "--stop-when-empty", "-v", PYTHONPATH=str(ROOT), FLASK_SHOP_FOLDER=str(shop.folder)
+    )
+
+    assert worker.wait() == 0, worker.log
+    assert shop.noted("loads") == [1], worker.log
 
 
 def test_no_preload_makes_the_first_worker_load_the_app(shop: PreloadShop) -> None:
