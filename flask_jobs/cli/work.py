@@ -77,11 +77,11 @@ class WorkCommand(click.Command):
 
     def invoke(self, ctx: click.Context) -> Any:
         """Load the application and run the command."""
-        with ExitStack() as loading, ExitStack() as running:
+        with ExitStack() as loading, ExitStack() as importing, ExitStack() as running:
             observer = loading.enter_context(LoadObserver()) if _may_fork_first_worker(ctx) else None
-            loading.callback(_restore_gc_threshold, gc.get_threshold()[0])
+            importing.callback(_restore_gc_threshold, gc.get_threshold()[0])
             gc.set_threshold(_LOADING_THRESHOLD)
-            ctx.meta[_LOADING] = loading, observer
+            ctx.meta[_LOADING] = loading, importing, observer
             # Replace the streams before loading the application, because log handlers keep references to them.
             ctx.meta[_WATCH_OUTPUTS] = running.enter_context(resilient_streams())
             if VARIABLE not in os.environ and threading.current_thread() is threading.main_thread():
@@ -253,7 +253,7 @@ def work(**options: Any) -> None:
     Exit codes: 0 after a stop, a limit or an empty queue; 1 after an error, or if a job was interrupted; 2 if the
     command line is invalid; 3 if the store was unavailable for longer than --give-up-after.
     """
-    loading, observer = click.get_current_context().meta.get(_LOADING, (ExitStack(), None))
+    loading, importing, observer = click.get_current_context().meta.get(_LOADING, (ExitStack(), ExitStack(), None))
     loading.close()
     if signals := click.get_current_context().meta.get(_SIGNALS):
         signals.exit_if_requested()
@@ -261,6 +261,7 @@ def work(**options: Any) -> None:
     command = None if options["in_process"] or handle is not None or not can_supervise() else _own_command_line()
     options["reload"] = current_state().app.debug if options["reload"] is None else options["reload"]
     options, plan, pools = _plan_or_refuse(options, is_supervised=command is not None, handle=handle)
+    importing.close()  # after planning, which imports the driver, and before any check for open files
     fork_server, obstacles = None, ""
     if options["preload"]:
         if command is not None:
