@@ -40,6 +40,7 @@ class SchemaChecks(Driver):
         self._owns_engine = owns_engine
         self._shares_pooler: bool | None = None
         self._ready = False
+        self._is_up_to_date = False  # `_ensure_tables` found no table, column or index missing
         self._is_complete = False
         self._required: set[str] = set()
         self._schema: str | None = None
@@ -91,7 +92,7 @@ class SchemaChecks(Driver):
                     return []
                 self.dialect.check_server(connection)
                 # On SQLite, anything missing is created on first use.
-                if not self.dialect.creates_tables and self._missing_sql(connection):
+                if not self.dialect.creates_tables and not self._is_up_to_date and self._missing_sql(connection):
                     where = mask_password(self.engine.url)
                     raise SchemaMissing(
                         f"The tables of flask_jobs in {where} need an upgrade for this release. Run `flask jobs "
@@ -174,7 +175,7 @@ class SchemaChecks(Driver):
         translated = self.dialect.translate(error, self.engine, stored)
         # Another process may have dropped the tables since the last check.
         if isinstance(translated, SchemaMissing):
-            self._ready = self._is_complete = False
+            self._ready = self._is_up_to_date = self._is_complete = False
             self._required.clear()
             self._schema = None
         if isinstance(translated, SchemaMissing | NotAllowed):
@@ -243,8 +244,9 @@ class SchemaChecks(Driver):
 
     def _ensure_tables(self) -> None:
         with self.engine.connect() as connection:
-            if self._tables_exist(connection) and not self._missing_sql(connection):
-                return
+            self._is_up_to_date = self._tables_exist(connection) and not self._missing_sql(connection)
+        if self._is_up_to_date:
+            return
         with self.dialect.creating_tables(self.engine) as connection:
             self._create_tables(connection)
         self._recheck_outcome_access()

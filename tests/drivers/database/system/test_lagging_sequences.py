@@ -79,6 +79,16 @@ def test_a_sequence_collision_does_not_lose_the_next_link_of_a_chain(driver, res
     assert run_all(driver) == ids_of(links[1:])
 
 
+def test_a_prepared_driver_reports_a_lagging_sequence(driver, restart_sequences):
+    driver.prepare()
+    push(driver, 10)
+    restart_sequences()
+
+    (problem,) = driver.problems()
+
+    assert problem.startswith("The sequence of flask_jobs in ")
+
+
 @pytest.mark.parametrize("repair", ["create_tables", "prepare"])
 def test_lagging_sequences_are_reported_and_repaired(driver, restart_sequences, repair):
     for _ in push(driver, 6):

@@ -233,10 +233,20 @@ def test_a_user_who_cannot_upgrade_tables_runs_jobs_and_is_told_what_is_missing(
 
     pattern = r"need an upgrade for this release.* Run `flask jobs init-db`.* CREATE TABLE flask_jobs_notes"
     assert re.search(pattern, caplog.text)
+    assert "need an upgrade" in driver.problems()[0]
     with pytest.raises(SchemaMissing, match=pattern):
         driver.create_tables()
     with pytest.raises(SchemaMissing, match="flask jobs init-db"):
         driver.write_notes([Note("roster", "web-1", "{}", 60.0)])
+
+
+def test_a_prepared_driver_does_not_compare_the_tables_again(driver):
+    driver.prepare()
+    statements = []
+    sa.event.listen(driver.engine, "before_cursor_execute", lambda *args: statements.append(str(args[2:4])))
+
+    assert driver.problems() == []
+    assert [statement for statement in statements if "flask_jobs_notes" in statement] == []
 
 
 def test_tables_of_an_earlier_release_are_upgraded(outdated_driver):
