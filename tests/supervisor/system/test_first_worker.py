@@ -124,7 +124,7 @@ atexit.register(lambda: note("blocking", os.get_blocking(logged.fileno())))
 @pytest.mark.parametrize(
     "code",
     [
-        pytest.param("cycle = [open('journal', 'a')]; cycle.append(cycle); del cycle", id="garbage"),
+        pytest.param("import gc; gc.disable(); cycle = [open('f', 'a')]; cycle.append(cycle); del cycle", id="garbage"),
         pytest.param("import logging; app.logger.addHandler(logging.FileHandler('app.log', delay=True))", id="log"),
     ],
 )
