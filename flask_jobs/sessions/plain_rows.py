@@ -215,7 +215,9 @@ def _is_standard_type(column_type: object) -> bool:
 
 def _only_converts_values(custom: sa.TypeDecorator[Any]) -> bool:
     has_own_reading = _overrides(custom, "result_processor") or _overrides(custom, "column_expression")
-    return _is_standard_type(custom.impl_instance) and not has_own_reading
+    # Unlike the session's query, a Core query would otherwise warn, and be compiled for every job.
+    is_cacheable = vars(type(custom)).get("cache_ok") is True
+    return is_cacheable and _is_standard_type(custom.impl_instance) and not has_own_reading
 
 
 def _overrides(custom: sa.TypeDecorator[Any], method: str) -> bool:

@@ -168,6 +168,9 @@ class RowLoader(JobLoader):
             _hand_over(rows, others, kept=own, loaded_at=began)
         elif related := {reference.model for reference, row in rows.items() if _has_related_rows(sa.inspect(row))}:
             self._models_with_related_rows |= related
+        elif session.new or len(session.identity_map) > len(set(map(id, rows.values()))):
+            # A column type has used the session, and the instances that it returned would stay behind.
+            self._models_with_related_rows |= {reference.model for reference in rows}
         elif not session.in_transaction():
             for row in _hand_over(rows, others, kept=own, loaded_at=began):
                 session.expunge(row)

@@ -119,6 +119,7 @@ OTHER_MODELS = {
     "custom key": lambda: define_model(id=mapped_column(Upper, primary_key=True)),
     "custom SQL": lambda: define_model(code=mapped_column(UpperInSql)),
     "custom processor": lambda: define_model(code=mapped_column(OwnProcessor)),
+    "type without cache_ok": lambda: define_model(code=mapped_column(type("Code", (Upper,), {}))),
     "nested custom types": lambda: define_model(code=mapped_column(decorate(Upper, str))),
     "subclass of a type": lambda: define_model(code=mapped_column(type("Code", (sa.String,), {}))),
     "reconstructor": lambda: define_model(prepare=orm.reconstructor(lambda self: None)),

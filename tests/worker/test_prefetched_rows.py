@@ -500,3 +500,33 @@ def test_a_setting_that_a_listener_makes_for_the_transaction_applies_to_the_quer
 
     sa.event.remove(target, event, listener)
     assert shop.noted == ["ship acme"] * 2
+
+
+def test_a_job_can_change_an_instance_that_a_column_type_has_loaded(shop, worker, orders):
+    class OrderType(sa.TypeDecorator):
+        impl = sa.Integer
+        cache_ok = True
+
+        def process_result_value(self, value, dialect):
+            return shop.session.get(Order, value)
+
+    @shop.jobs.model("receipt")
+    class Receipt(sa.orm.declarative_base()):
+        __tablename__ = "receipts"
+        id = mapped_column(sa.Integer, primary_key=True)
+        order = mapped_column(OrderType)
+
+    @shop.jobs.task("pay")
+    def pay(receipt):
+        receipt.order.state = "paid"
+        shop.session.commit()
+
+    Receipt.metadata.create_all(shop.engine)
+    shop.session.add_all(receipts := [Receipt(order=order.id) for order in orders])
+    shop.session.commit()
+    shop.jobs.dispatch_many(map(pay, receipts))
+
+    for result in worker.run_all():
+        result.assert_done()
+
+    assert shop.rows("SELECT state FROM orders") == [("paid",)] * 3
