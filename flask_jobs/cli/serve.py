@@ -29,6 +29,7 @@ from .output import say
 from .target import CommandTarget
 from .wildcard import can_list_queues
 from .work import UNDER_SERVE, listen, validate_options, work
+from .work_help import write_options
 
 _EXITING_OPTIONS = {"once": "--once", "stop_when_empty": "--stop-when-empty"}
 _DEBUG, _DEBUG_OPTIONS = "flask_jobs.debug", {"--debug": "1", "--no-debug": "0"}
@@ -51,7 +52,7 @@ class ServeCommand(click.Command):
         """List the options of `work` that this command accepts."""
         accepted = [parameter for parameter in work.params if parameter.name not in _EXITING_OPTIONS]
         debug = click.Option(["--debug/--no-debug"], help="Set debug mode, which reloads the server and the workers.")
-        click.Command(self.name, params=[debug, *accepted]).format_options(ctx, formatter)
+        write_options([debug, *accepted, *self.get_params(ctx)], ctx, formatter)
 
     def invoke(self, ctx: click.Context) -> Any:
         """Load the application and run the command. Until the server starts, a stop signal exits immediately."""

@@ -46,6 +46,7 @@ from .pools import (
 )
 from .streams import resilient_streams
 from .target import CommandTarget, connection_option
+from .work_help import write_options
 
 logger = logging.getLogger(__name__)
 
@@ -74,6 +75,10 @@ class WorkCommand(click.Command):
         except click.UsageError:
             defer_to_app_command(ctx)
             raise
+
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """List the options by purpose."""
+        write_options(self.get_params(ctx), ctx, formatter)
 
     def invoke(self, ctx: click.Context) -> Any:
         """Load the application and run the command."""

@@ -58,6 +58,17 @@ def test_help_groups_all_commands_by_purpose_with_work_first() -> None:
     assert "Other commands" not in output
 
 
+@pytest.mark.parametrize(("command", "others"), [("work", ["--help"]), ("serve", ["--debug", "--help"])])
+def test_help_groups_the_options_of_workers_by_purpose(command: str, others: list[str]) -> None:
+    output = CliRunner().invoke(jobs_cli, [command, "--help"]).output
+
+    sections = re.findall(r"^(\w[\w ]+):\n((?:  .+\n)+)", output, re.MULTILINE)
+    flags = {title: re.findall(r"^  (?:-\w, )?(--[a-z-]+)", text, re.MULTILINE) for title, text in sections}
+    assert flags["Defaults for jobs"] == ["--tries", "--timeout", "--backoff"]
+    assert flags["Other options"] == others
+    assert max(map(len, flags.values())) <= 6
+
+
 def test_help_cuts_no_summary_and_prints_no_range() -> None:
     for words in ([], *command_paths(jobs_cli)):
         output = CliRunner().invoke(jobs_cli, [*words, "--help"], terminal_width=78).output
