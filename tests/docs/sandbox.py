@@ -32,7 +32,7 @@ CATCH_UP_TIMEOUT = 10.0
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 
-SHOP = (DOCS / "index.md").read_text("utf-8").partition("<!-- shop -->\n```python\n")[2].partition("```")[0]
+SHOP = (DOCS / "example-app.md").read_text("utf-8").partition("<!-- shop -->\n```python\n")[2].partition("```")[0]
 """The source of the app that the examples share."""
 
 
@@ -47,7 +47,7 @@ def open_shop(folder: Path) -> ModuleType:
     module = sys.modules["page"] = ModuleType("page")
     module.__file__, module.__spec__ = str(folder / "page.py"), ModuleSpec("page", None, origin=str(folder / "page.py"))
     names = vars(module)
-    exec(compile(SHOP, "index.md", "exec", dont_inherit=True), names)
+    exec(compile(SHOP, "example-app.md", "exec", dont_inherit=True), names)
     outbox, deliver = [], names["mail"].send
 
     def send(to, subject, body=""):

@@ -19,7 +19,7 @@ def read_examples(page):
 @pytest.mark.ci
 @pytest.mark.timeout(600)
 def test_the_examples_pass_a_type_checker(tmp_path):
-    shop = read_examples(ROOT / "docs/index.md") + "order = Order()\n"
+    shop = read_examples(ROOT / "docs/example-app.md") + "order = Order()\n"
     for page in PAGES:
         examples, name = read_examples(page), re.sub(r"\W", "_", str(page.relative_to(ROOT)))
         has_own_app = "db = SQLAlchemy(" in examples

@@ -136,7 +136,9 @@ def test_a_file_that_is_not_in_use_does_not_prevent_the_fork(shop: PreloadShop, 
     assert "Not forking" not in worker.log
 
 
-@pytest.mark.parametrize("page", ["README.md", "docs/index.md", "docs/tutorial.md", "docs/guides/calling-apis.md"])
+@pytest.mark.parametrize(
+    "page", ["README.md", "docs/example-app.md", "docs/tutorial.md", "docs/guides/calling-apis.md"]
+)
 def test_a_documented_app_is_loaded_once(shop: PreloadShop, page: str) -> None:
     (source,) = (block for block in python_blocks(ROOT / page) if "create_all()" in block)
     (shop.folder / "shop.py").write_text(source + COUNT_LOADS)
