@@ -14,6 +14,8 @@ from .sandbox import close_app, open_sandbox
 
 LANGUAGES = {"python", "console", "bash", "text", "ini", "sql", "dockerfile", "yaml"}
 
+API_PAGES = {"api.md", "writing-a-driver.md"}
+
 HIDDEN_NAMES = {"order", "outbox", "folder"}
 
 GUIDES = [page for page in PAGES if page.parent.name == "guides" and python_blocks(page)]
@@ -40,7 +42,7 @@ def test_examples_run(page: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatc
 def test_code_blocks_use_a_known_language(page: Path) -> None:
     kinds = re.findall(r"^\s*(?:`{3,}|~{3,})([^\s`]+)", page.read_text("utf-8"), re.MULTILINE)
 
-    assert set(kinds) <= ({"{eval-rst}"} if page.name.endswith("api.md") else set()) | LANGUAGES
+    assert set(kinds) <= ({"{eval-rst}"} if page.name in API_PAGES else set()) | LANGUAGES
 
 
 @pytest.mark.parametrize("page", GUIDES, ids=lambda page: str(page.relative_to(ROOT)))
