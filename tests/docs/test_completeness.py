@@ -97,7 +97,7 @@ def test_the_tables_list_exactly_the_findings_and_the_options_of_work_and_dispat
     work_options = {max(parameter.opts, key=len) for parameter in jobs_cli.commands["work"].params}
     _, _, *dispatch_options = inspect.signature(flask_jobs.Jobs.dispatch).parameters
 
-    assert {cell.strip("`") for cell in first_cells("guides/monitoring.md", "Findings")} == set(KINDS)
+    assert {cell.strip("`") for cell in first_cells("reference/cli.md", "Findings")} == set(KINDS)
     assert {re.match(r"`([a-z-]+)", cell)[1] for cell in first_cells("reference/cli.md", "work")} == work_options
     assert {cell.strip("`") for cell in first_cells("reference/jobs.md", "Dispatch options")} == set(dispatch_options)
 
