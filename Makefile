@@ -31,7 +31,7 @@ test: $(SELECTION_PACKAGES)  ## Run the quick tier; TESTS=path runs the quick an
 test-system: $(INSTALLED)/system  ## Run the CI tier, without the quick tests
 	$(PYTEST) -n $(WORKERS) --dist worksteal -m "ci and $(NOT_RELEASE)" $(TESTS)
 
-test-all: $(INSTALLED)/system  ## Run all three tiers, or their tests in TESTS; VOLUME=1 adds load tests
+test-all: $(INSTALLED)/system $(INSTALLED)/docs  ## Run all three tiers, or their tests in TESTS; VOLUME=1 adds load tests
 	$(PYTEST) -n $(WORKERS) --dist worksteal -m "not alone and not volume" $(TESTS)
 	$(PYTEST) -m "alone and not volume" $(TESTS) $(ALLOW_NONE)
 ifeq ($(VOLUME),1)
