@@ -56,6 +56,14 @@ def test_the_first_example_of_a_guide_can_be_pasted_into_the_shop(page, tmp_path
                 close_app(value)
 
 
+@pytest.mark.parametrize("page", GUIDES, ids=lambda page: str(page.relative_to(ROOT)))
+def test_a_guide_that_uses_the_shop_links_to_it(page: Path) -> None:
+    code = "".join(python_blocks(page))
+    uses_shop = re.search(r"\b(Order|order|mail\.send)\b", code) and "db = SQLAlchemy(" not in code
+
+    assert not uses_shop or "example-app.md#the-app-in-the-examples" in prose(page)
+
+
 @each_page
 def test_examples_are_application_code(page: Path) -> None:
     blocks = [block for block in python_blocks(page) if page.name != "testing.md" and "def test_" not in block]
