@@ -7,6 +7,7 @@ from importlib.metadata import version as version_of
 from pathlib import Path
 
 from docutils import nodes
+from sphinx import addnodes
 from sphinx.application import Sphinx
 
 project = "flask_jobs"
@@ -54,10 +55,9 @@ def embed_benchmark_results(app: Sphinx, page: str, source: list[str]) -> None:
 
 def index_numbers_in_headings(app: Sphinx, document: nodes.document) -> None:
     """Make a number in a heading, such as an HTTP status, searchable. Sphinx's full-text search ignores numbers."""
-    entries = app.env.domains.index_domain.entries[app.env.docname]
     for section in document.findall(nodes.section):
         for number in re.findall(r"\b\d{3,}\b", section[0].astext()):
-            entries.append(("single", number, section["ids"][0], "main", None))
+            section.append(addnodes.index(entries=[("single", number, section["ids"][0], "main", None)]))
 
 
 def setup(app: Sphinx) -> None:
