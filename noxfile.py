@@ -278,10 +278,11 @@ class Row:
     def run_tests(self, *arguments: str, packages: Sequence[str] = ()) -> None:
         """Run a copy of the tests in this environment. In the checkout they would import the source, not the wheel."""
         self.install(EXTRAS, *SUITE_PACKAGES, *packages)
-        shutil.rmtree(self.folder / "tests", ignore_errors=True)
-        shutil.copytree("tests", self.folder / "tests", ignore=shutil.ignore_patterns("__pycache__"))
-        shutil.copytree("docs/guides", self.folder / "docs/guides", dirs_exist_ok=True)  # some tests read the manual
-        shutil.copy("pyproject.toml", self.folder)
+        for folder in ("tests", "docs", "example_app"):  # some tests run the examples
+            shutil.rmtree(self.folder / folder, ignore_errors=True)
+            shutil.copytree(folder, self.folder / folder, ignore=shutil.ignore_patterns("__pycache__", "_build"))
+        for file in ("pyproject.toml", "README.md"):
+            shutil.copy(file, self.folder)
         command = [self.python, "-m", "pytest", "-q", "-m", "not volume and not alone", *arguments]
         with self.session.chdir(self.folder):
             # With CI=true a missing server fails the tests instead of skipping them.
