@@ -71,8 +71,9 @@ def serve(arguments: Sequence[str]) -> None:
     those of `flask jobs work`. Without --queue or JOBS_POOLS, the workers serve all queues; on a broker, only the
     connection's queue.
 
-    The workers are restarted whenever they exit. SIGTERM or Ctrl-C stops the server and the workers, and running jobs
-    have --grace seconds to finish. The exit code is the server's.
+    The workers are restarted whenever they exit, even after --max-jobs, --max-time or --give-up-after. SIGTERM or
+    Ctrl-C stops the server and the workers, and running jobs have --grace seconds to finish. The exit code is the
+    server's.
     """
     context = click.get_current_context()
     options, server = _split_arguments(arguments)

@@ -149,19 +149,19 @@ def _check_preload(context: click.Context, parameter: click.Parameter, enabled: 
     "--clear-in",
     type=parameters.positive_seconds,
     metavar="SECONDS",
-    help="With a range: enough processes to start all due jobs within this time. Default: 30.",
+    help="When autoscaling: enough processes to start all due jobs within this time. Default: 30.",
 )
 @click.option(
     "--jobs-each",
     type=parameters.Number(1),
     metavar="JOBS",
-    help="With a range: one process, or thread, per this many due jobs.",
+    help="When autoscaling: one process, or thread, per this many due jobs.",
 )
 @click.option(
     "--total",
     type=parameters.Number(1),
     metavar="N",
-    help="With a range: the maximum number of processes across all hosts.",
+    help="When autoscaling: the maximum number of processes across all hosts.",
 )
 @click.option(
     "--threads", type=parameters.Number(1, 256), default=1, show_default=True, help="Concurrent jobs per process."
