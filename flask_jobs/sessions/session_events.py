@@ -77,10 +77,6 @@ def watch_engine(engine: sa.Engine) -> None:
             event.listen(engine, name, on_execute)
         if engine.dialect.name == "postgresql":
             event.listen(engine, "do_execute", execute_own_read)
-        # Only SQLite reuses ids.
-        if engine.dialect.name == "sqlite" and not event.contains(Session, "after_flush", _after_flush):
-            event.listen(Session, "after_flush", _after_flush, insert=True)
-            event.listen(Session, "after_flush_postexec", _on_flush_end, insert=True)
         event.listen(engine, "handle_error", on_error, insert=True)
         setattr(engine.dialect, _WATCHED, True)
 
@@ -150,6 +146,8 @@ def _listen_to_sessions() -> None:
         event.listen(Session, "after_transaction_create", _on_transaction_create)
         event.listen(Session, "after_begin", _on_connection_begin)
         event.listen(Session, "before_flush", _before_flush)
+        event.listen(Session, "after_flush", _after_flush, insert=True)
+        event.listen(Session, "after_flush_postexec", _on_flush_end, insert=True)
         event.listen(Session, "persistent_to_deleted", _on_deleted_row, raw=True)
         event.listen(Session, "before_commit", _before_commit)
         # Run before other listeners: the transaction has ended even if one of them raises.
