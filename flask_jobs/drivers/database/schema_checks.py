@@ -117,10 +117,10 @@ class SchemaChecks(Driver):
                 return []
         return [f"{mask_password(self.engine.url)} {DIRECT_URL_WARNING if is_separate else POOLER_WARNING}"]
 
-    def find_missing_grants(self, *, with_outcomes: bool) -> list[str]:
+    def find_missing_grants(self, *, with_history: bool) -> list[str]:
         """Return the tables and sequences on which the user lacks a privilege that the driver needs."""
         # `problems` reads the version table, and only its owner has to write it.
-        unused = [schema.schema] if with_outcomes else [schema.schema, schema.outcomes, schema.refs]
+        unused = [schema.schema] if with_history else [schema.schema, schema.outcomes, schema.refs]
         tables = [table for table in schema.metadata.tables.values() if table not in unused]
         with self.translating(), self._connecting() as connection:
             return self.dialect.find_missing_grants(connection, tables)

@@ -17,7 +17,7 @@ class _Database(Protocol):
     """Identifies the database driver without importing it, which would load SQLAlchemy."""
 
     def pooler_warnings(self) -> list[str]: ...
-    def find_missing_grants(self, *, with_outcomes: bool) -> list[str]: ...
+    def find_missing_grants(self, *, with_history: bool) -> list[str]: ...
 
 
 def check_connections(deployment: Deployment) -> Iterator[Finding]:
@@ -51,8 +51,8 @@ def _is_database(bound: BoundConnection) -> bool:
 
 def _find_missing_grants(bound: BoundConnection) -> Iterator[Finding]:
     assert isinstance(bound.driver, _Database)
-    with_outcomes = bool(bound.state.config.store_of(bound.settings).keep_history)
-    if missing := bound.driver.find_missing_grants(with_outcomes=with_outcomes):
+    with_history = bool(bound.state.config.store_of(bound.settings).keep_history)
+    if missing := bound.driver.find_missing_grants(with_history=with_history):
         problem = f"The database user of connection {bound.name} lacks privileges on {', '.join(missing)}."
         advice = "Grant SELECT, INSERT, UPDATE and DELETE on each table, and USAGE on each sequence."
         yield Finding("store", problem, advice, connection=bound.name)

@@ -13,7 +13,7 @@ on_mariadb = pytest.mark.parametrize("server", [MARIADB], ids=["mariadb"], indir
 
 @on_mariadb
 def test_the_check_of_grants_leaves_no_table_locked(driver):
-    driver.find_missing_grants(with_outcomes=True)
+    driver.find_missing_grants(with_history=True)
 
     run_statements(driver.engine.url, "LOCK TABLES flask_jobs WRITE", "UNLOCK TABLES")
 
