@@ -34,6 +34,7 @@ SUITE_PACKAGES = [
     "pytest-xdist",
     "pytz",
     "requests",
+    "sybil",
     "time-machine",
 ]
 EXTRAS = ["metrics", "mysql", "postgresql", "rabbitmq", "redis", "sqs", "tracing"]
