@@ -146,7 +146,7 @@ def test_a_failed_hook_runs_in_a_different_worker_if_the_original_worker_dies_fi
         wait_until(lambda: site.failed())
         (job_id,) = site.dispatch(FailsAtAGate())
         (begun,) = wait_until(lambda: site.ledger("begin", job=job_id))
-        proxy.halt_at(0, execute=True, matching=job_id.encode())
+        proxy.halt_at(0, execute=True, matching=b"raise ValueError")  # only the settlement has the traceback
 
         (site.folder / "gate").touch()
         assert proxy.halted.wait(30)
