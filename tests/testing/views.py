@@ -187,7 +187,7 @@ VIEWS = {
     "cancel": View([send(), cancel], [], differs=AT_ONCE),
     "cancel before the commit": View([add, send(), cancel, commit], []),
     "same id": View([send(id=ID), send(id=ID)], ["a"], differs=AT_ONCE),
-    "no secret key": View([send()], [], 500, config={"SECRET_KEY": None}, differs={"sync": "needs no `SECRET_KEY`"}),
+    "no secret key": View([send()], [], 500, config={"SECRET_KEY": None}, differs={"sync": "a missing `SECRET_KEY`"}),
     "typed arguments": View([echo((Decimal("1.50"), date.min))], ["(Decimal('1.50'), datetime.date(1, 1, 1))"]),
     "unsupported argument": View([send(object())], [], 500),
     "oversized argument": View([send("a" * 2**21)], [], 500),
