@@ -31,7 +31,7 @@ test: $(SELECTION_PACKAGES)  ## Run the quick tier; TESTS=path runs the quick an
 test-system: $(INSTALLED)/system  ## Run the CI tier, without the quick tests
 	$(PYTEST) -n $(WORKERS) --dist worksteal -m "ci and $(NOT_RELEASE)" $(TESTS)
 
-test-all: $(INSTALLED)/system $(INSTALLED)/docs  ## Run all three tiers, or their tests in TESTS; VOLUME=1 adds load tests
+test-all: $(INSTALLED)/system  ## Run all three tiers, or their tests in TESTS; VOLUME=1 adds load tests
 	$(PYTEST) -n $(WORKERS) --dist worksteal -m "not alone and not volume" $(TESTS)
 	$(PYTEST) -m "alone and not volume" $(TESTS) $(ALLOW_NONE)
 ifeq ($(VOLUME),1)
@@ -63,8 +63,9 @@ format: $(INSTALLED)/lint
 types: $(INSTALLED)/types
 	$(BIN)/mypy
 
+# Without --write-all, a second build drops the index entries of unchanged pages from the search.
 docs: $(INSTALLED)/docs
-	$(BIN)/sphinx-build -W --keep-going -b html docs docs/_build/html
+	$(BIN)/sphinx-build --write-all -W --keep-going -b html docs docs/_build/html
 
 bench: $(INSTALLED)/test  ## Compare with peers on the shop workload, RUNS times; about an hour on an idle machine
 	$(BIN)/python -m benchmarks.shop --install --runs $(RUNS) --write benchmarks/RESULTS.md

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -14,6 +15,7 @@ from playwright.sync_api import Page, expect
 from tests.support.browsers import served
 
 DOCS = Path(__file__).parents[2] / "docs"
+BUILT = DOCS / "_build/html"
 
 ANSWERS = {
     "429": "guides/calling-apis.html#handling-429-and-retry-after",
@@ -31,10 +33,11 @@ def read_first_results(page: Page) -> list[str | None]:
     return [link.get_attribute("href") for link in page.locator("ul.search > li > a").all()[:3]]
 
 
-@pytest.mark.release
 @pytest.mark.timeout(600)
 def test_common_questions_are_answered_within_the_first_three_results(open_page, tmp_path: Path) -> None:
-    subprocess.run([sys.executable, "-m", "sphinx", "--quiet", DOCS, tmp_path], check=True)
+    if BUILT.exists():  # after `make docs`, Sphinx only parses the pages that have changed
+        shutil.copytree(BUILT, tmp_path, dirs_exist_ok=True)
+    subprocess.run([sys.executable, "-m", "sphinx", "--quiet", "--write-all", DOCS, tmp_path], check=True)
     site = Flask(__name__, static_folder=tmp_path, static_url_path="")
     site.add_url_rule("/favicon.ico", "favicon", lambda: ("", 204))  # a 404 would count as a page error
 
