@@ -8,13 +8,18 @@ rows to its own session. If a row cannot be used, its job loads it as usual and 
 
 from __future__ import annotations
 
+import datetime as dt
 import math
 import threading
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
+from enum import Enum
 from functools import partial
+from numbers import Number
+from types import NoneType
 from typing import Any
+from uuid import UUID
 
 import sqlalchemy as sa
 from sqlalchemy import event
@@ -55,6 +60,8 @@ _ATTACHED = "flask_jobs.attached_rows"
 
 # Stands in for the primary key if a write may have changed any row.
 _ANY_ROW = None
+
+_SCALARS = (NoneType, str, bytes, Number, dt.date, dt.time, dt.timedelta, UUID, Enum)
 
 
 @dataclass(eq=False, slots=True)
@@ -168,9 +175,6 @@ class RowLoader(JobLoader):
             _hand_over(rows, others, kept=own, loaded_at=began)
         elif related := {reference.model for reference, row in rows.items() if _has_related_rows(sa.inspect(row))}:
             self._models_with_related_rows |= related
-        elif session.new or len(session.identity_map) > len(set(map(id, rows.values()))):
-            # A column type has used the session, and the instances that it returned would stay behind.
-            self._models_with_related_rows |= {reference.model for reference in rows}
         elif not session.in_transaction():
             for row in _hand_over(rows, others, kept=own, loaded_at=began):
                 session.expunge(row)
@@ -228,11 +232,23 @@ def _attach_directly(rows: Rows, session: Session) -> Rows:
 
 
 def _has_related_rows(state: InstanceState[Any]) -> bool:
-    """Whether the instance was loaded with other rows, or with values that may be computed from other rows."""
+    """Whether the instance was loaded with other rows, or with values that may come from other rows."""
     loaded, mapper = state.dict, state.mapper
     if any(relationship.key in loaded for relationship in mapper.relationships):
         return True
-    return any(each.key in loaded and not isinstance(each.expression, sa.Column) for each in mapper.column_attrs)
+    return not all(
+        _is_own_value(each.expression, loaded[each.key]) for each in mapper.column_attrs if each.key in loaded
+    )
+
+
+def _is_own_value(column: object, value: object) -> bool:
+    """Whether the value is stored in its row, and cannot hold an instance that a column type took from the session."""
+    if not isinstance(column, sa.Column):
+        return False
+    if isinstance(column.type, sa.JSON):
+        return True
+    items = value if isinstance(value, list) else [value]
+    return all(isinstance(item, _SCALARS) for item in items)
 
 
 class RecentWrites:

@@ -2,6 +2,7 @@
 
 import json
 from contextlib import ExitStack
+from types import SimpleNamespace
 from unittest import mock
 
 import pytest
@@ -502,13 +503,24 @@ def test_a_setting_that_a_listener_makes_for_the_transaction_applies_to_the_quer
     assert shop.noted == ["ship acme"] * 2
 
 
-def test_a_job_can_change_an_instance_that_a_column_type_has_loaded(shop, worker, orders):
+HOLDERS = {
+    "instance": (lambda order: order, lambda value: value),
+    "list": (lambda order: [order], lambda value: value[0]),
+    "object": (lambda order: SimpleNamespace(order=order), lambda value: value.order),
+}
+
+
+@pytest.mark.parametrize("holder", HOLDERS)
+@pytest.mark.parametrize("is_argument", [False, True], ids=["unrelated row", "argument of another job"])
+def test_a_job_can_change_an_instance_that_a_column_type_has_loaded(shop, worker, orders, holder, is_argument):
+    wrap, unwrap = HOLDERS[holder]
+
     class OrderType(sa.TypeDecorator):
         impl = sa.Integer
         cache_ok = True
 
         def process_result_value(self, value, dialect):
-            return shop.session.get(Order, value)
+            return wrap(shop.session.get(Order, value))
 
     @shop.jobs.model("receipt")
     class Receipt(sa.orm.declarative_base()):
@@ -517,14 +529,14 @@ def test_a_job_can_change_an_instance_that_a_column_type_has_loaded(shop, worker
         order = mapped_column(OrderType)
 
     @shop.jobs.task("pay")
-    def pay(receipt):
-        receipt.order.state = "paid"
+    def pay(receipt, other_order):
+        unwrap(receipt.order).state = "paid"
         shop.session.commit()
 
     Receipt.metadata.create_all(shop.engine)
     shop.session.add_all(receipts := [Receipt(order=order.id) for order in orders])
     shop.session.commit()
-    shop.jobs.dispatch_many(map(pay, receipts))
+    shop.jobs.dispatch_many(map(pay, receipts, reversed(orders) if is_argument else [None] * 3))
 
     for result in worker.run_all():
         result.assert_done()
