@@ -7,14 +7,12 @@ import json
 import logging
 import os
 import socket
-import threading
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from typing import Any
 
 import click
-from flask.cli import ScriptInfo
 
 from .._internal import log
 from .._internal.portability import can_fork_workers, can_supervise, read_peak_memory
@@ -22,18 +20,15 @@ from ..app_state import current_state
 from ..errors import ConfigurationError, ConnectionLost, StoreRefused
 from ..supervisor.spawn.command import own_command_line
 from ..supervisor.spawn.early import discard_early_worker, fork_early_worker
-from ..supervisor.spawn.fork_safety import LoadObserver
 from ..supervisor.spawn.fork_server import ForkServer
 from ..supervisor.spawn.preload import renew_fork_server, start_fork_server
 from ..worker import main as worker_main
-from ..worker.load_error import report_load_error
 from ..worker.main import SUPERVISOR_NAME, WORKER_NAME, reject_green_threads
-from ..worker.process import VARIABLE, SupervisorHandle
+from ..worker.process import SupervisorHandle
 from ..worker.settings import WorkSettings
-from ..worker.signals import ExitOnSignal
 from ..worker.wildcard import WILDCARD
 from . import parameters
-from .group import defer_to_app_command, jobs_cli
+from .group import jobs_cli
 from .log_output import json_events, log_to_stderr, thread_named
 from .output import exit_with, say
 from .pools import (
@@ -44,76 +39,13 @@ from .pools import (
     plan_pools,
     select_pools,
 )
-from .streams import resilient_streams
 from .target import CommandTarget, connection_option
-from .work_help import write_options
+from .work_startup import Startup, WorkCommand
 
 logger = logging.getLogger(__name__)
 
 UNDER_SERVE = "_FLASK_JOBS_SERVE"
 """The environment variable that `serve` sets for this command."""
-
-_LOADING, _WATCH_OUTPUTS = "flask_jobs.loading", "flask_jobs.watch_outputs"
-_SIGNALS = "flask_jobs.signals"
-
-# The garbage collector's threshold while the application loads. Imports create many objects and little garbage.
-_LOADING_THRESHOLD = 50_000
-
-
-class WorkCommand(click.Command):
-    """Observes the loading of the application, if this process may fork the first worker afterwards.
-
-    Exits with code 0 on a stop signal, until the command installs its own signal handlers. A container's PID 1 would
-    otherwise ignore the signals while the application loads. Worker processes keep the default handlers, so that their
-    supervisor can see which signal terminated them.
-    """
-
-    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Parse the options. If they are invalid, first check whether the app has its own command with this name."""
-        try:
-            return super().parse_args(ctx, args)
-        except click.UsageError:
-            defer_to_app_command(ctx)
-            raise
-
-    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """List the options by purpose."""
-        write_options(self.get_params(ctx), ctx, formatter)
-
-    def invoke(self, ctx: click.Context) -> Any:
-        """Load the application and run the command."""
-        with ExitStack() as loading, ExitStack() as importing, ExitStack() as running:
-            observer = loading.enter_context(LoadObserver()) if _may_fork_first_worker(ctx) else None
-            importing.callback(_restore_gc_threshold, gc.get_threshold()[0])
-            gc.set_threshold(_LOADING_THRESHOLD)
-            ctx.meta[_LOADING] = loading, importing, observer
-            # Replace the streams before loading the application, because log handlers keep references to them.
-            ctx.meta[_WATCH_OUTPUTS] = running.enter_context(resilient_streams())
-            if VARIABLE not in os.environ and threading.current_thread() is threading.main_thread():
-                signals = ctx.meta[_SIGNALS] = ExitOnSignal()
-                running.enter_context(signals.handling())
-            try:
-                defer_to_app_command(ctx)
-                return super().invoke(ctx)
-            except (Exception, SystemExit) as error:  # the application may raise anything while it loads
-                report_load_error(error)
-                raise
-
-
-def _restore_gc_threshold(threshold: int) -> None:
-    gc.collect(0)  # garbage may hold files open, and would never be collected after `gc.freeze()`
-    if gc.get_threshold()[0] == _LOADING_THRESHOLD:  # otherwise the application has set its own
-        gc.set_threshold(threshold)
-
-
-def _may_fork_first_worker(context: click.Context) -> bool:
-    """Whether this process will be a supervisor that may choose to fork, and has yet to load the application."""
-    options, info = context.params, context.find_object(ScriptInfo)
-    if options["preload"] is not None or options["in_process"] or VARIABLE in os.environ:
-        return False
-    # A custom script may already have loaded the application.
-    is_plain_flask = info is not None and info.create_app is None and getattr(info, "_loaded_app", info) is None
-    return can_fork_workers() and is_plain_flask
 
 
 def _check_preload(context: click.Context, parameter: click.Parameter, enabled: bool | None) -> bool | None:
@@ -258,15 +190,15 @@ def work(**options: Any) -> None:
     Exit codes: 0 after a stop, a limit or an empty queue; 1 after an error, or if a job was interrupted; 2 if the
     command line is invalid; 3 if the store was unavailable for longer than --give-up-after.
     """
-    loading, importing, observer = click.get_current_context().meta.get(_LOADING, (ExitStack(), ExitStack(), None))
-    loading.close()
-    if signals := click.get_current_context().meta.get(_SIGNALS):
-        signals.exit_if_requested()
+    startup = Startup.of(click.get_current_context())
+    startup.observing.close()
+    if startup.signals:
+        startup.signals.exit_if_requested()
     handle = SupervisorHandle.take()
     command = None if options["in_process"] or handle is not None or not can_supervise() else _own_command_line()
     options["reload"] = current_state().app.debug if options["reload"] is None else options["reload"]
     options, plan, pools = _plan_or_refuse(options, is_supervised=command is not None, handle=handle)
-    importing.close()  # after planning, which imports the driver, and before any check for open files
+    startup.importing.close()  # after planning, which imports the driver, and before any check for open files
     fork_server, obstacles = None, ""
     if options["preload"]:
         if command is not None:
@@ -277,16 +209,18 @@ def work(**options: Any) -> None:
         elif handle is not None:
             handle = renew_fork_server(handle)
     # If all pools start empty, the fork could wait indefinitely, and then run outdated code.
-    elif observer and any(one.pool is None or one.pool.min_processes for one in plan):
+    elif startup.observer and any(one.pool is None or one.pool.min_processes for one in plan):
         click.get_current_context().call_on_close(discard_early_worker)
-        with suppress(OSError):  # only an optimization: the supervisor can start the worker itself
-            obstacles = "; ".join(observer.find_obstacles())
+        try:
+            obstacles = "; ".join(startup.observer.find_obstacles())
             handle = None if obstacles else fork_early_worker()
+        except OSError as error:  # only an optimization: the supervisor can start the worker itself
+            obstacles = str(error)
     # A forked process gets new drivers. Look up the connection again, so the worker and its jobs share a driver.
     target = CommandTarget.of(options["connection"])
     settings = build_settings(target, options | _sent_options(handle))
     # Start this thread only now, because monkey-patching and forking are unsafe once a thread exists.
-    click.get_current_context().meta.get(_WATCH_OUTPUTS, lambda: None)()
+    startup.watch_outputs()
     process_name = _process_name(settings, handle, is_supervisor=command is not None)
     with ExitStack() as stack:
         stack.enter_context(thread_named(process_name))

@@ -107,6 +107,21 @@ def test_the_first_worker_loads_an_app_that_could_notice_a_fork_and_logs_why(sho
     assert re.search(f"DEBUG.*{CAUSES[habit]}", line)
 
 
+def test_a_failed_fork_is_logged_and_the_worker_still_starts(shop: PreloadShop) -> None:
+    code = """
+def fail():
+    raise OSError("no memory left")
+os.fork = fail
+"""
+    shop.dispatch("look")
+
+    worker = shop.work("--stop-when-empty", "-v", SHOP_LEAVES=CLOSE + code)
+
+    assert worker.wait() == 0, worker.log
+    assert len(shop.noted("looks")) == 1
+    assert re.search("DEBUG.*Not forking.*no memory left", worker.log)
+
+
 def test_describing_a_socket_leaves_it_blocking(shop: PreloadShop) -> None:
     code = """
 import atexit
