@@ -11,7 +11,6 @@ import contextlib
 import math
 import socket
 import threading
-import time
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
@@ -222,8 +221,10 @@ class ResponseTimeout:
         self._exits_at = 0.0
 
     def _check_deadlines(self) -> None:
+        # The thread outlives the test that started it, and would spin in a later test that mocks `time.sleep`.
+        sleep = threading.Event().wait
         while True:
-            time.sleep(_CHECK_INTERVAL)
+            sleep(_CHECK_INTERVAL)
             with self._lock:
                 self._shut_overdue()
                 if not self._deadlines and clock.monotonic() >= self._exits_at:
