@@ -60,8 +60,14 @@ class Host:
 
     def start(self, *arguments, prefix=(), stdin=subprocess.DEVNULL, flask=FLASK):
         with Path("log").open("w") as output:
-            command = [*prefix, *flask, "jobs", "serve", *arguments]
-            self.command = subprocess.Popen(command, stdin=stdin, stdout=output, stderr=output, start_new_session=True)
+            self.command = subprocess.Popen(
+                [*prefix, *flask, "jobs", "serve", *arguments],
+                stdin=stdin,
+                stdout=output,
+                stderr=output,
+                start_new_session=True,
+                preexec_fn=lambda: signal.signal(signal.SIGHUP, signal.SIG_DFL),  # `nohup make test-all` ignores it
+            )
         self.launcher = psutil.Process(self.command.pid)
 
     def start_in_container(self, *arguments):
