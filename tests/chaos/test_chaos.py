@@ -14,6 +14,7 @@ from tests.chaos.run import Plan, run
 SERVERS = [pytest.param(name, marks=pytest.mark.release) for name in ("postgresql", "mariadb")]
 
 
+@pytest.mark.timeout(300)
 @pytest.mark.parametrize("store", ["sqlite", "redis", *SERVERS])
 def test_random_worker_kills_neither_lose_nor_duplicate_jobs(store: str, tmp_path: Path) -> None:
     plan = Plan(store, seed=4, jobs=120, strikes=4, processes=2, faults=WORKERS_ONLY, atomic=True)

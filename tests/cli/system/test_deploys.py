@@ -17,6 +17,9 @@ from tests.examples.system.shop import ORDER, ExampleShop, kill
 from tests.examples.system.test_example_app_on_servers import post
 from tests.support.processes import wait_until
 
+# On a slow machine, orders would pile up until the workers warn about the long wait for the label printer.
+MAX_OPEN_ORDERS = 12
+
 
 class ProcessManager:
     """Keeps `flask jobs work` running, as systemd does, and collects its log."""
@@ -66,7 +69,8 @@ def customers(shop: ExampleShop, every: float) -> Iterator[list[int]]:
 
     def order() -> None:
         while is_open.is_set():
-            statuses.append(post(shop, "/orders", ORDER))
+            if sum(each["status"] != "shipped" for each in shop.orders()) < MAX_OPEN_ORDERS:
+                statuses.append(post(shop, "/orders", ORDER))
             time.sleep(every)
 
     thread = threading.Thread(target=order)
