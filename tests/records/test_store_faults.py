@@ -8,9 +8,9 @@ import sqlalchemy as sa
 
 from flask_jobs import ConnectionLost, JobTimeout, StoreError, StoreRefused, current_job
 from flask_jobs.records import claim
+from flask_jobs.records.writer import RecordWriter
 from tests.support.apps import Order, note
 from tests.support.stores import SERVERS, STORES, drain, on
-from tests.support.tiers import first_then
 
 RECORD_WRITES = ("claim_record", "write_record")
 
@@ -21,6 +21,8 @@ def outage(jobs, monkeypatch):
     driver, skipped = jobs.driver(), []
     monkeypatch.setattr(claim, "clock", SimpleNamespace(monotonic=lambda: len(skipped)))
     monkeypatch.setattr(time, "sleep", lambda seconds: None)
+    for method in (RecordWriter.write, claim.Claim._retry):  # their default `sleep` was bound on import
+        monkeypatch.setattr(method, "__defaults__", (time.sleep,))
 
     def begin(seconds, methods=(*RECORD_WRITES, "renew"), error=ConnectionLost):
         def break_method(name, call):
@@ -75,7 +77,7 @@ def test_an_outage_shorter_than_the_lease_does_not_rerun_the_job(shop, jobs, out
     assert ([str(result) for result in drain(jobs)], shop.noted) == (["done"], ["sent"])
 
 
-@pytest.mark.parametrize("store", first_then(pytest.mark.release, STORES))
+@on(*STORES)
 @pytest.mark.parametrize("shape", [with_result, in_step, before_step])
 @pytest.mark.ci
 def test_an_outage_longer_than_the_lease_counts_as_an_attempt(shop, jobs, outage, shape):
