@@ -21,6 +21,7 @@ from ..sessions.discovery import watch_from_first_context
 from ..sessions.refresh_rule import REFRESH_RULE, RefreshRule
 from ..sessions.transactions import watch_request_errors
 from .bound import BoundConnection
+from .job_requests import share_context_with_requests
 from .shared_context import begin_request, watch_requests
 from .state import EXTENSION, AppState, is_in_job
 from .surroundings import build_surroundings
@@ -46,6 +47,7 @@ def attach(app: Flask, *, registry: Registry, session: Any, factories: Mapping[s
     watch_request_errors(app, lambda: state.resources.sessions.existing())
     if state.config.on_missing_commit != "discard":
         request_finished.connect(partial(check_response, state.config.on_missing_commit), app, weak=False)
+    share_context_with_requests(app)
     if state.config.base_url is not None:
         apply_base_url(app, state.config.base_url, is_in_job)
 

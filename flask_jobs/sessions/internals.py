@@ -27,6 +27,9 @@ if TYPE_CHECKING:
 LITE_SESSIONS, LITE_ASYNC_SESSIONS = "_sqlalchemy_sessions", "_sqlalchemy_async_sessions"
 """The attributes of `g` in which Flask-SQLAlchemy-Lite keeps its sessions. Its public API would create a session."""
 
+REQUEST_ATTRIBUTES = ("url_adapter", "_request", "_session", "_flashes", "_after_request_functions")
+"""The attributes in which a context of Flask 3.2 keeps its request. No public API adds a request to a context."""
+
 
 # Sessions
 
@@ -308,6 +311,17 @@ def shares_app_context() -> bool:
     context = getattr(flask.globals, "_cv_request", None)
     tokens = getattr(context and context.get(None), "_cv_tokens", None)
     return tokens is not None and tokens[0][1] is None
+
+
+def has_request_attributes(context: object) -> bool:
+    """Whether this request context has the private names of Flask 3.2 that `app_state.job_requests` relies on."""
+    attributes = getattr(context, "__dict__", {})
+    return hasattr(context, "_get_session") and all(name in attributes for name in REQUEST_ATTRIBUTES)
+
+
+def open_user_session(context: Any) -> None:
+    """Open `flask.session` in a context of Flask 3.2. Reading `context.session` would also mark it as accessed."""
+    context._get_session()
 
 
 def wrap_initialization(dialect: sa.Dialect, around: Callable[[Any], AbstractContextManager[object]]) -> None:

@@ -82,6 +82,11 @@ _DELETED = Loss("the row that the job changed or merged has been deleted", "Chec
 
 _UNCOMMITTED = Loss("the job did not commit them", "Call commit(), use a step, or set atomic=True.", subject="changes")
 
+_LEAVE_THE_REQUEST = (
+    "The job pushed a request context, which has its own `g` and session on this version of Flask. Change rows and "
+    "commit them outside `with app.test_request_context():`."
+)
+
 _USE_A_SAVEPOINT = "Put statements that may fail, or that you may want to undo, in `with session.begin_nested():`."
 
 
@@ -110,6 +115,7 @@ class WriteTracker:
     - `carried_settings`: the functions that restore carried values, for `transaction_settings`.
     - `is_strict`: a loss fails the job, so detecting it is worth a query.
     - `has_ended`: the job's code has returned, and its losses have been reported.
+    - `has_separate_request`: the job has created a request context that cannot share its app context.
     - `reject_commit`: set while an atomic job runs, and raises unless the library is committing.
     - `deleted_rows`: placeholders for the rows that no longer existed when the job resumed, by reference.
     """
@@ -119,6 +125,7 @@ class WriteTracker:
     has_ended = False
     has_committed = False
     has_effects = False
+    has_separate_request = False
     carried_settings: Mapping[str, Callable[[], object]] = MappingProxyType({})
     reject_commit: Callable[[], None] | None = None
 
@@ -219,7 +226,13 @@ class WriteTracker:
             losses.append(_DETACHED)
         if any(_is_unsaved(_state_of(row)) for row in self.deleted_rows.values()):
             losses.append(_DELETED)
-        return losses
+        return list(map(self._mention_request, losses)) if self.has_separate_request else losses
+
+    def _mention_request(self, loss: Loss) -> Loss:
+        """Advise on the job's request context, if its separate session can have caused this loss."""
+        if self.has_separate_request and loss in (CLOSED, _OTHER_SESSION, _DETACHED, _UNCOMMITTED):
+            return replace(loss, advice=f"{_LEAVE_THE_REQUEST} If that is not the cause: {loss.advice}")
+        return loss
 
     def find_unintended_loss(self) -> Loss | None:
         """Detect changes that the finished job has lost, other than by calling `rollback()` itself."""
@@ -230,7 +243,7 @@ class WriteTracker:
             state = self.open_sessions[session].state
             is_open = any(connection.in_transaction() for connection in state.connections.values())
             if count_changes(session) or (is_open and state.has_changed_data):
-                return _UNCOMMITTED
+                return self._mention_request(_UNCOMMITTED)
         # Leave out jobs. They may have been stored after all, and the dispatcher reports those that it discards.
         losses = (loss for loss in self.find_losses(session) if not loss.is_rollback and loss is not _CLOSED_WITH_JOBS)
         return next((replace(loss, subject="changes") for loss in losses), None)

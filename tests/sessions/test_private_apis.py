@@ -6,6 +6,7 @@ import tomllib
 from contextlib import ExitStack, closing, nullcontext
 from operator import attrgetter
 from pathlib import Path
+from unittest.mock import Mock
 
 import amqp.transport
 import psycopg
@@ -13,6 +14,7 @@ import pytest
 import sqlalchemy as sa
 from flask import Flask, g
 from flask.cli import ScriptInfo
+from flask.sessions import SecureCookieSession
 from flask_sqlalchemy_lite import SQLAlchemy as SQLAlchemyLite
 from packaging.requirements import Requirement
 from sqlalchemy.orm import Session, SessionTransactionOrigin
@@ -24,6 +26,7 @@ from flask_jobs.sessions import internals
 from flask_jobs.testing.contract.support import pop_one, push
 from tests.support.apps import Base, Order
 from tests.support.databases import MARIADB, POSTGRESQL
+from tests.support.flask_versions import needs_merged_contexts
 from tests.support.servers import plain_client, required_redis
 
 
@@ -399,6 +402,26 @@ def test_a_request_reveals_whether_it_shares_the_app_context():
         g.outer = True
         is_detected, is_shared = app.test_client().get("/").json
     assert is_detected == is_shared
+
+
+@needs_merged_contexts
+def test_a_request_context_differs_from_an_app_context_only_in_the_known_attributes():
+    context = Flask("shop").test_request_context()
+
+    assert internals.has_request_attributes(context)
+    assert set(vars(context)) - set(internals.REQUEST_ATTRIBUTES) == {"app", "g", "_cv_token", "_push_count"}
+
+
+@needs_merged_contexts
+def test_the_user_session_opens_without_being_marked_as_accessed():
+    app = Flask("shop")
+    opened = SecureCookieSession()
+    app.session_interface = Mock(**{"open_session.return_value": opened})
+
+    internals.open_user_session(app.test_request_context())
+
+    app.session_interface.open_session.assert_called_once()
+    assert not opened.accessed
 
 
 @pytest.mark.parametrize(("max_overflow", "expected"), [(3, 5), (-1, None)])
