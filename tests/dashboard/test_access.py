@@ -107,7 +107,7 @@ def test_default_access_is_limited_to_localhost_in_debug_mode(
 
 
 def test_response_from_authorize_is_returned_unchanged(ops: InProcessShop) -> None:
-    ops.app.register_blueprint(ops.jobs.dashboard(authorize=lambda: redirect("/login")), url_prefix="/ops")
+    ops.app.register_blueprint(ops.jobs.dashboard(authorize=lambda: redirect("/login", code=302)), url_prefix="/ops")
 
     response = ops.app.test_client().get("/ops/jobs")
 

@@ -17,8 +17,9 @@ from flask import g
 from flask_jobs import CheckpointError, JobsError, current_job
 from tests.habits import kinds
 from tests.habits.application import MAIL_JOB, Account, Setup, open_application
-from tests.habits.habits import HABITS, Works
+from tests.habits.habits import HABITS, Works, write_in_request_context
 from tests.habits.kinds import KINDS, RESULT, VIEWS, Kind, Script
+from tests.support.flask_versions import HAS_MERGED_CONTEXTS
 from tests.support.pairwise import choose_pairwise
 from tests.support.prefetching import is_read_directly
 
@@ -205,6 +206,8 @@ def test_job_either_applies_all_side_effects_or_fails_visibly(find_app, caplog, 
 
 @pytest.mark.parametrize(("setup", "habit", "kind", "disruption"), cross(VIEWS))
 def test_a_request_stores_its_jobs_or_reports_their_loss(find_app, caplog, setup, habit, kind, disruption):
+    if HAS_MERGED_CONTEXTS and habit.function is write_in_request_context:
+        pytest.skip("From Flask 3.2 on, a request context within a view does not share the view's session.")
     app = find_app(setup)
     observations = [
         observe(app, caplog, runner=runner, error=kinds.post(kind, Script(app, habit.function), fake=runner == "fake"))

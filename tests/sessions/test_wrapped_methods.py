@@ -10,19 +10,20 @@ from tests.support.apps import Base, Order
 
 
 class PassesContext(Flask):
-    """Passes a context to `handle_user_exception`, as Flask 3.2 does."""
+    """Passes one more argument to `handle_user_exception`, as Flask 3.2 does with its context."""
 
-    def handle_user_exception(self, *args, **kwargs):
+    def handle_user_exception(self, ctx, *args, **kwargs):  # Flask 3.2 requires the name; before it, this is the error
         if "context" not in kwargs:
-            return self.handle_user_exception(*args, context=object())  # the wrapper is an attribute of the instance
-        return super().handle_user_exception(*args)
+            # The wrapper is an attribute of the instance.
+            return self.handle_user_exception(ctx, *args, context=object())
+        return super().handle_user_exception(ctx, *args)
 
 
 def test_http_errors_keep_their_status_if_flask_passes_more_arguments(tmp_path):
     app = PassesContext("shop", instance_path=str(tmp_path))
     app.add_url_rule("/private", "private", lambda: abort(403))
     app.add_url_rule("/account", "account", lambda: abort(401))
-    app.register_error_handler(401, lambda error: redirect("/login"))
+    app.register_error_handler(401, lambda error: redirect("/login", code=302))
     Jobs(app)
 
     statuses = [app.test_client().get(path).status_code for path in ("/unknown", "/private", "/account")]

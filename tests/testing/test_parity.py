@@ -8,6 +8,7 @@ import pytest
 
 from flask_jobs import UnreliableTestWarning
 from tests.support.apps import KINDS, Note, Order
+from tests.support.flask_versions import HAS_MERGED_CONTEXTS, needs_shared_context
 from tests.support.servers import own_prefix, required_redis
 from tests.testing.views import VIEWS
 
@@ -63,22 +64,26 @@ def test_each_difference_is_warned_about_or_documented(visit, name):
             elif name != "after a lock":
                 assert is_same != bool(warned), case
             else:  # the job runs either way, but a held context delays it until the commit
-                assert (is_same, bool(warned)) == (True, holds_context), case
+                assert (is_same, bool(warned)) == (True, holds_context and not HAS_MERGED_CONTEXTS), case
 
 
-def test_the_warning_says_what_production_would_do(visit):
-    for name, text in {
-        "no commit": "Production discards the jobs",
-        "no commit, stored": "Production stores the jobs without the changes",
-        "abort": "Production discards them, because the request failed",
-        "after a lock": "Production stores them when the request ends",
-        "run now under the lock": "raises StoreRefused",
-        "no secret key": "raises ConfigurationError",
-    }.items():
-        for kind in KINDS:
-            assert text in visit(VIEWS[name], "fake", holds_context=True, kind=kind)[1]
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        pytest.param("no commit", "Production discards the jobs", marks=needs_shared_context),
+        pytest.param("no commit, stored", "Production stores the jobs without the changes", marks=needs_shared_context),
+        pytest.param("abort", "Production discards them, because the request failed", marks=needs_shared_context),
+        pytest.param("after a lock", "Production stores them when the request ends", marks=needs_shared_context),
+        ("run now under the lock", "raises StoreRefused"),
+        ("no secret key", "raises ConfigurationError"),
+    ],
+)
+def test_the_warning_says_what_production_would_do(visit, name, text):
+    for kind in KINDS:
+        assert text in visit(VIEWS[name], "fake", holds_context=True, kind=kind)[1]
 
 
+@needs_shared_context
 def test_a_request_is_not_blamed_for_the_tests_own_jobs_and_changes(shop, jobs):
     shop.app.add_url_rule("/", "idle", str)
     shop.app.add_url_rule("/send", "send", lambda: jobs.dispatch(Note("b")).id)
