@@ -44,6 +44,8 @@ def _listen(engine: sa.Engine, stack: ExitStack) -> None:
             return
         try:
             engine.dialect.do_ping(connection)
+            # On pg8000 the ping begins a transaction, which would swallow the writes of an autocommit connection.
+            engine.dialect.do_rollback(connection)
         except (engine.dialect.loaded_dbapi.Error, OSError) as error:
             raise exc.DisconnectionError from error  # the pool then opens a new connection
 

@@ -5,17 +5,15 @@ import sqlalchemy as sa
 
 from flask_jobs import Skip, WithoutOverlapping, clock
 from tests.support.apps import Order, Ship
-from tests.support.databases import MARIADB, POSTGRESQL, run_statements
+from tests.support.clients import CLIENTS, with_client
+from tests.support.databases import run_statements
 from tests.support.proxy import proxy_to
 from tests.support.stores import command, committed
-
-CLIENTS = {"psycopg": POSTGRESQL, "psycopg2": POSTGRESQL, "pg8000": POSTGRESQL, "pymysql": MARIADB}
 
 
 @pytest.fixture(params=CLIENTS)
 def url(request, databases):
-    url = databases.url(CLIENTS[request.param])
-    return url.set(drivername=f"{url.get_backend_name()}+{request.param}")
+    return with_client(databases.url(CLIENTS[request.param]), request.param)
 
 
 @pytest.fixture
@@ -66,6 +64,23 @@ def test_a_job_saves_after_working_for_longer_than_the_idle_timeout(open_app, pr
     work(shop)
 
     assert committed(shop)[-1] == "rendered"
+
+
+def test_a_ping_leaves_no_transaction_that_would_swallow_an_autocommit_write(open_app, idle):
+    shop = open_app()
+    shop.add_order("first")
+
+    @shop.jobs.task("audit", max_attempts=1)
+    def audit(number):
+        idle()
+        with shop.engine.connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
+            connection.execute(sa.insert(Order).values(state=f"audit {number}"))
+            connection.invalidate()  # resetting its isolation level would commit
+
+    shop.jobs.dispatch_many(audit(number) for number in range(3))
+    work(shop)
+
+    assert committed(shop) == ["first", "audit 0", "audit 1", "audit 2"]
 
 
 @pytest.mark.parametrize(("pre_ping", "is_idle", "pings"), [(False, False, 0), (False, True, 2), (True, True, 2)])
