@@ -183,7 +183,11 @@ class ModelReferences:
         with marked_as_flushing(session), own_reads():
             for name in sorted({reference.model for reference in references}):
                 model = self._registry.model_named(name)
-                keys = {reference: self._key_of(reference) for reference in references if reference.model == name}
+                of_model = [reference for reference in references if reference.model == name]
+                if any(ColumnValue in map(type, reference.identity) for reference in of_model):
+                    # The key's type adapts to the server, which the dialect knows only once it has connected.
+                    session.connection(bind_arguments={"mapper": mapper_of(model)})
+                keys = {reference: self._key_of(reference) for reference in of_model}
                 rows |= query.load_latest(model, keys) if is_open else query.load(model, keys)
                 missing |= {reference: model for reference in keys if reference not in rows}
         # New instances include the related rows that were loaded eagerly.

@@ -10,6 +10,7 @@ from collections.abc import Collection, Mapping, Sequence, Set
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any
+from weakref import WeakSet
 
 import sqlalchemy as sa
 from sqlalchemy import exc
@@ -41,6 +42,8 @@ _WRITE_EVENTS = frozenset(
         *("transient_to_pending", "pending_to_persistent", "persistent_to_deleted"),
     }
 )
+
+_initialized: WeakSet[sa.Dialect] = WeakSet()
 
 
 @dataclass(slots=True)
@@ -102,16 +105,27 @@ def _read_values(session: Session, mapper: Mapper[Any], keys: Sequence[object]) 
     engine = session.get_bind(mapper=mapper)
     if not isinstance(engine, sa.Engine) or internals.has_connection_listeners(engine):
         return {}
+    watch_engine(engine)  # no session may have used it yet
+    _initialize_dialect(engine)
     queries = _build_queries(mapper, mapper.attrs, engine.dialect)
     if queries is None or queries.converts_with_session:
         return {}
-    watch_engine(engine)  # no session may have used it yet
     rows: dict[object, dict[str, object]] = {}
     for columns in _read(engine, queries, keys):
         values = dict(zip(queries.names, columns, strict=True))
         # If a view repeats a key, the session also takes the first row.
         rows.setdefault(values[queries.key_name], values)
     return rows if _convert(rows.values(), queries, session=session, dialect=engine.dialect) else {}
+
+
+def _initialize_dialect(engine: sa.Engine) -> None:
+    """Connect once before any type is adapted to the server, because SQLAlchemy caches the first adaptation.
+
+    `server_version_info` cannot tell whether that has happened: it is set while another thread is still initializing.
+    """
+    if engine.dialect not in _initialized:
+        engine.connect().close()
+        _initialized.add(engine.dialect)
 
 
 def _convert(rows: Collection[dict[str, object]], queries: _Queries, *, session: Session, dialect: sa.Dialect) -> bool:

@@ -139,7 +139,9 @@ def copy_template_database(folder: Path) -> str:
 class InProcessShop:
     """An app with its own database file and `Jobs` instance, using one kind of session."""
 
-    def __init__(self, kind: str, folder: Path, *, url: str | None = None, **config: Any) -> None:
+    def __init__(
+        self, kind: str, folder: Path, *, url: str | None = None, creates_tables: bool = True, **config: Any
+    ) -> None:
         self.kind = kind
         self.file = folder / "shop.db"
         self.url = url or f"sqlite:///{self.file}"
@@ -156,7 +158,7 @@ class InProcessShop:
         self._register()
         self._connect()
         self.jobs.init_app(self.app)
-        if url is not None:
+        if url is not None and creates_tables:
             Base.metadata.create_all(self.engine)
 
     def _register(self) -> None:
