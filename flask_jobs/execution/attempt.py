@@ -105,6 +105,7 @@ class Attempt(CurrentAttempt):
     checkpoints: AttemptRecord | None = None
     writes: WriteTracker | None = None
     _body_error: BaseException | None = None
+    _library_error: Exception | None = None
     _outer_context: Context | None = None
     _deadline = math.inf
     _innermost = ""
@@ -211,7 +212,8 @@ class Attempt(CurrentAttempt):
             if find_session() is not context.run(find_session):  # middleware has pushed an app context
                 reload = partial(context.run, reload)
         try:
-            reload()
+            with self.library_call():
+                reload()
         except ModelNotFound as error:
             if not self.can_run_without(error):
                 self._has_missing_row = True
@@ -222,6 +224,19 @@ class Attempt(CurrentAttempt):
         if self.has_started or not self._worker.can_retry:
             return None
         return release_for_outage(error, self.reservation.history, self.store_time())
+
+    def is_outage(self, error: BaseException) -> bool:
+        """Whether the error releases the job without using an attempt, unless middleware handles it."""
+        return self.release_for_outage(error) is not None
+
+    @contextlib.contextmanager
+    def library_call(self) -> Iterator[None]:
+        """Mark the block as the library's use of rows, locks or limits. An outage in it bypasses outer middleware."""
+        try:
+            yield
+        except Exception as error:  # the layer that has made the call may still handle it
+            self._library_error = error
+            raise
 
     @contextlib.contextmanager
     def waiting_for_store(self) -> Iterator[Callable[[float], None]]:
@@ -347,8 +362,8 @@ class Attempt(CurrentAttempt):
             layer = layers[index]
             self._innermost = type(layer).__name__
             result: object = layer.handle(self.job, lambda: self._call_layer(layers, index + 1))  # type: ignore[func-returns-value]
-        except Exception as error:  # middleware may wrap the database's error in one of its own
-            if (release := self.release_for_outage(error)) is None:
+        except Exception as error:
+            if error is not self._library_error or (release := self.release_for_outage(error)) is None:
                 raise
             raise OutageRelease(release) from error
         if inspect.isawaitable(result):
@@ -410,8 +425,9 @@ class Attempt(CurrentAttempt):
         ties = self.reservation.envelope.ties
         if ties is None or ties.key is None or not ties.key.until_processing:
             return
-        if isinstance(self.driver, HoldsKeys) and not self.driver.give_back_key(self.reservation):
-            raise JobInterrupted("its lease passed to another worker before its body started")
+        with self.library_call():
+            if isinstance(self.driver, HoldsKeys) and not self.driver.give_back_key(self.reservation):
+                raise JobInterrupted("its lease passed to another worker before its body started")
         # Changes made while the key was held did not dispatch a new job, so reload the instances to pick them up.
         self.reload_rows()
 
@@ -502,7 +518,8 @@ class Attempt(CurrentAttempt):
                     error.add_note(advice)
                 return Raised(error)
             case _:
-                return self.release_for_outage(error) or Raised(error)
+                release = self.release_for_outage(error)
+                return Raised(error) if release is None else replace(release, unhandled=error)
 
 
 def scheduled_time(reservation: Reservation, default_zone: str) -> dt.datetime:

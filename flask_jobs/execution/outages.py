@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 import re
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from .._internal.redaction import redact
 from ..control import ReleaseJob
@@ -13,6 +13,7 @@ from ..driver import history
 from ..driver.envelope import Entry, Event
 from ..driver.holds import HoldCause, outage_began_at, outage_reason
 from ..errors import ConnectionLost
+from ..sessions.database_errors import is_unreachable
 from .outcome import Released
 
 # After this many seconds, the database may be gone permanently, so the job's attempts count again.
@@ -20,15 +21,12 @@ _LONGEST_OUTAGE = 3_600.0
 
 _MIN_DELAY, _MAX_DELAY = 2.0, 120.0
 
-# MySQL's "Server shutdown in progress", which SQLAlchemy does not treat as a lost connection.
-_MYSQL_SHUTDOWN = 1053
-
 # This only chooses the wording. PostgreSQL's clients report no error code for a failed connection.
 _TOO_MANY_CONNECTIONS = re.compile(r"(?i)too many (connections|clients)|connection slots|max_(user|client)_conn")
 
 
 class OutageRelease(ReleaseJob):
-    """Carries a release through the middleware, which must not treat the outage as an error of the job."""
+    """Carries a release through the middleware, if the outage has hit one of the library's row loads or locks."""
 
     def __init__(self, outcome: Released) -> None:
         super().__init__(outcome.delay, outcome.reason)
@@ -37,10 +35,23 @@ class OutageRelease(ReleaseJob):
 
 def release_for_outage(error: BaseException, entries: Sequence[Entry], now: float) -> Released | None:
     """Return the release of a job that this error kept from starting, or None if the error counts as usual."""
-    if _find_cause(error) is None and error.__cause__ is not None:  # a codec or middleware may wrap the error
-        error = error.__cause__
-    if (cause := _find_cause(error)) is None or _has_waited_too_long(entries):
+    if _has_waited_too_long(entries):
         return None
+    for each in _with_causes(error):  # a codec or middleware may wrap the error
+        if (cause := _find_cause(each)) is not None:
+            return _release(cause, each, entries, now)
+    return None
+
+
+def _with_causes(error: BaseException | None) -> Iterator[BaseException]:
+    seen = set()
+    while error is not None and id(error) not in seen:
+        seen.add(id(error))
+        yield error
+        error = error.__cause__
+
+
+def _release(cause: HoldCause, error: BaseException, entries: Sequence[Entry], now: float) -> Released:
     latest = _find_latest(entries, Event.INTERRUPTED)
     began = (latest and outage_began_at(latest)) or now
     delay = min(max(_MIN_DELAY, (now - began) / 2), _MAX_DELAY) * random.uniform(0.5, 1)
@@ -57,10 +68,7 @@ def _find_cause(error: BaseException) -> HoldCause | None:
 
     if isinstance(error, exc.TimeoutError):  # the app's pool is exhausted
         return HoldCause.OUT_OF_CONNECTIONS
-    if not isinstance(error, exc.DBAPIError) or error.orig is None:
-        return None
-    could_not_connect = error.statement is None and not isinstance(error, exc.IntegrityError)
-    if not (could_not_connect or error.connection_invalidated or error.orig.args[:1] == (_MYSQL_SHUTDOWN,)):
+    if not isinstance(error, exc.DBAPIError) or not is_unreachable(error):
         return None
     is_full = _TOO_MANY_CONNECTIONS.search(str(error.orig))
     return HoldCause.OUT_OF_CONNECTIONS if is_full else HoldCause.DATABASE_UNREACHABLE

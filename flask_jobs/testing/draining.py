@@ -16,7 +16,7 @@ from ..driver.history import WITHOUT_TIMEOUT
 from ..drivers.fake import FakeDriver, Recording, replaces_store
 from ..errors import UnreliableTestWarning
 from ..execution import policy
-from ..execution.outcome import Yielded
+from ..execution.outcome import Released, Yielded
 from ..execution.processor import HeldJob
 from ..worker.wildcard import WILDCARD
 from .run import Result, executor_for, run_attempt
@@ -133,7 +133,7 @@ def _find_position(queue: str, served: Sequence[str]) -> int:
 
 def _raise_error(result: Result, hook_errors: Sequence[BaseException]) -> None:
     """Raise the attempt's error, if any. An error of `failed()` comes first, because a test may expect the job's."""
-    error = result.error
+    error = result.outcome.unhandled if isinstance(result.outcome, Released) else result.error
     if isinstance(result.settlement, Fail):
         error = policy.final_error(result.outcome, result.settlement.error)
     if error is None:

@@ -8,8 +8,18 @@ from contextlib import ExitStack, contextmanager
 import pytest
 import sqlalchemy as sa
 
-from flask_jobs import FailOnException, Skip, ThrottlesExceptions, WithoutOverlapping, current_job
+from flask_jobs import (
+    ConnectionLost,
+    FailOnException,
+    Limit,
+    RateLimited,
+    Skip,
+    ThrottlesExceptions,
+    WithoutOverlapping,
+    current_job,
+)
 from tests.support.apps import Note, Order, note
+from tests.support.processes import free_port
 from tests.support.stores import DAY, STORES, command, drain, on, warnings_in
 
 
@@ -107,18 +117,53 @@ def test_an_outage_under_a_lock_frees_it_and_is_no_error_for_outer_middleware(sh
     assert shop.noted == ["attempt 1"]
 
 
-@pytest.mark.parametrize("wraps", [False, True])
-def test_an_outage_in_the_apps_middleware_is_no_error_for_outer_middleware(shop, jobs, travel, wraps):
-    def is_suspended(job):
-        try:
-            return shop.session.get(Order, 1) is not None
-        except sa.exc.OperationalError as error:
-            if wraps:
-                raise LookupError("The tenant is unknown.") from error
-            raise
+class TenantUnknown(Exception):
+    pass
 
-    layers = [FailOnException(Exception), ThrottlesExceptions(max_exceptions=1), Skip.when(is_suspended)]
-    jobs.dispatch(jobs.task("guarded", max_attempts=1, middleware=layers)(lambda: note("ran"))())
+
+class LoadTenant:
+    """Middleware of the app's that queries its database."""
+
+    def __init__(self, shop):
+        self.shop = shop
+
+    def handle(self, job, call_next):
+        self.shop.session.get(Order, 1)
+        call_next()
+
+
+class Translate:
+    def handle(self, job, call_next):
+        try:
+            call_next()
+        except Exception as error:
+            raise TenantUnknown from error
+
+
+class Swallow:
+    def handle(self, job, call_next):
+        try:
+            call_next()
+        except sa.exc.OperationalError:
+            note("handled")
+
+
+APP_LAYERS = {
+    "middleware": lambda shop: [LoadTenant(shop)],
+    "condition": lambda shop: [Skip.when(lambda job: shop.session.get(Order, 1) is not None)],
+    "under a lock": lambda shop: [WithoutOverlapping(), LoadTenant(shop)],
+    "translated": lambda shop: [Translate(), LoadTenant(shop)],
+    "translated twice": lambda shop: [Translate(), Translate(), LoadTenant(shop)],
+}
+
+
+def dispatch_guarded(jobs, *layers):
+    return jobs.dispatch(jobs.task("guarded", max_attempts=1, middleware=layers)(lambda: note("ran"))())
+
+
+@pytest.mark.parametrize("layers", APP_LAYERS)
+def test_an_unhandled_outage_in_the_apps_middleware_uses_no_attempt_and_opens_no_circuit(shop, jobs, travel, layers):
+    dispatch_guarded(jobs, FailOnException(KeyError), ThrottlesExceptions(max_exceptions=1), *APP_LAYERS[layers](shop))
 
     with outage(shop):
         drain(jobs)
@@ -126,6 +171,91 @@ def test_an_outage_in_the_apps_middleware_is_no_error_for_outer_middleware(shop,
     drain(jobs)
 
     assert shop.noted == ["ran"]
+
+
+@pytest.mark.parametrize("layers", APP_LAYERS)
+def test_an_outage_in_the_apps_middleware_reaches_fail_on_exception(shop, jobs, layers):
+    expected = TenantUnknown if "translated" in layers else sa.exc.OperationalError
+    dispatch_guarded(jobs, FailOnException(expected), *APP_LAYERS[layers](shop))
+
+    with outage(shop):
+        jobs.work_one().assert_failed_with(expected)
+
+
+def test_outer_middleware_can_handle_an_outage_in_the_apps_middleware(shop, jobs):
+    dispatch_guarded(jobs, Swallow(), LoadTenant(shop))
+
+    with outage(shop):
+        jobs.work_one().assert_skipped()
+
+    assert shop.noted == ["handled"]
+
+
+@pytest.mark.parametrize("layers", APP_LAYERS)
+def test_drain_raises_an_outage_in_the_apps_middleware_and_keeps_the_job(shop, jobs, layers):
+    with jobs.fake() as fake:
+        dispatch_guarded(jobs, *APP_LAYERS[layers](shop))
+        with outage(shop), pytest.raises((TenantUnknown, sa.exc.OperationalError)):
+            fake.drain(raise_errors=True)
+        fake.drain(travel=True, raise_errors=True)
+
+    assert shop.noted == ["ran"]
+
+
+def test_drain_does_not_raise_an_outage_while_rows_are_loaded(shop, jobs):
+    with jobs.fake() as fake:
+        dispatch(shop)
+        with outage(shop):
+            (result,) = fake.drain(raise_errors=True)
+
+    result.assert_released()
+
+
+class LockPerTenant:
+    """Middleware of the app's that delegates to a lock."""
+
+    def handle(self, job, call_next):
+        WithoutOverlapping("tenant").handle(job, call_next)
+
+
+class OptionalLock(WithoutOverlapping):
+    def handle(self, job, call_next):
+        try:
+            super().handle(job, call_next)
+        except ConnectionLost:
+            call_next()
+
+
+@pytest.fixture
+def shop_without_locks(open_store):
+    """A shop whose lock backend is unreachable."""
+    locks = {"driver": "redis", "url": f"redis://127.0.0.1:{free_port()}"}
+    shop = open_store(separate={}, JOBS_CONNECTIONS={"locks": locks}, JOBS_STORE="locks")
+    shop.jobs.limiter("api")(lambda job: Limit.per_minute(1))
+    return shop
+
+
+@pytest.mark.parametrize(
+    "layer",
+    [WithoutOverlapping(), RateLimited("api"), ThrottlesExceptions(), LockPerTenant()],
+    ids=lambda layer: type(layer).__name__,
+)
+def test_an_outage_of_the_lock_backend_is_no_error_for_outer_middleware(shop_without_locks, layer):
+    jobs = shop_without_locks.jobs
+    dispatch_guarded(jobs, FailOnException(Exception), layer)
+
+    result = jobs.work_one()
+
+    result.assert_released()
+    assert result.settlement.counters.attempts == 0
+
+
+def test_a_subclass_of_a_lock_can_handle_an_outage_of_the_lock_backend(shop_without_locks):
+    dispatch_guarded(shop_without_locks.jobs, OptionalLock())
+
+    shop_without_locks.jobs.work_one().assert_done()
+
+    assert shop_without_locks.noted == ["ran"]
 
 
 def test_an_outage_while_a_carried_value_is_restored_uses_no_attempt(shop, jobs):

@@ -1,0 +1,45 @@
+"""Tells what an error of the app's database means, from its code or from where it was raised.
+
+Messages depend on the client and on the server's language. A missing statement says nothing either, because the errors
+of a commit and of fetching rows have none.
+"""
+
+from __future__ import annotations
+
+from traceback import walk_tb
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from sqlalchemy.exc import DBAPIError
+
+Code = str | int
+"""PostgreSQL's SQLSTATE, MySQL's error number, or the name of SQLite's result code."""
+
+# The server is shutting down, or has ended the session. Not every client reports that as a lost connection.
+_SESSION_ENDED = frozenset[Code]({"57P01", "57P02", "57P03", "57P05", 1053, 1927, 4031})
+
+
+def is_unreachable(error: DBAPIError) -> bool:
+    """Whether a connection could not be opened, or was lost."""
+    return error.connection_invalidated or find_code(error.orig) in _SESSION_ENDED or _was_connecting(error)
+
+
+def find_code(error: BaseException | None) -> Code | None:
+    """Return the server's code for an error of a database client."""
+    match getattr(error, "args", ()):
+        case [int(number), *_]:  # MySQL's clients, whose SQLSTATE is less specific
+            return number
+        case [{"C": str(sqlstate)}, *_]:  # pg8000
+            return sqlstate
+    for name in ("sqlstate", "pgcode", "sqlite_errorname"):
+        if isinstance(code := getattr(error, name, None), str):
+            return code
+    return None
+
+
+def _was_connecting(error: DBAPIError) -> bool:
+    """Whether the engine raised the error while it took a connection from its pool, which opens one if necessary."""
+    return any(
+        frame.f_code.co_qualname == "Engine.raw_connection" and frame.f_globals["__name__"].startswith("sqlalchemy.")
+        for frame, _ in walk_tb(error.__traceback__)
+    )
