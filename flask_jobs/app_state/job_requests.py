@@ -118,7 +118,8 @@ def _forward_to_request(name: str) -> property:
     """Return a property that uses this attribute of the active request, or the context's own if there is none."""
 
     def find_attributes(context: SharedContext) -> dict[str, Any]:
-        return vars(_find_request(context) or context)
+        owner: object = _find_request(context) or context
+        return vars(owner)
 
     def read(context: SharedContext) -> Any:
         return find_attributes(context)[name]
