@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import datetime as dt
-import sys
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, contextmanager
 from typing import Any
 
 from .._internal.redaction import HIDDEN, Redactor
+from .._internal.sentry_hooks import find_sdk, start_span
 from ..driver.envelope import Reservation
 from ..events import lifecycle, log_fields
 from ..resources import AppResources
@@ -24,22 +24,8 @@ _FLUSH_TIMEOUT = 1.0
 
 def new_scope(reservation: Reservation, resources: AppResources | None = None) -> SentryScope | None:
     """Return a scope for this attempt, or None if the application does not use Sentry. Never imports the SDK."""
-    sdk = _find_sdk()
+    sdk = find_sdk()
     return None if sdk is None else SentryScope(sdk, reservation, resources)
-
-
-def start_span(name: str, operation: str) -> AbstractContextManager[object]:
-    """Group the block's queries under one span. Otherwise sentry-sdk 3 queues each one ahead of failure events."""
-    sdk = _find_sdk()
-    if sdk is None or sdk.VERSION.startswith("2."):
-        return nullcontext()
-    span: AbstractContextManager[object] = sdk.start_span(name=name, attributes={"sentry.op": operation})
-    return span
-
-
-def _find_sdk() -> Any:
-    sdk = sys.modules.get("sentry_sdk")
-    return sdk if sdk is not None and hasattr(sdk, "isolation_scope") and sdk.is_initialized() else None
 
 
 class SentryScope:

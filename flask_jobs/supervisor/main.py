@@ -17,10 +17,10 @@ from pathlib import Path
 from typing import Protocol, runtime_checkable
 
 from .. import clock
+from .._internal import sentry_hooks
 from ..app_state import BoundConnection
 from ..driver import KeepsLocks, KeepsNotes
 from ..errors import ConnectionLost, StoreRefused
-from ..execution import sentry
 from ..execution.attempt_log import AttemptLog, read_attempts
 from ..operations.health.metrics import expected_series, metrics, pool_name
 from ..operations.notes.heartbeats import SupervisorHeartbeat, SupervisorReport
@@ -80,7 +80,7 @@ def run(
     """
     probes = Probes(sleep=settings.worker.sleep)
     with serve_probes(probes, health_socket, heartbeat):
-        with sentry.start_span("flask jobs work", "queue.startup"):
+        with sentry_hooks.start_span("flask jobs work", "queue.startup"):
             if (reason := _prepare_store(bound, settings.worker)) is not None:
                 return reason.exit_code
             on_ready()

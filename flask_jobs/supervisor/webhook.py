@@ -13,7 +13,7 @@ from http import HTTPStatus
 from typing import Any
 
 from .. import clock
-from .._internal import log
+from .._internal import log, sentry_hooks
 from .._internal.threads import CallThread
 from ..app_state import BoundConnection
 from ..errors import JobsError
@@ -77,7 +77,10 @@ def post_message(url: str, text: str) -> None:
         opener.add_handler(handler)
     headers = {"Content-Type": "application/json", "User-Agent": "flask_jobs"}
     try:
-        with opener.open(request.Request(url, _encode(text), headers), timeout=_TIMEOUT) as response:
+        with (
+            sentry_hooks.hiding_requests(),
+            opener.open(request.Request(url, _encode(text), headers), timeout=_TIMEOUT) as response,
+        ):
             status = response.status
     except (OSError, HTTPException, ValueError) as error:  # their messages may quote the URL
         raise AlertNotPosted(type(error.__context__ or error).__name__, is_transient=True) from None

@@ -13,7 +13,7 @@ from collections.abc import Callable, MutableMapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 
-from .._internal import log
+from .._internal import log, sentry_hooks
 from .._internal.threads import start_with_signals_blocked
 from ..execution.attempt_log import AttemptLog
 from ..scoreboard.layout import ControlFlag
@@ -236,6 +236,7 @@ class SupervisedProcess:
     def end(self) -> None:
         """If the supervisor has exited, kill this process and any subprocesses that jobs left behind."""
         if self._pipe.is_closed:
+            sentry_hooks.flush()
             _kill_process_group()
 
     def _outlive_supervisor(self, workers: WorkerThreads) -> None:

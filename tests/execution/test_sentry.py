@@ -19,6 +19,7 @@ from sentry_sdk.transport import Transport
 from flask_jobs import job_failed
 from flask_jobs.cli import jobs_cli
 from tests.support.apps import InProcessShop
+from tests.support.stores import on
 
 Events = list[dict[str, Any]]
 
@@ -74,7 +75,7 @@ def test_a_failure_is_reported_under_the_name_of_its_job(
     jobs_shop: InProcessShop, events: Events, leftover: str | None
 ) -> None:
     jobs_shop.jobs.dispatch(jobs_shop.jobs.task("divide", max_attempts=1)(lambda: 1 / 0)())
-    sentry_sdk.get_current_scope().set_transaction_name(leftover)
+    sentry_sdk.Scope.get_current_scope().set_transaction_name(leftover)
     jobs_shop.work()
 
     assert [event.get("transaction") for event in events] == ["divide"]
@@ -155,10 +156,14 @@ def tracing() -> Iterator[QueueingTransport]:
     sentry_sdk.Scope.get_global_scope().set_client(None)
 
 
-def sent_spans(transport: QueueingTransport) -> dict[str, Any]:
+def list_spans(transport: QueueingTransport) -> list[dict[str, Any]]:
     sentry_sdk.flush()
     items = [item for envelope in transport.sent for item in envelope.items if item.type == "span"]
-    return {span["name"]: span for item in items for span in item.payload.json["items"]}
+    return [span for item in items for span in item.payload.json["items"]]
+
+
+def sent_spans(transport: QueueingTransport) -> dict[str, Any]:
+    return {span["name"]: span for span in list_spans(transport)}
 
 
 def test_the_queries_of_a_job_are_children_of_one_span(jobs_shop: InProcessShop, tracing: QueueingTransport) -> None:
@@ -174,6 +179,29 @@ def test_the_queries_at_startup_are_children_of_one_span(jobs_shop: InProcessSho
 
     spans = sent_spans(tracing)
     assert spans["PRAGMA journal_mode = WAL"]["parent_span_id"] == spans["flask jobs work"]["span_id"]
+
+
+@on("sqlite", "postgresql", "mariadb")
+@pytest.mark.parametrize("check", ["prepare", "problems"])
+def test_a_schema_check_is_one_trace(shop: InProcessShop, tracing: QueueingTransport, check: str) -> None:
+    driver = shop.driver()
+    sentry_sdk.flush()
+    tracing.sent.clear()
+
+    getattr(driver, check)()
+
+    spans = list_spans(tracing)
+    assert [span["name"] for span in spans if span["is_segment"]] == ["flask_jobs schema check"]
+    assert len(spans) > 1
+
+
+def test_a_schema_check_adds_no_span_to_a_trace_of_the_app(
+    jobs_shop: InProcessShop, tracing: QueueingTransport
+) -> None:
+    with sentry_sdk.start_span(name="request") as request:
+        jobs_shop.driver().prepare()
+
+    assert {span["parent_span_id"] for span in list_spans(tracing) if not span["is_segment"]} == {request.span_id}
 
 
 def test_failure_is_sent_even_if_the_transport_queue_is_full_of_spans(

@@ -6,9 +6,13 @@ import json
 import threading
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from queue import SimpleQueue
+from urllib.request import Request, urlopen
 
 import pytest
+import sentry_sdk
 from flask import Flask
+from sentry_sdk.integrations.stdlib import StdlibIntegration
+from sentry_sdk.transport import Transport
 
 from flask_jobs import Jobs
 from flask_jobs.app_state import BoundConnection, current_state
@@ -125,6 +129,45 @@ def test_the_command_reports_the_response_without_the_url(bound, endpoint, statu
 
     assert (result.exit_code, said in result.output, "s3cret" in result.output) == (status != 200, True, False)
     assert next_text(endpoint).startswith("Test (shop, database)")
+
+
+@pytest.fixture
+def sentry_envelopes():
+    envelopes = []
+
+    class InMemory(Transport):
+        def capture_envelope(self, envelope):
+            envelopes.append(envelope.serialize().decode())
+
+    sentry_sdk.init(
+        transport=InMemory(),
+        traces_sample_rate=1.0,
+        integrations=[StdlibIntegration()],
+        default_integrations=False,
+        enable_backpressure_handling=False,
+        attach_stacktrace=False,
+        **({} if sentry_sdk.VERSION.startswith("2.") else {"data_collection": {}}),  # collect URLs
+    )
+    with sentry_sdk.isolation_scope():
+        yield envelopes
+    sentry_sdk.get_client().close()
+    sentry_sdk.Scope.get_global_scope().set_client(None)
+
+
+@pytest.mark.parametrize("status", [200, 404, None])
+def test_sentry_gets_the_urls_of_the_app_but_not_the_alert_url(bound, endpoint, sentry_envelopes, status):
+    start_trace = sentry_sdk.start_transaction if sentry_sdk.VERSION.startswith("2.") else sentry_sdk.start_span
+    endpoint.statuses.append(status)
+
+    with start_trace(name="deploy"):
+        bound.state.app.test_cli_runner().invoke(jobs_cli, ["test-alert"])
+        own_url = f"http://127.0.0.1:{endpoint.server_port}/orders"
+        urlopen(Request(own_url, b"{}", {"Content-Type": "application/json"})).close()
+        sentry_sdk.capture_message("afterwards")
+    sentry_sdk.flush()
+
+    assert next_text(endpoint).startswith("Test")
+    assert [("/orders" in envelope, "s3cret" in envelope) for envelope in sentry_envelopes] == [(True, False)] * 2
 
 
 @pytest.mark.parametrize("url", ["s3cret", "https:///s3cret", "redis://shop:s3cret@127.0.0.1/0", ["s3cret"]])

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 
 import sqlalchemy as sa
 
-from ..._internal import log
+from ..._internal import log, sentry_hooks
 from ...config.urls import mask_password
 from ...driver import Driver
 from ...errors import ConfigurationError, JobsError, SchemaMissing, Stored, StoreRefused
@@ -61,7 +61,7 @@ class SchemaChecks(Driver):
 
     def create_tables(self) -> None:
         """Like `prepare`, but raise if the tables cannot be fully upgraded."""
-        with self.translating():
+        with _start_span(), self.translating():
             self.dialect.check_engine(self.engine)
             with self.engine.connect() as connection:
                 self.dialect.configure_database(connection, wal=self._wal)
@@ -132,7 +132,7 @@ class SchemaChecks(Driver):
         """
         if table.name in self._required or not self.dialect.creates_tables:
             return
-        with self.translating():
+        with _start_span(), self.translating():
             self._ensure_ready()
             self._ensure_tables()
         self._required.add(table.name)
@@ -140,8 +140,7 @@ class SchemaChecks(Driver):
     def require_table_within(self, connection: sa.Connection, table: sa.Table) -> None:
         """Like `require_table`, but in the app's transaction. A rollback undoes the table's creation."""
         if table.name not in self._required and self.dialect.creates_tables and self.has_tables():
-            self.dialect.ensure_app_transaction(connection)
-            self._create_tables(connection)
+            self._create_tables_within(connection)
 
     def check_lines(self, connection: sa.Connection | None = None, schema_name: str | None = None) -> None:
         """Set `has_lines` if the partitions table exists. An app that has never used partitions may lack it."""
@@ -189,7 +188,7 @@ class SchemaChecks(Driver):
     @contextmanager
     def _connecting(self) -> Iterator[sa.Connection]:
         """Connect for reading, with the same timeouts as `checkout`, even if the tables do not exist."""
-        with self.engine.connect() as connection, self.dialect.on_checkout(connection.connection):
+        with _start_span(), self.engine.connect() as connection, self.dialect.on_checkout(connection.connection):
             connection.begin()  # otherwise SQLAlchemy would not roll back a transaction that a raw cursor begins
             pooled = connection.connection
             sa.event.listen(connection, "after_cursor_execute", lambda *_: self.dialect.restart_timeout(pooled))
@@ -201,12 +200,13 @@ class SchemaChecks(Driver):
         if self._ready:
             return
         self.dialect.check_engine(self.engine)
-        with self._connecting() as connection:
-            found = self._tables_exist(connection)
-        if not found:
-            self._require_auto_create()
-            self._ensure_tables()
-        self._check_server()
+        with _start_span():
+            with self._connecting() as connection:
+                found = self._tables_exist(connection)
+            if not found:
+                self._require_auto_create()
+                self._ensure_tables()
+            self._check_server()
         self._ready = True
 
     def _ensure_ready_within(self, connection: sa.Connection) -> str | None:
@@ -234,7 +234,7 @@ class SchemaChecks(Driver):
                 return schema_name
         # The app's transaction may have a different search path, and may hold the only connection in its pool.
         engine = self.engine if self._owns_engine else engine_beside(self.engine)
-        with engine.connect() as connection, self.dialect.on_checkout(connection.connection):
+        with _start_span(), engine.connect() as connection, self.dialect.on_checkout(connection.connection):
             connection.detach()  # a process that only pushes within app transactions never needs this connection again
             found = self.dialect.schema_of(connection, schema.schema.name)
             # Cache the schema only once the tables exist, because they could still be created elsewhere.
@@ -264,8 +264,12 @@ class SchemaChecks(Driver):
         if self._tables_exist(connection):
             return
         self._require_auto_create()
-        self.dialect.ensure_app_transaction(connection)
-        self._create_tables(connection)
+        self._create_tables_within(connection)
+
+    def _create_tables_within(self, connection: sa.Connection) -> None:
+        with _start_span():
+            self.dialect.ensure_app_transaction(connection)
+            self._create_tables(connection)
 
     def _create_tables(self, connection: sa.Connection) -> None:
         where = mask_password(self.engine.url)
@@ -307,6 +311,11 @@ class SchemaChecks(Driver):
                 f"The tables of flask_jobs in {mask_password(self.engine.url)} are of version {version}, created by a "
                 f"newer release; this one supports version {schema.VERSION}. Install the newer release here, too."
             )
+
+
+def _start_span() -> AbstractContextManager[object]:
+    """Make a check one trace in Sentry. Unlike the driver's other statements, its queries pass through SQLAlchemy."""
+    return sentry_hooks.start_span("flask_jobs schema check", "queue.schema", only_as_root=True)
 
 
 def _unquote(name: str | None) -> str | None:
