@@ -7,6 +7,7 @@ list of traces would have the same name.
 
 from __future__ import annotations
 
+import traceback
 from collections.abc import Mapping
 from contextvars import Token
 from typing import Any
@@ -16,6 +17,7 @@ from opentelemetry.trace import Link, Span, SpanKind, Status, StatusCode
 
 from ._internal.redaction import redact_error
 from .driver.envelope import Envelope, Reservation
+from .driver.history import unwrap_group
 
 # The latest conventions use `messaging.system.name`, but most trace viewers expect the older attribute.
 _SYSTEM = {"messaging.system": "flask_jobs", "messaging.system.name": "flask_jobs"}
@@ -71,11 +73,15 @@ class Tracing:
     detach = staticmethod(context.detach)
 
     def record_error(self, span: Span, error: BaseException) -> None:
-        """Record the error of an attempt on its span."""
-        error = redact_error(error)
-        span.record_exception(error)
-        span.set_attribute(_ERROR, type(error).__qualname__)
-        span.set_status(Status(StatusCode.ERROR, f"{type(error).__name__}: {error}"))
+        """Record the error of an attempt on its span.
+
+        A built-in exception group gets the type and message of the error inside. Its stack trace shows the whole group.
+        """
+        inner = redact_error(unwrap_group(error))
+        stack_trace = "".join(traceback.format_exception(redact_error(error)))
+        span.record_exception(inner, {"exception.stacktrace": stack_trace})
+        span.set_attribute(_ERROR, type(inner).__qualname__)
+        span.set_status(Status(StatusCode.ERROR, f"{type(inner).__name__}: {inner}"))
 
     def record_failure(
         self, operation: str, envelope: Envelope, error: BaseException | str, *, metadata: Mapping[str, Any]

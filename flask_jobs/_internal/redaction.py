@@ -173,11 +173,7 @@ def _copy(error: BaseException, copies: dict[int, BaseException], depth: int) ->
         return copies[id(error)]
     message, *notes = map(redact, _texts(error))
     members = [_copy(member, copies, depth - 1) for member in _members(error) if depth]
-    # The copy is not an instance of the original class, whose constructor and attributes are unknown.
-    cls = type(error)
-    namespace = {"__module__": cls.__module__, "__qualname__": cls.__qualname__, "__str__": lambda self: message}
-    substitute = type(cls.__name__, (ExceptionGroup if members else Exception,), namespace)
-    copy = copies[id(error)] = substitute(message, members) if members else substitute(message)
+    copy = copies[id(error)] = _create_substitute(error, message, members)
     for note in notes:
         copy.add_note(note)
     copy.__cause__, copy.__context__ = (
@@ -186,3 +182,13 @@ def _copy(error: BaseException, copies: dict[int, BaseException], depth: int) ->
     )
     copy.__suppress_context__ = error.__suppress_context__
     return copies[id(error)].with_traceback(error.__traceback__)
+
+
+def _create_substitute(error: BaseException, message: str, members: Sequence[BaseException]) -> BaseException:
+    if members and (type(error) is ExceptionGroup or type(error) is BaseExceptionGroup):
+        return BaseExceptionGroup(redact(error.message), members)  # a subclass would no longer be unwrapped
+    # The copy is not an instance of the original class, whose constructor and attributes are unknown.
+    cls = type(error)
+    namespace = {"__module__": cls.__module__, "__qualname__": cls.__qualname__, "__str__": lambda self: message}
+    substitute: type[Exception] = type(cls.__name__, (ExceptionGroup if members else Exception,), namespace)
+    return substitute(message, members) if members else substitute(message)

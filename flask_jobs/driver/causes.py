@@ -25,6 +25,10 @@ _ERROR_LINE = re.compile(r"^ .*\n(?P<type>[A-Za-z_][\w.<>]*)(?:: (?P<message>.*)
 _MEMBER = re.compile(r"^ +(?:\+-)?\+-+ \d+ -+\n((?: +\|.*\n)+)(?! +\+-\+| +\|)", re.MULTILINE)
 _MARGIN = re.compile(r"^ +\| ?", re.MULTILINE)
 
+# The line before the first member of a group, and the line that names a group.
+_FIRST_MEMBER = re.compile(r"^ +\+-\+-+ 1 -+$", re.MULTILINE)
+_GROUP_LINE = re.compile(r"^ +\| (?P<type>[A-Za-z_][\w.<>]*)(?:: (?P<message>.*))?$", re.MULTILINE)
+
 
 def cause_of(name: str, error: ErrorRecord) -> str:
     """Return a 16-character fingerprint of the job name, the error type and the location in the code.
@@ -48,6 +52,8 @@ def innermost_of(error: ErrorRecord) -> ErrorRecord:
     """Return the error that began this chain of exceptions, with the first line of its message."""
     first, *later = _NEXT_ERROR.split(_own_traceback(error))
     if members := _members_in(first):  # the chain began with an exception group
+        if (group := _find_group_subclass(first)) is not None:
+            return ErrorRecord(group["type"], group["message"] or "", first)
         first = _NEXT_ERROR.split(members[0])[0]
     if (later or members) and (line := _ERROR_LINE.search(first)) is not None:
         return ErrorRecord(line["type"], line["message"] or "", first)
@@ -69,6 +75,14 @@ def _own_traceback(error: ErrorRecord) -> str:
         if line is not None and line["type"] == error.type.removeprefix("__main__."):
             return member
     return error.traceback
+
+
+def _find_group_subclass(traceback: str) -> re.Match[str] | None:
+    """Return the line that names the outermost group around the first member, unless all of them are built-in."""
+    first_member = _MEMBER.search(traceback)
+    headers = [] if first_member is None else _FIRST_MEMBER.split(traceback[: first_member.start()])
+    lines = filter(None, map(_GROUP_LINE.search, headers))
+    return next((line for line in lines if line["type"] not in ("ExceptionGroup", "BaseExceptionGroup")), None)
 
 
 def _members_in(traceback: str) -> list[str]:

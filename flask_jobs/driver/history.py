@@ -111,8 +111,8 @@ def storable(text: str) -> str:
 
 
 def summary(error: BaseException) -> str:
-    """Return the error in one line: its type and message. For an exception group, describe the error inside."""
-    error = _unwrap(error)
+    """Return the error in one line: its type and message. For a built-in group, describe the error inside."""
+    error = unwrap_group(error)
     return storable(f"{_type_name(error)}: {_message(error)}").splitlines()[0][:500]
 
 
@@ -171,9 +171,9 @@ def latest_traceback(error: BaseException) -> str:
 def describe(error: BaseException) -> ErrorRecord:
     """Return the error in storable form. Never raises, even if the error's own methods raise.
 
-    An exception group gets the type, message and causes of the error inside. Its traceback shows the whole group.
+    A built-in group gets the type, message and causes of the error inside. Its traceback shows the whole group.
     """
-    inner = _unwrap(error)
+    inner = unwrap_group(error)
     return ErrorRecord(
         type=storable(_type_name(inner)),
         message=storable(_message(inner)),
@@ -182,14 +182,17 @@ def describe(error: BaseException) -> ErrorRecord:
     )
 
 
-def _unwrap(error: BaseException) -> BaseException:
-    """Return the first error in an exception group, or else the error itself. Control flow is not an `Exception`."""
+def unwrap_group(error: BaseException) -> BaseException:
+    """Return the first error in a built-in exception group, or else the error itself.
+
+    A subclass of a group is an error in its own right. Control flow is skipped, because it is not an `Exception`.
+    """
     pending = [error]
     while pending:
         member = pending.pop()
-        if isinstance(member, BaseExceptionGroup):
+        if type(member) is ExceptionGroup or type(member) is BaseExceptionGroup:
             pending += reversed(member.exceptions)
-        elif isinstance(member, Exception):
+        elif isinstance(member, Exception | BaseExceptionGroup):
             return member
     return error
 
@@ -207,8 +210,8 @@ def _message(error: BaseException) -> str:
 
 
 def _traceback(error: BaseException) -> str:
-    inner = _unwrap(error)
-    code_line = _call_or(lambda: format_code_line(map(_unwrap, [inner, *_causes(inner)])), "")
+    inner = unwrap_group(error)
+    code_line = _call_or(lambda: format_code_line(map(unwrap_group, [inner, *_causes(inner)])), "")
     error = redact_error(error)
     # Formatting calls str() of every cause.
     frames = application_frames(error.__traceback__) or error.__traceback__

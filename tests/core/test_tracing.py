@@ -134,6 +134,35 @@ def test_errors_and_releases_are_recorded_on_the_span(jobs_shop: InProcessShop, 
     assert (failed.status.status_code, failed.status.description) == (StatusCode.ERROR, "ValueError: broken")
 
 
+class Rejected(ExceptionGroup[Exception]):
+    pass
+
+
+@pytest.mark.parametrize("sensitive", [(), ("row",)])
+@pytest.mark.parametrize(
+    ("group", "name", "message"),
+    [(ExceptionGroup, "ValueError", "bad {}"), (Rejected, "Rejected", "invalid (2 sub-exceptions)")],
+)
+def test_only_a_built_in_group_is_recorded_as_the_error_inside(
+    jobs_shop: InProcessShop, spans: Spans, group: Any, name: str, message: str, sensitive: tuple[str, ...]
+) -> None:
+    @jobs_shop.jobs.task("import", max_attempts=1, sensitive=sensitive)
+    def import_row(row: str) -> None:
+        raise ExceptionGroup("tasks", [group("invalid", [ValueError(f"bad {row}"), KeyError(row)])])
+
+    jobs_shop.jobs.dispatch(import_row("open-sesame"))
+    jobs_shop.work()
+
+    (run,) = spans()["run import"]
+    shown = "[hidden]" if sensitive else "open-sesame"
+    recorded = run.events[0].attributes or {}
+    assert (run.attributes or {})["error.type"] == name
+    assert run.status.description == f"{name}: {message.format(shown)}"
+    assert str(recorded["exception.type"]).endswith(name)
+    assert f"KeyError: '{shown}'" in str(recorded["exception.stacktrace"])
+    assert ("open-sesame" in run.to_json()) is not bool(sensitive)
+
+
 def test_job_with_an_invalid_signature_has_no_span_links(jobs_shop: InProcessShop, spans: Spans) -> None:
     jobs_shop.jobs.dispatch(Note("one"))
     jobs_shop.session.execute(sa.text("UPDATE flask_jobs SET body = replace(body, 'one', 'two')"))

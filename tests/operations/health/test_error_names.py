@@ -13,6 +13,7 @@ import sqlalchemy as sa
 from botocore.exceptions import ClientError
 
 from flask_jobs import ReleaseJob
+from flask_jobs._internal.redaction import Redactor, redact_error, redacting
 from flask_jobs.app_state import BoundConnection
 from flask_jobs.cli import jobs_cli
 from flask_jobs.driver import history
@@ -21,6 +22,15 @@ from flask_jobs.driver.envelope import ErrorRecord
 from flask_jobs.operations.health.failures import key_of_error, name_error
 from flask_jobs.operations.health.status import read_findings
 from tests.support.stores import on
+
+
+class Rejected(ExceptionGroup):
+    pass
+
+
+class Aborted(BaseExceptionGroup):
+    def __str__(self):
+        return "aborted"
 
 
 def raised(error, cause=None):
@@ -56,10 +66,42 @@ def findings_after(shop, *tasks):
         (BaseExceptionGroup("", [ReleaseJob(1), ExceptionGroup("", [http_error(401)])]), "HTTPError [HTTP 401]"),
         (raised(KeyError(), ExceptionGroup("", [http_error(401)])), "KeyError (caused by HTTPError) [HTTP 401]"),
         (ExceptionGroup("", [raised(KeyError(), http_error(401))]), "KeyError (caused by HTTPError) [HTTP 401]"),
+        (raised(Rejected("2 rows", [http_error(401)])), "Rejected"),
+        (raised(Rejected("2 rows", [ExceptionGroup("", [http_error(401)])])), "Rejected"),
+        (raised(ExceptionGroup("", [raised(Rejected("2 rows", [http_error(401)]))])), "Rejected"),
+        (raised(ExceptionGroup("", [http_error(401), Rejected("2 rows", [KeyError()])])), "HTTPError [HTTP 401]"),
+        (raised(KeyError(), raised(Rejected("2 rows", [http_error(401)]))), "KeyError (caused by Rejected)"),
+        (raised(BaseExceptionGroup("", [Aborted("", [SystemExit(), http_error(401)])])), "Aborted"),
     ],
 )
 def test_an_error_is_named_with_its_code_but_not_its_message(error, name):
     assert name_error(history.describe(error)) == name
+
+
+@pytest.mark.parametrize("attempts", [1, 2])
+@pytest.mark.parametrize("is_wrapped", [False, True])
+@on("sqlite")
+def test_a_subclass_of_a_group_is_stored_with_its_own_type_and_message(shop, attempts, is_wrapped):
+    @shop.jobs.task("import", max_attempts=attempts, backoff=600)
+    def import_prices():
+        error = Rejected("2 invalid rows", [KeyError("sku"), ValueError("price")])
+        raise ExceptionGroup("", [error]) if is_wrapped else error
+
+    sent = shop.jobs.dispatch(import_prices())
+    shop.jobs.work_one()
+
+    assert shop.jobs.find_job(sent).error == f"{__name__}.Rejected: 2 invalid rows (2 sub-exceptions)"
+
+
+def test_a_redacted_copy_of_a_group_is_named_like_the_original():
+    groups = [cls("for tok_93fa61c0", [KeyError("tok_93fa61c0")]) for cls in (ExceptionGroup, Rejected)]
+
+    with redacting(Redactor(["tok_93fa61c0"])):
+        copies = list(map(redact_error, groups))
+
+    assert str(copies[0]) == "for [hidden] (1 sub-exception)"
+    assert history.summary(copies[0]) == "KeyError: '[hidden]'"
+    assert history.summary(copies[1]) == f"{__name__}.Rejected: for [hidden] (1 sub-exception)"
 
 
 def test_different_statuses_are_different_errors():
