@@ -88,6 +88,11 @@ class Connections:
         finally:
             self._replacements.remove(to)
 
+    def move_outermost(self, replacement: Replacement) -> None:
+        """Let all other active `diverted` blocks take precedence over this one."""
+        self._replacements.remove(replacement)
+        self._replacements.insert(0, replacement)
+
     def close(self) -> None:
         """Close all of this process's drivers. Each driver is recreated the next time its connection is used."""
         with self._lock, ExitStack() as closing:

@@ -102,6 +102,7 @@ class FakeQueue:
         self._recording = Recording() if recording is None else recording
         self._replacement: FakeScope | None = None
         self._others: list[FakeQueue] = []  # the fakes of a test's other apps, whose jobs count as this one's
+        self._is_fallback = False
 
     @classmethod
     @contextmanager
@@ -392,10 +393,25 @@ class FakeQueue:
         finally:
             self._recording.has_ended = had_ended
 
+    def _become_fallback(self) -> None:
+        """Record only the jobs that the app's own fakes do not, even if those were installed earlier."""
+        assert self._replacement is not None
+        self._is_fallback = True
+        self._state.connections.move_outermost(self._replacement)
+        self._active.remove(self)
+        self._active.insert(0, self)
+
+    def _list_others(self) -> list[FakeQueue]:
+        if self._replacement is not None:
+            return self._others
+        # A fallback also replaces the ``fake`` driver, whose queue a fixture may have got from `jobs.fake_queue()`.
+        return [fake for fake in self._active if fake._is_fallback and fake._state is self._state]
+
     def _fakes(self, job: ExpectedJob | None = None) -> list[FakeQueue]:
         """Return the fakes of the apps that have registered the job, or else this one."""
-        if job is None or not self._others:
-            return [self, *self._others]
+        others = self._list_others()
+        if job is None or not others:
+            return [self, *others]
         found = []
         for fake in self._fakes():
             with suppress(NotRegistered):
@@ -485,10 +501,14 @@ class FakeQueue:
 
 
 class AppFakes(ExitStack):
-    """Fakes the apps of one test, and warns at its end if another app has dispatched. `queue` sees the jobs of all."""
+    """Fakes the apps of one test, and warns at its end if another app has dispatched. `queue` sees the jobs of all.
 
-    def __init__(self, first: Flask) -> None:
+    An app's own fake takes precedence, unless that app is the only one or the main one, which is the fixture `app`.
+    """
+
+    def __init__(self, first: Flask, *, is_main: bool) -> None:
         super().__init__()
+        self._is_first_main = is_main
         self.queue = self.enter_context(FakeQueue.installed(first.extensions[EXTENSION]))
         self._unfaked: set[str] = set()
         self.callback(self._warn_of_unfaked)
@@ -498,7 +518,11 @@ class AppFakes(ExitStack):
         """Fake this app too, and return a function that ends its fake early."""
         stack, state = self.enter_context(ExitStack()), app.extensions[EXTENSION]
         if all(fake._state is not state for fake in self.queue._fakes()):
-            self.queue._others.append(stack.enter_context(FakeQueue.installed(state)))
+            other = stack.enter_context(FakeQueue.installed(state))
+            other._become_fallback()
+            self.queue._others.append(other)
+            if not self._is_first_main:
+                self.queue._become_fallback()
         return stack.close
 
     def _check_dispatch(self, app: Flask, *, connection: str, **_: object) -> None:

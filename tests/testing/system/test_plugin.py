@@ -203,6 +203,168 @@ def test_the_apps_of_all_fixtures_are_faked(tmp_path: Path) -> None:
     assert not (tmp_path / "jobs.sqlite").exists()
 
 
+def test_a_second_apps_own_fake_records_its_jobs_in_every_order_of_fixtures(tmp_path: Path) -> None:
+    output = run(
+        tmp_path,
+        shop=APP,
+        conftest="""
+            import pytest
+            from shop import create_app, jobs
+
+            @pytest.fixture
+            def site():
+                return create_app()
+
+            @pytest.fixture
+            def admin():
+                return create_app()
+
+            @pytest.fixture
+            def admin_fake(admin):
+                with admin.app_context(), jobs.fake() as fake:
+                    yield fake
+
+            @pytest.fixture
+            def faked_admin():
+                admin = create_app()
+                with admin.app_context(), jobs.fake() as admin.fake:
+                    yield admin
+        """,
+        orders="""
+            import itertools, pytest
+            from flask_jobs import FakeQueue
+            from shop import Greet
+
+            def check(shop, admin, admin_fake, jobs_fake):
+                shop.test_client().post("/greet/ada")
+                admin.test_client().post("/greet/bob")
+                admin_fake.assert_pushed_once(Greet("bob"))
+                jobs_fake.assert_pushed_once(Greet("ada"))
+                jobs_fake.assert_count(1)
+                with admin.app_context():
+                    FakeQueue.assert_pushed_once(Greet("bob"))
+
+            def in_every_order(*names):
+                orders = list(itertools.permutations(names))
+                return pytest.mark.parametrize("fixtures", orders, indirect=True, ids="-".join)
+
+            @pytest.fixture
+            def fixtures(request):
+                return {name: request.getfixturevalue(name) for name in request.param}
+        """,
+        test_without_app="""
+            from orders import check, fixtures, in_every_order
+            from shop import Greet, jobs
+
+            @in_every_order("site", "admin", "admin_fake", "jobs_fake")
+            def test_own_fake(site, fixtures):
+                check(site, fixtures["admin"], fixtures["admin_fake"], fixtures["jobs_fake"])
+
+            def test_app_with_own_fake_comes_first(admin, admin_fake, jobs_fake, site):
+                check(site, admin, admin_fake, jobs_fake)
+
+            def test_only_app_is_always_faked(admin, admin_fake, jobs_fake):
+                jobs.dispatch(Greet("ada"))
+                jobs_fake.assert_count(1)
+        """,
+        test_with_app="""
+            import pytest
+            from orders import check, fixtures, in_every_order
+            from shop import Greet, create_app, jobs
+
+            @pytest.fixture
+            def app():
+                return create_app()
+
+            @pytest.fixture
+            def narrow_fake(admin):
+                with admin.app_context(), jobs.fake(connection="sync") as fake:
+                    yield fake
+
+            @pytest.fixture
+            def admin_queue(admin):
+                with admin.app_context():
+                    yield jobs.fake_queue("fake")
+
+            @in_every_order("app", "admin", "admin_fake", "jobs_fake")
+            def test_own_fake(fixtures):
+                check(fixtures["app"], fixtures["admin"], fixtures["admin_fake"], fixtures["jobs_fake"])
+
+            @in_every_order("app", "faked_admin", "jobs_fake")
+            def test_fake_in_the_apps_fixture(fixtures):
+                admin = fixtures["faked_admin"]
+                check(fixtures["app"], admin, admin.fake, fixtures["jobs_fake"])
+
+            @in_every_order("narrow_fake", "jobs_fake")
+            def test_jobs_fake_records_what_the_own_fake_does_not(fixtures):
+                jobs.dispatch(Greet("ada"))
+                jobs.dispatch(Greet("bob"), connection="sync")
+                fixtures["jobs_fake"].assert_pushed_once(Greet, lambda job: job.name == "ada")
+                fixtures["narrow_fake"].assert_pushed_once(Greet, lambda job: job.name == "bob")
+
+            @in_every_order("admin_queue", "jobs_fake")
+            def test_fake_driver(fixtures):
+                jobs.dispatch(Greet("ada"), connection="fake")
+                fixtures["admin_queue"].assert_count(1)
+                fixtures["jobs_fake"].assert_count(1)
+                assert len(fixtures["admin_queue"].drain()) == 1
+        """,
+    )
+
+    assert "60 passed in" in output, output
+    assert not (tmp_path / "jobs.sqlite").exists()
+
+
+def test_the_app_fixture_is_set_up_if_possible_although_another_fixture_has_an_app(tmp_path: Path) -> None:
+    other_test = """
+        def test_other_app(client, jobs_fake):
+            client.post("/greet/ada")
+            jobs_fake.assert_count(1)
+    """
+
+    def with_app_fixture(fixture: str) -> str:
+        return f"import flask, pytest, shop\n{fixture}\n{dedent(other_test)}"
+
+    output = run(
+        tmp_path,
+        shop=APP,
+        conftest="""
+            import pytest
+            from shop import create_app
+
+            @pytest.fixture(scope="session")
+            def base_app():
+                return create_app()
+
+            @pytest.fixture
+            def client(base_app):
+                return base_app.test_client()
+        """,
+        test_context="""
+            import pytest
+            from shop import Greet, jobs
+
+            @pytest.fixture
+            def app(base_app):
+                with base_app.app_context():
+                    yield base_app
+
+            def test_client_first(client, jobs_fake):
+                jobs.dispatch(Greet("ada"))
+                jobs_fake.assert_count(1)
+
+            def test_fake_first(jobs_fake, client):
+                test_client_first(client, jobs_fake)
+        """,
+        test_without_jobs=with_app_fixture("@pytest.fixture\ndef app(): return flask.Flask('plain')"),
+        test_not_flask=with_app_fixture("@pytest.fixture\ndef app(): return object()"),
+        test_parametrized=with_app_fixture("@pytest.fixture(params=[1, 2])\ndef app(): return shop.create_app()"),
+        test_dependent=with_app_fixture("@pytest.fixture\ndef app(jobs_fake): return shop.create_app()"),
+    )
+
+    assert "6 passed in" in output, output
+
+
 def test_strict_mode_fails_only_the_tests_that_cause_a_warning(tmp_path: Path) -> None:
     output = run(
         tmp_path,
