@@ -15,7 +15,7 @@ from . import internals, statements
 from .commit_queue import QUEUE, CommitQueue
 from .connections import begin_on_sqlite, has_rolled_back
 from .row_refresh import on_locking_statement, refresh_loaded_rows
-from .sqlite_locks import record_sqlite_write
+from .sqlite_locks import forget_sqlite_write, has_sqlite_write, recheck_sqlite_write, record_sqlite_write
 from .write_tracker import rolled_back, tracker_of
 
 # An attribute of a connection that has the listener `_after_execute`, and of a statement for which it has work.
@@ -48,7 +48,10 @@ def on_execute(cursor: object, sql: object, *arguments: Any) -> None:
         return
     effect = getattr(context.compiled, statements.EFFECT, None)
     if effect is None:
-        effect = statements.effect_of(statements.text_of(sql, context), context)
+        statement = statements.text_of(sql, context)
+        effect = statements.effect_of(statement, context)
+        if effect is statements.READ and statements.first_word(statement) == "RELEASE" and has_sqlite_write(connection):
+            _listen_after_execute(connection)  # releasing a savepoint commits, unless a BEGIN preceded it
     is_streamed = options.get("stream_results") or options.get("yield_per")
     # A stream locks its rows as they are fetched.
     if effect.takes_lock and not is_streamed:
@@ -74,17 +77,22 @@ def _refresh_after_lock(queues: Sequence[CommitQueue], context: ExecutionContext
     connection = context.root_connection
     active = (queue.state.session for queue in queues if queue.state.is_active)
     sessions = [session for session in active if on_locking_statement(session, connection)]
-    if not sessions:
-        return
+    if sessions:
+        _listen_after_execute(connection)
+        setattr(context, _AFTER_LOCK, sessions)
+
+
+def _listen_after_execute(connection: sa.Connection) -> None:
     if _AFTER_LOCK not in vars(connection):  # any listener slows a connection down, so add it only when it is needed
         event.listen(connection, "after_cursor_execute", _after_execute)
         setattr(connection, _AFTER_LOCK, True)
-    setattr(context, _AFTER_LOCK, sessions)
 
 
 def _after_execute(
     connection: sa.Connection, cursor: object, sql: object, parameters: object, context: object, executemany: bool
 ) -> None:
+    if isinstance(sql, str) and statements.first_word(sql) == "RELEASE":
+        recheck_sqlite_write(connection)
     for session in getattr(context, _AFTER_LOCK, ()):
         refresh_loaded_rows(session)
 
@@ -96,17 +104,20 @@ def _on_write(queue: CommitQueue, cursor: object, statement: str, context: Defau
     if tracker is not None and tracker.reject_commit is not None:
         begin_on_sqlite(cursor)  # sqlite3 would commit DDL and WITH … INSERT immediately
     if write.verb == "ROLLBACK":
+        forget_sqlite_write(connection)
         _on_implicit_rollback(queue, connection, None)
         return
     if tracker is not None and not internals.is_flushing(session):
         tracker.on_write(statement)
-    record_sqlite_write(connection, cursor)
     state.record_write(connection.engine, write.description)
     if write.inserts_into is not None and connection.dialect.name == "sqlite":
         state.record_sqlite_insert(write.inserts_into, is_flush=internals.is_flushing(session))
     if statements.commits_itself(write, connection):
+        forget_sqlite_write(connection)
         state.record_implicit_commit(connection.engine)
-    elif write.reports_row_count and not context.executemany:
+        return
+    record_sqlite_write(connection, cursor, write.verb)
+    if write.reports_row_count and not context.executemany:
         state.await_row_count(connection.engine, context)
 
 
@@ -115,6 +126,8 @@ def on_error(failure: ExceptionContext) -> None:
     connection, context = failure.connection, failure.execution_context
     if connection is None:
         return
+    if not failure.is_disconnect:
+        recheck_sqlite_write(connection)
     error = failure.sqlalchemy_exception or failure.original_exception
     for queue in queues_on(connection):
         state = queue.state

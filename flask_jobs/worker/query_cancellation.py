@@ -106,6 +106,7 @@ class StatementCanceller:
                     "checkout": partial(self._on_checkout, key, engine.dialect.name),
                     "checkin": self._on_checkin,
                     "detach": self._on_checkin,
+                    "close": self._on_checkin,  # SQLite must not be interrupted while it frees the connection
                     "invalidate": self._on_invalidate,
                 }
                 for name, listener in listeners.items():
