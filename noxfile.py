@@ -20,6 +20,9 @@ CACHE = Path(os.environ.get("JOBS_MATRIX_CACHE", ".nox")).resolve()
 
 PYTEST = [sys.executable, "-m", "pytest", "-q"]
 UPGRADE = ["--upgrade", "--reinstall-package=flask_jobs"]
+CONDA_FORGE = ["--override-channels", "--channel=conda-forge"]
+
+PYTHONS = ["3.11", "3.12", "3.13", "3.14"]
 
 APP_PACKAGES = ["flask-sqlalchemy", "pytest"]
 SUITE_PACKAGES = [
@@ -44,6 +47,9 @@ RELEASES = {"0.1.0": "5f4c6cf", "0.2.0": "89a60f5", "0.3.0": "ee5c21ee", "0.4.0"
 # The releases that the differential rows compare with the checkout.
 COMPARED_RELEASES = [release for release in RELEASES if release != "0.1.0"]
 
+# A version in which reading a connection's state waits for its running statement. The `sqlite` row fails below it.
+RECENT_SQLITE = (3, 54, 1)
+
 APP_TESTS = "tests/matrix/test_app.py"
 LIBRARY_TESTS = [
     "tests/serializer/codec",
@@ -58,6 +64,7 @@ FRAMEWORK_TESTS = [
     "tests/sessions/test_statements.py",
     "tests/sessions/transactions",
     "tests/app_state/test_apps.py",
+    "tests/app_state/test_job_requests.py",
 ]
 PLAN_TESTS = ["tests/drivers/database/system/test_plans.py", "tests/drivers/database/system/test_open_transactions.py"]
 FENCING_TESTS = ["tests/records/test_atomic.py", "tests/records/system/test_kills.py"]
@@ -114,7 +121,7 @@ def variants(name: str, *values: str):
 
 
 @nox.session
-@variants("version", "3.11", "3.12", "3.13", "3.14")
+@variants("version", *PYTHONS)
 def python(session: nox.Session, version: str) -> None:
     """Each supported Python, with the newest dependencies."""
     row = Row(session, interpreter=install_conda_package(session, "python", version) / "bin/python")
@@ -131,6 +138,21 @@ def lowest(session: nox.Session) -> None:
     row.run_app()
     signal_tests = ["tests/core/test_events.py", "tests/dispatch/test_listeners.py"]
     row.run_suite(*LIBRARY_TESTS, *signal_tests, PRIVATE_API_TESTS, "-k", "not (postgresql or mysql or redis)")
+
+
+@nox.session
+def sqlite(session: nox.Session) -> None:
+    """Threaded workers with writing jobs on the newest SQLite. Runs in full even with --app-only."""
+    prefix = install_conda_package(session, "python", PYTHONS[-1])
+    # The environment may have been cached before the latest release.
+    session.run("micromamba", "update", "--yes", "--prefix", prefix, *CONDA_FORGE, "libsqlite", silent=True)
+    row = Row(session, interpreter=prefix / "bin/python")
+    row.install([])
+    version = session.run(row.python, "-c", "import sqlite3; print(sqlite3.sqlite_version)", silent=True).strip()
+    if tuple(map(int, version.split("."))) < RECENT_SQLITE:
+        session.error(f"SQLite {version} is too old for this row")
+    session.log(f"SQLite {version}")
+    session.run(*PYTEST, "tests/matrix/check_sqlite_threads.py", env={"SHOP_PYTHON": shlex.quote(str(row.python))})
 
 
 @nox.session(default=False)
@@ -338,7 +360,7 @@ def install_conda_package(session: nox.Session, package: str, version: str, *, p
     if not (prefix / ".ready").exists():
         if shutil.which("micromamba") is None:
             session.skip(f"micromamba is needed to install {package} {version}")
-        options = ["--override-channels", "--channel=conda-forge", *([f"--platform={platform}"] if platform else [])]
+        options = [*CONDA_FORGE, *([f"--platform={platform}"] if platform else [])]
         shutil.rmtree(prefix, ignore_errors=True)
         session.run("micromamba", "create", "--yes", "--prefix", prefix, *options, f"{package}={version}", silent=True)
         (prefix / ".ready").touch()
