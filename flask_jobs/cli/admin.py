@@ -21,6 +21,7 @@ from . import parameters
 from .fields import read_fields
 from .group import jobs_cli
 from .output import ERROR, OK, exit_with, format_job_count, json_option, print_error, progress, say, show_json
+from .queue_option import QueueOption
 from .target import CommandTarget, connection_option, with_target
 
 # The interval between progress messages while existing failed jobs are being grouped by cause.
@@ -31,7 +32,9 @@ _GROUP_SECONDS = 5.0
 @click.argument("name")
 @click.option("--field", "pairs", multiple=True, metavar="KEY=VALUE", help="Set one field: @model:key, JSON, or text.")
 @click.option("--json-fields", metavar="JSON", help="Set fields from one JSON object.")
-@click.option("--queue", type=parameters.queue, help="Push to this queue instead of the job's own queue.")
+@click.option(
+    "--queue", cls=QueueOption, type=parameters.queue, help="Push to this queue instead of the job's own queue."
+)
 @click.option("--delay", type=parameters.seconds, help="Delay the job by this many seconds.")
 @click.option(
     "--id", "job_id", type=parameters.job_id, metavar="UUID", help="Use this job id. Repeating it stores no second job."

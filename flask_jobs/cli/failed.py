@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import takewhile
+from itertools import chain, takewhile
 from typing import Any
 
 import click
@@ -23,7 +23,7 @@ from ..errors import KeyHeld, SchemaMissing
 from ..operations import documents
 from ..operations.formatting import relative
 from ..operations.jobs.actions import ActionResult, forget_jobs, retry_jobs
-from ..operations.jobs.browsing import failed_jobs, read_causes, resolve_cause
+from ..operations.jobs.browsing import failed_jobs_in, read_causes, resolve_cause
 from ..operations.jobs.bulk import forget_selected, once, retry_selected
 from ..operations.jobs.checkpoints import discarding_checkpoints
 from ..operations.jobs.edit import retry_edited
@@ -34,6 +34,7 @@ from . import lookup, output, parameters
 from .fields import read_fields
 from .group import jobs_cli
 from .output import Interruption, exit_with, format_job_count, print_error, say, show_json, show_json_with, show_table
+from .queue_option import list_selected, queue_filter, split_queues
 from .target import CommandTarget, connection_option, with_target
 
 IdPair = tuple[str, str]
@@ -41,7 +42,7 @@ IdPair = tuple[str, str]
 
 
 @jobs_cli.command()
-@click.option("--queue", type=parameters.queue, help="List only jobs of this queue.")
+@queue_filter("List only jobs of these queues.")
 @click.option("--name", help="List only jobs with this name.")
 @click.option("--cause", type=parameters.cause, metavar="CAUSE", help="List only jobs with this cause.")
 @click.option("--by-cause", is_flag=True, help="List the causes with their job counts.")
@@ -72,8 +73,9 @@ def failed(
         _show_causes(target, limit, as_json=as_json)
         return
     cause = resolve_cause(store, cause)
-    target.warn_of_misspelling(queue)
-    read = partial(failed_jobs, store, queue=queue, name=name, cause=cause, before=before, limit=limit)
+    queues = split_queues(queue)
+    target.warn_of_misspelling(*queues)
+    read = partial(failed_jobs_in, store, queues, name=name, cause=cause, before=before, limit=limit)
     if as_json:
         show_json_with({"connection": target.name}, "failed", read(convert=documents.failed_job))
         return
@@ -107,7 +109,7 @@ def _cause_row(cause: FailureCause, now: float) -> tuple[str, ...]:
 @jobs_cli.command()
 @click.argument("ids", nargs=-1, metavar="[ID...|all]")
 @click.option("--all", "everything", is_flag=True, help="Retry all failed jobs; the same as the argument 'all'.")
-@click.option("--queue", type=parameters.queue, help="Retry all failed jobs of this queue.")
+@queue_filter("Retry all failed jobs of these queues.")
 @click.option("--name", help="Retry all failed jobs with this name.")
 @click.option("--cause", type=parameters.cause, metavar="CAUSE", help="Retry all failed jobs with this cause.")
 @click.option(
@@ -156,7 +158,8 @@ def retry(
         raise click.UsageError("--from-start repeats committed work, so it requires job ids.")
     target = CommandTarget.of(connection)
     store = target.require(StoresFailedJobs)
-    target.warn_of_misspelling(queue)
+    queues = split_queues(queue)
+    target.warn_of_misspelling(*queues)
     if has_changes:
         ids = [lookup.expand_one_id(target, ids[0], lookup.failed_ids)]
     ids = lookup.expand_ids(target, ids, lookup.failed_ids)
@@ -169,8 +172,9 @@ def retry(
         if has_changes:
             retried_ids = run.retry_edited(ids[0], read_fields(target.state, pairs, json_fields))
         elif is_bulk:
-            selection = select_failed(store, queue=queue, name=name, cause=cause, spread=spread or 0.0)
-            retried_ids = run.retry_selection(selection)
+            select = partial(select_failed, store, name=name, cause=cause, spread=spread or 0.0)
+            selections = [select(queue=each) for each in list_selected(queues)]
+            retried_ids = chain.from_iterable(map(run.retry_selection, selections))
         else:
             retried_ids = run.retry_ids(ids)
         show_retried(run, retried_ids, is_bulk=is_bulk, as_json=as_json)
@@ -212,7 +216,7 @@ def forget(*, ids: Sequence[str], force: bool, target: CommandTarget, as_json: b
 @jobs_cli.command()
 @click.option("--hours", type=parameters.hours, help="Delete only jobs that failed at least this many hours ago.")
 @click.option("--older-than", type=parameters.seconds, metavar="SECONDS", help="Like --hours, but in seconds.")
-@click.option("--queue", type=parameters.queue, help="Delete only jobs of this queue.")
+@queue_filter("Delete only jobs of these queues.")
 @click.option("--cause", type=parameters.cause, metavar="CAUSE", help="Delete only jobs with this cause.")
 @output.force_option
 @with_target
@@ -233,13 +237,18 @@ def flush(
     store = target.require(StoresFailedJobs)
     if hours is not None and older_than is not None:
         raise click.UsageError("--hours and --older-than are equivalent: pass only one of them.")
-    target.warn_of_misspelling(queue)
+    queues = split_queues(queue)
+    target.warn_of_misspelling(*queues)
     age = older_than if hours is None else hours * 3600
-    selection = select_failed(store, queue=queue, cause=cause, age=age)
-    jobs = _selection(age, queue, cause)
+    selections = [select_failed(store, queue=each, cause=cause, age=age) for each in list_selected(queues)]
+    jobs = _selection(age, queues, cause)
     confirmed = output.confirm_deletion(f"{jobs} from connection {target.name!r}", force=force)
     with Interruption() as interruption:
-        count = flush_failed(target, selection, interruption) if confirmed else 0
+        count = 0
+        for selection in selections if confirmed else ():
+            count += flush_failed(target, selection, interruption)
+            if interruption.requested:
+                break
     document = {"flushed": count, "interrupted": interruption.requested}
     target.report(document, f"{format_job_count(count, 'failed')} deleted.", as_json=as_json)
     exit_with(output.INTERRUPTED if interruption.requested else output.OK)
@@ -300,9 +309,10 @@ class RetryRun:
     def retry_selection(self, selection: Selection) -> Iterator[IdPair]:
         """Retry the selected jobs in chunks."""
         target = self.target
+        stopped_before = self.result.stopped
         while not selection.is_over and self.interruption.allows_next_step():
             selection, chunk = retry_selected(target, selection, should_continue=once, by=target.operator, why=self.why)
-            self.result.stopped = selection.stopped
+            self.result.stopped = stopped_before + selection.stopped
             yield from chunk
             if chunk and selection.done < (selection.total or 0):
                 output.progress(f"{selection.done:,} of {selection.total:,} failed jobs retried")
@@ -349,9 +359,10 @@ def show_retried(run: RetryRun, pairs: Iterator[IdPair], *, is_bulk: bool, as_js
         say("No failed job matches.")
 
 
-def _selection(age: float | None, queue: str | None, cause: str | None) -> str:
+def _selection(age: float | None, queues: Sequence[str], cause: str | None) -> str:
     jobs = "all failed jobs" if age is None else f"the failed jobs older than {age:g} s"
-    jobs = jobs if queue is None else f"{jobs} of queue {queue!r}"
+    if queues:
+        jobs = f"{jobs} of {'queue' if len(queues) == 1 else 'queues'} {', '.join(map(repr, queues))}"
     return jobs if cause is None else f"{jobs} with the cause {cause}"
 
 

@@ -50,7 +50,7 @@ def list_indexed(
     target: CommandTarget,
     digests: Sequence[str],
     *,
-    queue: str | None,
+    queues: Sequence[str],
     state: str | None,
     limit: int,
     after: str | None,
@@ -62,7 +62,7 @@ def list_indexed(
     indexed = JobFinder(target.state.records, driver, is_brief=True).find_by_digests(digests, ended=needs_ended)
     if after is not None:
         _skip_past(indexed, after)
-    described = (_describe(driver, info, job) for info, job in indexed if queue in (None, info.queue))
+    described = (_describe(driver, info, job) for info, job in indexed if not queues or info.queue in queues)
     found = list(islice(((job, text) for job, text in described if state in (None, job["state"])), limit))
     if as_json:
         show_json_with({"connection": target.name}, "jobs", (job for job, _ in found))

@@ -30,6 +30,7 @@ from ..serializer.serializer import Description
 from . import indexed, lookup, parameters, workflows
 from .group import jobs_cli
 from .output import iso, plain, say, show_facts, show_json, show_json_with, show_lines, show_page
+from .queue_option import queue_filter, split_queues
 from .schedules import explain_schedule
 from .target import CommandTarget, with_target
 
@@ -50,7 +51,7 @@ _HOOKS = {Hook.PENDING: "has not run yet", Hook.RAN: "has run", Hook.RAISED: "ra
 
 
 @jobs_cli.command("list")
-@click.option("--queue", type=parameters.queue, help="List only jobs of this queue.")
+@queue_filter("List only jobs of these queues.")
 @click.option("--state", type=_STATES, help="List only jobs in this state.")
 @click.option("--limit", type=parameters.LIMIT, default=50, show_default=True, help="List at most this many jobs.")
 @click.option("--after", type=parameters.job_id, metavar="ID", help="List the jobs after this one.")
@@ -75,18 +76,18 @@ def list_jobs(
     --row and --tag list jobs in any state, newest first.
     """
     driver = target.require(Inspectable)
-    target.warn_of_misspelling(queue)
+    queues = split_queues(queue)
+    target.warn_of_misspelling(*queues)
     if row is not None or tag is not None or scope:
         digests = indexed.select_digests(target, row=row, tag=tag, scope=scope)
-        indexed.list_indexed(target, digests, queue=queue, state=state, limit=limit, after=after, as_json=as_json)
+        indexed.list_indexed(target, digests, queues=queues, state=state, limit=limit, after=after, as_json=as_json)
         return
     if state == documents.FINISHED:
-        _list_finished(target, queue=queue, limit=limit, after=after, as_json=as_json)
+        _list_finished(target, queues=queues, limit=limit, after=after, as_json=as_json)
         return
-    queues = driver.queues() if queue is None else [queue]
     convert = partial(_document if as_json else _row, commands=read_commands(driver))
     wanted = documents.STATES_BY_NAME.get(state or "")
-    found = stored_jobs(driver, queues, state=wanted, after=after, limit=limit, convert=convert)
+    found = stored_jobs(driver, queues or driver.queues(), state=wanted, after=after, limit=limit, convert=convert)
     if as_json:
         show_json_with({"connection": target.name}, "jobs", found)
         return
@@ -261,12 +262,15 @@ def _field_facts(description: Description) -> Iterator[tuple[str, object]]:
         yield f"- {name}", value
 
 
-def _list_finished(target: CommandTarget, *, queue: str | None, limit: int, after: str | None, as_json: bool) -> None:
+def _list_finished(
+    target: CommandTarget, *, queues: Sequence[str], limit: int, after: str | None, as_json: bool
+) -> None:
     """Print finished jobs, newest first."""
     last = None if after is None else find_finished(target.driver, after)
     if after is not None and last is None:
         raise click.BadParameter(f"The job {after} is no longer in the list of finished jobs.", param_hint="--after")
-    found = islice(finished_jobs(target.driver, queue=queue, after=last), limit)
+    finished = finished_jobs(target.driver, after=last)
+    found = islice((job for job in finished if not queues or job.queue in queues), limit)
     if as_json:
         show_json_with({"connection": target.name}, "jobs", map(documents.finished_job, found))
         return

@@ -18,12 +18,15 @@ from ..operations.notes.kinds import store_time
 from . import lookup, output, parameters
 from .group import jobs_cli
 from .output import Interruption, confirm_deletion, exit_with, force_option, format_job_count, print_error, say
+from .queue_option import QueueOption, list_selected, queue_filter, split_queues
 from .target import CommandTarget, connection_option, with_target
 
 
 @jobs_cli.command()
 @click.argument("queues", type=parameters.queues, required=False, metavar="[QUEUE,...]")
-@click.option("--queue", "option", type=parameters.queues, metavar="A,B", help="The same as the argument.")
+@click.option(
+    "--queue", "option", cls=QueueOption, type=parameters.queues, metavar="A,B", help="The same as the argument."
+)
 @force_option
 @connection_option
 @output.json_option
@@ -119,7 +122,7 @@ def cancel(*, ids: Sequence[str], force: bool, target: CommandTarget, as_json: b
 @jobs_cli.command("run-now")
 @click.argument("ids", nargs=-1, metavar="[ID]...")
 @click.option("--all", "runs_all", is_flag=True, help="Run all delayed jobs that match the filters.")
-@click.option("--queue", type=parameters.queue, help="With --all: only jobs in this queue.")
+@queue_filter("With --all: only jobs in these queues.")
 @click.option("--name", help="With --all: only jobs with this name.")
 @click.option("--search", metavar="QUERY", help="With --all: only jobs that match this search query.")
 @with_target
@@ -137,22 +140,28 @@ def run_now(
     if runs_all == bool(ids):
         raise click.UsageError("Pass either job ids or --all.")
     if runs_all:
-        target.warn_of_misspelling(queue)
-        selection = Selection(store_time(target.require(Inspectable)), search or "", queue, name)
-        run_selection_now(target, selection, promote_delayed, as_json=as_json)
+        queues = split_queues(queue)
+        target.warn_of_misspelling(*queues)
+        now = store_time(target.require(Inspectable))
+        selections = [Selection(now, search or "", each, name) for each in list_selected(queues)]
+        run_selections_now(target, selections, promote_delayed, as_json=as_json)
     elif (queue, name, search) == (None, None, None):
         _run_ids_now(target, ids, as_json=as_json)
     else:
         raise click.UsageError("--queue, --name and --search require --all, and cannot be combined with job ids.")
 
 
-def run_selection_now(
-    target: CommandTarget, selection: Selection, promote: Callable[..., Selection], *, as_json: bool
+def run_selections_now(
+    target: CommandTarget, selections: Sequence[Selection], promote: Callable[..., Selection], *, as_json: bool
 ) -> None:
     """Make the selected jobs due with `promote`, report their number and exit."""
     with Interruption() as interruption:
         should_continue = interruption.with_progress("queued to run now")
-        done = promote(target, selection, should_continue=should_continue, by=target.operator).done
+        done = 0
+        for selection in selections:
+            done += promote(target, selection, should_continue=should_continue, by=target.operator).done
+            if interruption.requested:
+                break
     document = {"promoted": done, "interrupted": interruption.requested}
     target.report(document, f"{format_job_count(done)} queued to run now.", as_json=as_json)
     exit_with(output.INTERRUPTED if interruption.requested else output.OK)

@@ -20,12 +20,13 @@ from ..operations.notes.kinds import store_time
 from . import parameters
 from .group import jobs_cli
 from .output import json_option, show_json, show_page
-from .queues import run_selection_now
+from .queue_option import list_selected, queue_filter, split_queues
+from .queues import run_selections_now
 from .target import CommandTarget, connection_option
 
 
 @jobs_cli.command()
-@click.option("--queue", type=parameters.queue, help="Only jobs in this queue.")
+@queue_filter("Only jobs in these queues.")
 @click.option("--name", help="Only jobs with this name.")
 @click.option("--cause", type=parameters.cause, metavar="CAUSE", help="Only jobs with this cause.")
 @click.option("--by-cause", is_flag=True, help="Group the jobs by cause.")
@@ -49,13 +50,17 @@ def retries(
         raise click.UsageError("--run-now runs all matching jobs. It cannot be combined with --by-cause or --limit.")
     target = CommandTarget.of(connection)
     driver = target.require(Inspectable)
-    target.warn_of_misspelling(queue)
+    queues = split_queues(queue)
+    target.warn_of_misspelling(*queues)
     if run_now:
-        selection = Selection(store_time(driver), queue=queue, name=name, cause=cause)
-        run_selection_now(target, selection, promote_selected, as_json=as_json)
+        now = store_time(driver)
+        selections = [Selection(now, queue=each, name=name, cause=cause) for each in list_selected(queues)]
+        run_selections_now(target, selections, promote_selected, as_json=as_json)
         return
-    rows = scan_retries(target, Search(queue=queue), limit=sys.maxsize, name=name, cause=cause)
-    matching = (row["retry"] for row in rows if row["is_match"])
+    # Several queues share one scan, which keeps their jobs in the store's order.
+    search = Search(queue=queues[0] if len(queues) == 1 else None)
+    rows = scan_retries(target, search, limit=sys.maxsize, name=name, cause=cause)
+    matching = (row["retry"] for row in rows if row["is_match"] and (not queues or row["envelope"].queue in queues))
     found: Sequence[Retry | RetryCause] = group_retries(matching)[:limit] if by_cause else [*islice(matching, limit)]
     if as_json:
         show_json({"connection": target.name, "causes" if by_cause else "retries": [one.document() for one in found]})

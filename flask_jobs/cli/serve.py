@@ -26,6 +26,7 @@ from ..supervisor.spawn.fork_safety import flush_streams
 from ..worker.signals import ExitOnSignal
 from .group import defer_to_app_command, jobs_cli
 from .output import say
+from .queue_option import warn_of_repeated_queue
 from .target import CommandTarget
 from .wildcard import can_list_queues
 from .work import UNDER_SERVE, listen, validate_options, work
@@ -80,6 +81,7 @@ def serve(arguments: Sequence[str]) -> None:
     connection, options = _complete_work_options(
         context, [option for option in options if option not in _DEBUG_OPTIONS]
     )
+    warn_of_repeated_queue(context)
     group = _find_group_command(context, arguments)
     environment = _build_environment(context)
     os.chdir(initial_directory() or os.curdir)

@@ -39,6 +39,7 @@ from .pools import (
     plan_pools,
     select_pools,
 )
+from .queue_option import QueueOption, warn_of_repeated_queue
 from .target import CommandTarget, connection_option
 from .work_startup import Startup, WorkCommand
 
@@ -60,6 +61,8 @@ def _check_preload(context: click.Context, parameter: click.Parameter, enabled: 
 @click.option(
     "--queue",
     "queues",
+    cls=QueueOption,
+    defers_warning=True,
     type=parameters.queue_shares,
     metavar="A,B",
     help=(
@@ -195,6 +198,8 @@ def work(**options: Any) -> None:
     if startup.signals:
         startup.signals.exit_if_requested()
     handle = SupervisorHandle.take()
+    if handle is None and UNDER_SERVE not in os.environ:  # otherwise the parent process has warned
+        warn_of_repeated_queue(click.get_current_context())
     command = None if options["in_process"] or handle is not None or not can_supervise() else _own_command_line()
     options["reload"] = current_state().app.debug if options["reload"] is None else options["reload"]
     options, plan, pools = _plan_or_refuse(options, is_supervised=command is not None, handle=handle)

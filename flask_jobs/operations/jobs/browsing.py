@@ -125,6 +125,26 @@ def failed_jobs(
     return _read_growing(read, before, limit, lambda position, job: convert(job))
 
 
+def failed_jobs_in(
+    driver: StoresFailedJobs,
+    queues: Sequence[str],
+    *,
+    name: str | None,
+    cause: str | None,
+    before: int | None,
+    limit: int,
+    convert: Callable[[FailedJob], T],
+) -> Iterator[T]:
+    """Like `failed_jobs`, but merges several queues. Without `queues`, it reads all of them."""
+
+    def with_position(job: FailedJob) -> tuple[int, T]:
+        return job.position, convert(job)
+
+    read = partial(failed_jobs, driver, name=name, cause=cause, before=before, limit=limit, convert=with_position)
+    listings = [read(queue=queue) for queue in queues] or [read()]
+    return (row for _, row in islice(heapq.merge(*listings, key=itemgetter(0), reverse=True), limit))
+
+
 def read_failures_by_name(driver: Driver, names: Sequence[str], *, limit: int) -> dict[str, list[FailedJob]]:
     """Return up to `limit` failed jobs of each name, newest first. One read is enough unless many have failed."""
     if not names or not isinstance(driver, StoresFailedJobs):

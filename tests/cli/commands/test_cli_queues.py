@@ -26,7 +26,8 @@ INVALID_NAMES = ["a:b", "a b", "名前", "u\u0308ni", "\u00fcni", "x" * 81, "", 
     ],
 )
 def test_commands_reject_invalid_queue_names(shop: Any, command: list[str]) -> None:
-    for name in [*INVALID_NAMES, "a,b"]:
+    takes_several = command[0] in ("list", "failed", "retry", "flush")
+    for name in [*INVALID_NAMES, *(["a,b c", "a,"] if takes_several else ["a,b"])]:
         result = shop.invoke(*command, name)
 
         assert result.exit_code == 2

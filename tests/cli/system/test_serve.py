@@ -418,6 +418,15 @@ def test_a_worker_of_all_queues_is_listed_for_a_new_queue(host, monkeypatch):
     wait_until(lambda: (host.get("/workers/new"), host.get("/workers/mail")) == ("rest", "mail"), interval=0.2)
 
 
+def test_a_repeated_queue_option_is_reported_once_and_the_last_one_is_served(host):
+    host.start("--queue", "mail", "--queue=default", *SCRIPT)
+
+    wait_until(lambda: "worker started" in log(), interval=0.1)
+
+    assert log().count("--queue is repeated") == 1
+    assert "queues default." in log()
+
+
 def test_a_breakpoint_in_a_job_points_to_the_in_process_worker(host):
     host.start(*SCRIPT)
     wait_until(host.is_up, interval=0.1)
