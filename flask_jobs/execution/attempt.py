@@ -518,8 +518,12 @@ class Attempt(CurrentAttempt):
                     error.add_note(advice)
                 return Raised(error)
             case _:
-                release = self.release_for_outage(error)
-                return Raised(error) if release is None else replace(release, unhandled=error)
+                return self._outcome_of_error(error)
+
+    def _outcome_of_error(self, error: BaseException) -> Outcome:
+        if (release := self.release_for_outage(error)) is None:
+            return Raised(error)
+        return release if error is self._library_error else replace(release, unhandled=error)
 
 
 def scheduled_time(reservation: Reservation, default_zone: str) -> dt.datetime:

@@ -183,11 +183,7 @@ class ModelReferences:
         with marked_as_flushing(session), own_reads():
             for name in sorted({reference.model for reference in references}):
                 model = self._registry.model_named(name)
-                of_model = [reference for reference in references if reference.model == name]
-                if any(ColumnValue in map(type, reference.identity) for reference in of_model):
-                    # The key's type adapts to the server, which the dialect knows only once it has connected.
-                    session.connection(bind_arguments={"mapper": mapper_of(model)})
-                keys = {reference: self._key_of(reference) for reference in of_model}
+                keys = {reference: self._key_of(reference) for reference in references if reference.model == name}
                 rows |= query.load_latest(model, keys) if is_open else query.load(model, keys)
                 missing |= {reference: model for reference in keys if reference not in rows}
         # New instances include the related rows that were loaded eagerly.
@@ -230,9 +226,18 @@ def _convert(
     convert: Callable[..., object], key: PrimaryKey, mapper: Mapper[Any], session: SessionGetter
 ) -> PrimaryKey:
     return tuple(
-        convert(part, column.type, lambda: session().get_bind(mapper=mapper).dialect)
+        convert(part, column.type, lambda: _find_dialect(session(), mapper))
         for part, column in zip(key, mapper.primary_key, strict=True)
     )
+
+
+def _find_dialect(session: Session, mapper: Mapper[Any]) -> sa.Dialect:
+    """Return the model's dialect. Connect first if it has never connected, because a type adapts to the server."""
+    engine = session.get_bind(mapper=mapper).engine
+    if engine.dialect.server_version_info is None:
+        with suppress(exc.DBAPIError):  # the query reports an outage, unless the session sends it to another shard
+            engine.connect().close()
+    return engine.dialect
 
 
 def _to_stored(value: Any, column_type: TypeEngine[Any], find_dialect: Callable[[], sa.Dialect]) -> object:

@@ -124,7 +124,8 @@ def _initialize_dialect(engine: sa.Engine) -> None:
     `server_version_info` cannot tell whether that has happened: it is set while another thread is still initializing.
     """
     if engine.dialect not in _initialized:
-        engine.connect().close()
+        with engine.begin():  # a rollback would undo the app's changes if the pool shares one connection
+            pass
         _initialized.add(engine.dialect)
 
 

@@ -43,12 +43,23 @@ def _listen(engine: sa.Engine, stack: ExitStack) -> None:
         if clock.monotonic() - entry.info.get(_USED_AT, -math.inf) < _PING_AFTER:
             return
         try:
-            engine.dialect.do_ping(connection)
-            # On pg8000 the ping begins a transaction, which would swallow the writes of an autocommit connection.
-            engine.dialect.do_rollback(connection)
+            _ping(engine.dialect, connection)
         except (engine.dialect.loaded_dbapi.Error, OSError) as error:
             raise exc.DisconnectionError from error  # the pool then opens a new connection
 
     for name, listener in (("connect", mark_used), ("checkin", mark_used), ("checkout", ping_if_idle)):
         event.listen(engine.pool, name, listener, insert=True)  # the app's own listeners may use the connection
         stack.callback(event.remove, engine.pool, name, listener)
+
+
+def _ping(dialect: sa.Dialect, connection: Any) -> None:
+    """Test the connection without beginning or ending a transaction. A `StaticPool` hands out one that is in use."""
+    if dialect.driver != "pg8000" or connection.autocommit:
+        dialect.do_ping(connection)
+        return
+    # SQLAlchemy's ping would begin a transaction, which then swallows the writes of an autocommit connection.
+    connection.autocommit = True
+    try:
+        dialect.do_ping(connection)
+    finally:
+        connection.autocommit = False

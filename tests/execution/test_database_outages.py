@@ -18,6 +18,7 @@ from flask_jobs import (
     WithoutOverlapping,
     current_job,
 )
+from flask_jobs.events import job_processing
 from tests.support.apps import Note, Order, note
 from tests.support.processes import free_port
 from tests.support.stores import DAY, STORES, command, drain, on, warnings_in
@@ -207,6 +208,15 @@ def test_drain_does_not_raise_an_outage_while_rows_are_loaded(shop, jobs):
         dispatch(shop)
         with outage(shop):
             (result,) = fake.drain(raise_errors=True)
+
+    result.assert_released()
+
+
+def test_drain_does_not_raise_an_outage_while_rows_are_reloaded_for_a_unique_job(shop, jobs):
+    with jobs.fake() as fake, ExitStack() as stack:
+        dispatch(shop, unique="until_processing")
+        stack.enter_context(job_processing.connected_to(lambda *_, **__: stack.enter_context(outage(shop))))
+        (result,) = fake.drain(raise_errors=True)
 
     result.assert_released()
 

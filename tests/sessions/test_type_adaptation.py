@@ -126,3 +126,29 @@ def test_a_thread_waits_while_another_makes_the_first_connection(tmp_path):
     finally:
         may_finish.set()
         first.join()
+
+
+def test_the_first_read_keeps_what_a_test_has_flushed_to_an_in_memory_database():
+    model = define_model(sa.Integer, sa.Integer)
+    engine = sa.create_engine("sqlite://", poolclass=sa.StaticPool)
+    model.metadata.create_all(engine)
+
+    with orm.Session(engine) as of_test, orm.Session(engine) as of_job:
+        of_test.add(model(id=1))
+        of_test.flush()
+        assert list(read_plain_rows(of_job, orm.class_mapper(model), [1])) == [1]
+    engine.dispose()
+
+
+def test_a_converted_key_leaves_the_connection_to_the_apps_listener(shop, jobs):
+    model = jobs.model("item")(define_model(VersionedSku, sa.Integer))
+    model.metadata.create_all(shop.engine)
+    shop.session.add(item := model(id=Sku(1)))
+    shop.session.commit()
+    jobs.dispatch(jobs.task("read", max_attempts=1)(lambda item: None)(item))
+
+    def choose_schema(state):  # SQLAlchemy warns, and ignores the options, if the session has already connected
+        state.session.connection(execution_options={"schema_translate_map": {None: "main"}})
+
+    sa.event.listen(shop.session, "do_orm_execute", choose_schema)
+    jobs.work_one().assert_done()

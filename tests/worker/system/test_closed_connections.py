@@ -83,6 +83,24 @@ def test_a_ping_leaves_no_transaction_that_would_swallow_an_autocommit_write(ope
     assert committed(shop) == ["first", "audit 0", "audit 1", "audit 2"]
 
 
+@pytest.mark.parametrize("url", ["pg8000", "pymysql"], indirect=True)
+def test_a_ping_keeps_the_open_transaction_of_a_shared_connection(open_app, idle):
+    shop = open_app(poolclass=sa.StaticPool)
+
+    @shop.jobs.task("audit", max_attempts=1)
+    def audit():
+        shop.session.execute(sa.insert(Order).values(state="order"))
+        idle()
+        with shop.engine.begin() as connection:
+            connection.execute(sa.insert(Order).values(state="audit"))
+        shop.session.commit()
+
+    shop.jobs.dispatch(audit())
+    work(shop)
+
+    assert committed(shop) == ["order", "audit"]
+
+
 @pytest.mark.parametrize(("pre_ping", "is_idle", "pings"), [(False, False, 0), (False, True, 2), (True, True, 2)])
 def test_only_an_idle_connection_is_pinged_and_only_once(open_app, idle, monkeypatch, pre_ping, is_idle, pings):
     shop, sent, counts = open_app(pool_pre_ping=pre_ping), [], []
