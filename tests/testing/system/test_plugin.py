@@ -360,9 +360,14 @@ def test_the_app_fixture_is_set_up_if_possible_although_another_fixture_has_an_a
         test_not_flask=with_app_fixture("@pytest.fixture\ndef app(): return object()"),
         test_parametrized=with_app_fixture("@pytest.fixture(params=[1, 2])\ndef app(): return shop.create_app()"),
         test_dependent=with_app_fixture("@pytest.fixture\ndef app(jobs_fake): return shop.create_app()"),
+        test_indirect=with_app_fixture("@pytest.fixture\ndef app(request): return request.param"),
+        test_skipping=with_app_fixture("@pytest.fixture\ndef app(): pytest.skip('no server')"),
+        test_fake_first=with_app_fixture("@pytest.fixture\ndef app(): return ()").replace(
+            "client, jobs_fake", "jobs_fake, client"
+        ),
     )
 
-    assert "6 passed in" in output, output
+    assert "9 passed in" in output, output
 
 
 def test_strict_mode_fails_only_the_tests_that_cause_a_warning(tmp_path: Path) -> None:
