@@ -20,6 +20,7 @@ UNNAMED = {
     "cli/check.py": 1,
     "cli/log_output.py": 2,
     "cli/pools.py": 1,
+    "cli/queue_option.py": 1,
     "cli/serve.py": 1,
     "cli/work.py": 1,
     "dashboard/blueprint.py": 1,
