@@ -12,7 +12,7 @@ from pathlib import Path
 import sqlalchemy as sa
 
 from flask_jobs.drivers.database import open_engine
-from tests.support.processes import ServerProcess, free_port
+from tests.support.processes import ServerProcess, free_port, wait_until
 from tests.support.programs import program, unprivileged
 
 
@@ -40,6 +40,16 @@ class DatabaseServer(ServerProcess):
         finally:
             engine.dispose()
 
+    def execute(self, statement: str) -> object:
+        """Run the statement as the administrator, and return the first value of its result, if any."""
+        engine = open_engine(self.url)
+        try:
+            with engine.connect().execution_options(isolation_level="AUTOCOMMIT", no_parameters=True) as connection:
+                result = connection.exec_driver_sql(statement)
+                return result.scalar() if result.returns_rows else None
+        finally:
+            engine.dispose()
+
 
 class PostgresqlServer(DatabaseServer):
     """PostgreSQL. A graceful stop terminates open sessions."""
@@ -47,22 +57,14 @@ class PostgresqlServer(DatabaseServer):
     stop_signal = signal.SIGINT
     kill_signal = signal.SIGQUIT  # unlike SIGKILL, this also terminates its child processes
 
-    def __init__(self, folder: Path, *settings: str) -> None:
+    def __init__(self, folder: Path, *settings: str, primary: PostgresqlServer | None = None) -> None:
         user, data = unprivileged(), folder / "data"
-        initdb = _program("initdb", user)
         _give_to_user(folder, user)
-        init_options = [
-            "--pgdata",
-            data,
-            "--username",
-            "postgres",
-            "--auth",
-            "trust",
-            "--encoding",
-            "UTF8",
-            "--no-sync",
-        ]
-        _run([initdb, *init_options, "--no-locale"], user)
+        if primary is None:
+            _initialize_postgresql(data, user)
+        else:
+            _clone_postgresql(primary.url, data, user)
+        self._settings = settings
         self.url = sa.make_url(f"postgresql://postgres@127.0.0.1:{free_port()}/postgres")
         address = f"-D {data} -k {folder} -h 127.0.0.1 -p {self.url.port}".split()
         # Writes in the OS cache survive a server crash, and no test cuts the power.
@@ -72,6 +74,25 @@ class PostgresqlServer(DatabaseServer):
     @staticmethod
     def is_installed() -> bool:
         return all(program(name, user=unprivileged()) for name in ("initdb", "postgres"))
+
+    def start_standby(self, folder: Path, *, synchronous: bool = False) -> PostgresqlServer:
+        """Clone this running server into an empty folder, and return the standby once it is streaming.
+
+        With `synchronous`, commits on this server wait for the standby. The caller must stop the standby.
+        """
+        standby = PostgresqlServer(folder, *self._settings, primary=self)
+        standby.start()
+        if synchronous:
+            self.execute("ALTER SYSTEM SET synchronous_standby_names = '*'")
+            self.execute("SELECT pg_reload_conf()")
+        sync_state = "sync" if synchronous else "async"
+        streaming = f"SELECT 1 FROM pg_stat_replication WHERE state = 'streaming' AND sync_state = '{sync_state}'"
+        wait_until(lambda: self.execute(streaming), what="the standby to stream")
+        return standby
+
+    def promote(self) -> None:
+        """Promote this standby, and wait until it accepts writes."""
+        assert self.execute("SELECT pg_promote()"), "The standby was not promoted in time"
 
 
 class MariadbServer(DatabaseServer):
@@ -97,6 +118,18 @@ class MariadbServer(DatabaseServer):
     @staticmethod
     def is_installed() -> bool:
         return all(program(name, user=unprivileged()) for name in ("mariadb-install-db", "mariadbd"))
+
+
+def _initialize_postgresql(data: Path, user: str | None) -> None:
+    options = ["--username=postgres", "--auth=trust", "--encoding=UTF8", "--no-sync", "--no-locale"]
+    _run([_program("initdb", user), "--pgdata", data, *options], user)
+
+
+def _clone_postgresql(primary: sa.URL, data: Path, user: str | None) -> None:
+    # The one in PATH may belong to another version than the server.
+    pg_basebackup = _program("postgres", user).resolve().with_name("pg_basebackup")
+    source = [f"--host={primary.host}", f"--port={primary.port}", f"--username={primary.username}"]
+    _run([pg_basebackup, "--pgdata", data, *source, "--write-recovery-conf", "--checkpoint=fast", "--no-sync"], user)
 
 
 def _program(name: str, user: str | None) -> Path:
