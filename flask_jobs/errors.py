@@ -155,7 +155,15 @@ class StoreError(JobsError):
 
 
 class StoreRefused(StoreError):
-    """The store rejected the operation (disk full, locked, read-only). Nothing was written."""
+    """The store rejected the operation (disk full, locked, read-only). Nothing was written.
+
+    `is_temporary` means that the cause is the server's current state, such as a failover or a full disk, and not a
+    permission or a setting.
+    """
+
+    def __init__(self, *args: object, is_temporary: bool = False) -> None:
+        super().__init__(*args)
+        self.is_temporary = is_temporary
 
 
 class Stored(Enum):

@@ -41,6 +41,7 @@ _EXPLANATIONS = {
     "NOPERM": "the user lacks a permission; it needs all commands on the keys of the prefix",
     "NOTIME": "the TIME command is unavailable; allow it, or set the connection's 'clock' option to 'local'",
 }
+_TEMPORARY_REFUSALS = ("OOM", "READONLY", "MISCONF", "NOREPLICAS")
 _WRONG_TYPE = "WRONGTYPE"
 _UNAVAILABLE = ("LOADING", "MASTERDOWN", "CLUSTERDOWN", "TRYAGAIN", "BUSY", "UNBLOCKED")
 
@@ -220,7 +221,8 @@ class Server:
             ) from error
         error_class = _ReadOnly if code == "READONLY" else StoreRefused
         raise error_class(
-            f"Redis refused: {_EXPLANATIONS.get(code, first_line(error))}. Nothing was written."
+            f"Redis refused: {_EXPLANATIONS.get(code, first_line(error))}. Nothing was written.",
+            is_temporary=code in _TEMPORARY_REFUSALS,
         ) from error
 
 

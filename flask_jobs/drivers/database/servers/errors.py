@@ -68,6 +68,7 @@ class ErrorCodes(Generic[C]):
     bad_login: Collection[C]
     no_permission: Collection[C]
     read_only: Collection[C]
+    temporary: Collection[C]
     advice: Mapping[C, str]
 
     def error_for(self, code: C, message: str, where: str) -> JobsError | None:
@@ -75,7 +76,7 @@ class ErrorCodes(Generic[C]):
         if code in self.conflicts:
             why = self.advice.get(code, message)
             return TransactionConflict(
-                f"{where} rolled back a transaction after a conflict ({why}); nothing was written."
+                f"{where} rolled back a transaction after a conflict ({why}); nothing was written.", is_temporary=True
             )
         if code in self.no_tables:
             return SchemaMissing(
@@ -92,10 +93,12 @@ class ErrorCodes(Generic[C]):
         if code in self.read_only:
             return ReadOnly(
                 f"{where} refused: it is read-only; nothing was written. Point the URL at the primary. After a "
-                "failover, try again: a new connection is opened."
+                "failover, try again: a new connection is opened.",
+                is_temporary=True,
             )
         if code in self.advice:
-            return StoreRefused(f"{where} refused: {self.advice[code]}; nothing was written.")
+            message = f"{where} refused: {self.advice[code]}; nothing was written."
+            return StoreRefused(message, is_temporary=code in self.temporary)
         return None
 
 

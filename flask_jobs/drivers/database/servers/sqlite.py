@@ -177,12 +177,15 @@ def translate(error: sqlite3.Error, file: str) -> JobsError | None:
         case sqlite3.SQLITE_BUSY | sqlite3.SQLITE_LOCKED:
             return StoreRefused(
                 f"{file} stayed locked by another transaction for longer than the busy timeout; nothing was written. "
-                "Look for a transaction that stays open during slow work; if it is your own, commit it first."
+                "Look for a transaction that stays open during slow work; if it is your own, commit it first.",
+                is_temporary=True,
             )
         case sqlite3.SQLITE_INTERRUPT:
             return StoreRefused(f"Reading {file} timed out.")
         case sqlite3.SQLITE_FULL:
-            return StoreRefused(f"No space is left for {file}; nothing was written. Free space on its disk.")
+            return StoreRefused(
+                f"No space is left for {file}; nothing was written. Free space on its disk.", is_temporary=True
+            )
         case sqlite3.SQLITE_READONLY | sqlite3.SQLITE_PERM:
             return StoreRefused(
                 f"{file} is read-only; nothing was written. Give the process write access to the file and to its "

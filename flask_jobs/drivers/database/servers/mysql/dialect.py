@@ -239,6 +239,7 @@ _ERROR_CODES = ErrorCodes(
     no_permission={1142},
     # The server is read-only, or the transaction is read-only as a result.
     read_only={1290, 1792, 1836},
+    temporary={1021, 1114, 3024, 1969},
     advice={
         1205: "another transaction held a lock for too long. Look for one that stays open during slow work",
         1153: "a job is larger than max_allowed_packet. Increase that setting or reduce the job's size",

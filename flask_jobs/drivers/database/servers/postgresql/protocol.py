@@ -46,6 +46,7 @@ _ERROR_CODES = errors.ErrorCodes(
     bad_login={"28000", "28P01", "3D000"},
     no_permission={"42501"},
     read_only={"25006"},
+    temporary={"57014", "55P03", "53100"},
     advice={
         "57014": "a statement timed out. Check for long-held locks or an overloaded server",
         "55P03": "another transaction held a lock for too long. Look for one that stays open during slow work",
