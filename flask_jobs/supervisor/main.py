@@ -29,10 +29,10 @@ from ..operations.notes.stats import Stats
 from ..worker import main as worker_main
 from ..worker import stopping
 from ..worker.context import WorkerContext
-from ..worker.idle_connections import pinging_idle_connections
 from ..worker.outage import Outage, sleep
 from ..worker.settings import WorkerSettings, WorkSettings
 from ..worker.signals import BusyFlag, SignalReporter, handle_pause_signals
+from ..worker.stale_connections import replacing_stale_connections
 from ..worker.stopping import StopReason
 from .leader import LeaderTasks
 from .pool import Pool
@@ -90,7 +90,7 @@ def run(
 
 
 def _prepare_store(bound: BoundConnection, settings: WorkerSettings) -> StopReason | None:
-    """Prepare the store, retrying only while it is unavailable. Return a stop reason on timeout."""
+    """Prepare the store, retrying while it is unavailable or read-only. Return a stop reason on timeout."""
     outage, began = Outage(), clock.monotonic()
 
     def stop_reason() -> StopReason | None:
@@ -102,7 +102,9 @@ def _prepare_store(bound: BoundConnection, settings: WorkerSettings) -> StopReas
     while (reason := stop_reason()) is None:
         try:
             bound.driver.prepare()
-        except ConnectionLost as error:
+        except (ConnectionLost, StoreRefused) as error:
+            if isinstance(error, StoreRefused) and not error.is_temporary:
+                raise
             outage.record_failure(error)
             sleep(outage.next_delay(), until=lambda: stop_reason() is not None)
         else:
@@ -148,7 +150,7 @@ def _run_supervisor(
         leader.status,
         expected=expected_series(bound, settings.worker.known_queues),
     )
-    with pinging_idle_connections(bound.state), ExitStack() as stack:
+    with replacing_stale_connections(bound.state), ExitStack() as stack:
         for pool in supervisor.pools:
             report = partial(supervisor.report, pool, host=socket.gethostname(), version=bound.state.config.version)
             queues: Callable[[], Sequence[str]] = pool.settings.worker.find_queues

@@ -19,12 +19,12 @@ from ..scheduling.scheduler import Scheduler
 from ..sessions.internals import keep_more_connections
 from .context import JobBudget, WorkerContext
 from .fetcher import Fetcher
-from .idle_connections import pinging_idle_connections
 from .memory import over_fair_share, over_memory_limit
 from .process import SupervisedProcess, SupervisorHandle
 from .query_cancellation import StatementCanceller
 from .settings import WorkSettings
 from .signals import handle_pause_signals
+from .stale_connections import replacing_stale_connections
 from .stopping import StopReason, code_changed
 from .threads import WorkerThreads
 from .worker import Worker
@@ -129,7 +129,7 @@ def create_threads(
         write_locks=stack.enter_context(WriteLockMonitor()) if _uses_sqlite(bound) else None,
     )
     events.of_connection.process_started(settings.worker.queues)
-    with stack, statements.listening(), pinging_idle_connections(bound.state):
+    with stack, statements.listening(), replacing_stale_connections(bound.state):
         yield WorkerThreads(make, contexts)
 
 

@@ -41,7 +41,7 @@ def idle(monkeypatch):
         def monotonic(cls):
             return cls.now
 
-    monkeypatch.setattr("flask_jobs.worker.idle_connections.clock", Clock)
+    monkeypatch.setattr("flask_jobs.worker.stale_connections.clock", Clock)
     return lambda: setattr(Clock, "now", Clock.now + 60)
 
 
