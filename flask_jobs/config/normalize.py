@@ -296,7 +296,12 @@ _DRIVER_OPTIONS: Mapping[str, _Converters] = {
         "notify": _boolean,
         "pooler": _boolean,
     },
-    "redis": {"url": _url, "client": _text, "prefix": lambda value: None if value == "" else _prefix(value)},
+    "redis": {
+        "url": _url,
+        "client": _text,
+        "prefix": lambda value: None if value == "" else _prefix(value),
+        "wait_for_replicas": _boolean,
+    },
     "rabbitmq": {"url": _url, "store": _text, "prefix": _prefix, "queues": _mapping, "queue_type": _word},
     "sqs": {"region": _word, "endpoint": _url, "store": _text, "prefix": _prefix, "queues": _mapping},
 }

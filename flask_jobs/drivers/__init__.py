@@ -105,7 +105,7 @@ BUILT_IN: Mapping[str, DriverFactory] = {
     "database": BuiltIn(
         ".database", frozenset({"url", "direct_url", "pooler", "engine", "bind", "durable", "wal", "notify"})
     ),
-    "redis": BuiltIn(".redis", frozenset({"url", "prefix", "client"})),
+    "redis": BuiltIn(".redis", frozenset({"url", "prefix", "client", "wait_for_replicas"})),
     "rabbitmq": BuiltIn(
         ".brokers.rabbitmq", frozenset({"url", "store", "prefix", "queues", "queue_type"}), "amqp>=5.4", "rabbitmq"
     ),
@@ -147,6 +147,14 @@ def text_option(settings: ConnectionSettings, key: str) -> str | None:
     if value is None or isinstance(value, str):
         return value
     raise ConfigurationError(f"JOBS_CONNECTIONS[{settings.name!r}][{key!r}] must be text, not {type(value).__name__}.")
+
+
+def flag_option(settings: ConnectionSettings, key: str, *, default: bool) -> bool:
+    """Return a driver-specific setting. Raises `ConfigurationError` unless it is a bool."""
+    value = settings.options.get(key, default)
+    if isinstance(value, bool):
+        return value
+    raise ConfigurationError(f"JOBS_CONNECTIONS[{settings.name!r}][{key!r}] must be True or False, not {value!r}.")
 
 
 def first_line(error: BaseException) -> str:

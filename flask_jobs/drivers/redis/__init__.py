@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from ...config import ConnectionSettings
 from ...errors import ConfigurationError
-from .. import Surroundings, text_option
+from .. import Surroundings, flag_option, text_option
 
 if TYPE_CHECKING:
     from .driver import RedisDriver
@@ -51,6 +51,7 @@ def create_as(
         url = DEFAULT_URL if (configured := text_option(settings, "url")) is None else configured
         client = url if surroundings.answer_within is None else with_timeout(url, surroundings.answer_within)
     prefix = text_option(settings, "prefix")
+    wait_for_replicas = flag_option(settings, "wait_for_replicas", default=True)
     return extend(RedisDriver)(
         client,
         prefix=DEFAULT_PREFIX if prefix is None else prefix,
@@ -60,4 +61,6 @@ def create_as(
         keep_failed=settings.keep_failed,
         clock=settings.clock or ("local" if surroundings.testing else "store"),
         allow_eviction=EVICTION_CHECK in surroundings.silenced_checks,
+        # The dashboard's queries write nothing, and must not outlast their timeout.
+        wait_for_replicas=wait_for_replicas and surroundings.answer_within is None,
     )

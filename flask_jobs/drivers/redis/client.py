@@ -20,7 +20,7 @@ from ... import clock
 from ...errors import ConfigurationError, ConnectionLost, Stored, StoreRefused
 from .. import first_line
 from ..interruptible_wait import InterruptibleWait
-from .topology import ClusterTopology, PoolTopology, Topology, find_topology
+from .topology import ClusterTopology, PoolTopology, SentinelTopology, Topology, find_topology
 
 # The retry delays during a Cluster slot migration, in seconds. Following redirections would not help, because the keys
 # are split between two nodes and no script can run until the migration completes.
@@ -89,12 +89,13 @@ class Server:
 
     def __init__(self, topology: Topology) -> None:
         self._topology = topology
+        self._guard = topology.guard if isinstance(topology, SentinelTopology) else None
 
     @classmethod
-    def at(cls, url: str, *, key: str) -> Server:
+    def at(cls, url: str, *, key: str, wait_for_replicas: bool = True) -> Server:
         """Create a `Server` from a URL. `key` can be any of the connection's Redis keys."""
         try:
-            return cls(find_topology(url, key))
+            return cls(find_topology(url, key, wait_for_replicas=wait_for_replicas))
         except (ValueError, TypeError) as error:
             # urllib's error includes the invalid port, which is really the password if the "@" is missing.
             reason = "the port is invalid, or no '@' follows the password" if str(error).startswith("Port") else error
@@ -162,6 +163,8 @@ class Server:
     def _run_once(self, command: tuple[Part, ...], wait_for_reply: Callable[[Any], bool]) -> Any:
         pool, connection = self._checkout()
         try:
+            if self._guard is not None and wait_for_reply is _no_wait:  # a blocking command only awaits a notification
+                return self._guard.run(connection, command)
             connection.send_command(*command)
             if not wait_for_reply(connection):
                 connection.disconnect()  # also aborts the command on the server

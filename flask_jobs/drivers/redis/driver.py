@@ -63,6 +63,7 @@ class RedisDriver(
 
     All keys begin with `prefix` and `connection`, so drivers with the same values share their jobs. `clock` selects the
     server's clock ("store") or this host's clock ("local"). With `allow_eviction`, no eviction policy is reported.
+    `wait_for_replicas` applies only to a Sentinel URL (see `FailoverGuard`).
     """
 
     def __init__(
@@ -76,13 +77,17 @@ class RedisDriver(
         keep_failed: float | None = None,
         clock: Clock = "store",
         allow_eviction: bool = False,
+        wait_for_replicas: bool = True,
     ) -> None:
         self._allow_eviction = allow_eviction
         self.retry_after = retry_after
         self.keep_failed = keep_failed
         self._keys = KeyNames(prefix, connection)
         key = self._keys.prefix
-        self._server = Server.at(client, key=key) if isinstance(client, str) else Server.of(client, key=key)
+        if isinstance(client, str):
+            self._server = Server.at(client, key=key, wait_for_replicas=wait_for_replicas)
+        else:
+            self._server = Server.of(client, key=key)
         self._scripts = Scripts(self._server, key, remember_ids=remember_ids, retry_after=retry_after, clock=clock)
         self._lock_backend = RedisLockBackend(self._scripts)
         self._next_partition_scan_at = time.monotonic() + PARTITION_SCAN_INTERVAL

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from typing import Any
 
 from ...driver import locks
 from ...driver.locks import stored_key
 from ...driver.rate_limits import Quota, reopens
 from ...driver.validation import seconds as length
+from .failover import PrimaryReplaced
 from .scripts import Argument, Scripts, member
 from .values import decoded
 
@@ -34,28 +36,35 @@ class RedisLockBackend(locks.InspectableStore):
 
     def release_pair(self, holders: Mapping[str, locks.Holder]) -> None:
         """Release both locks in one script."""
-        self._scripts.run("release", *[part for key, each in holders.items() for part in (stored_key(key), each.id)])
+        self._change_lock("release", *[part for key, each in holders.items() for part in (stored_key(key), each.id)])
 
     def _acquire(
         self, holders: Mapping[str, locks.Holder], places: int, seconds: float
     ) -> list[locks.Held | locks.Taken]:
         slots = [part for key, holder in holders.items() for part in (stored_key(key), *_holder_arguments(holder))]
-        acquired, *taken = self._scripts.run("acquire", places, repr(length(seconds, what="seconds")), *slots)
+        acquired, *taken = self._change_lock("acquire", places, repr(length(seconds, what="seconds")), *slots)
         held: list[locks.Held | locks.Taken] = [locks.Held()] * acquired
         return [*held, locks.Taken(decoded(taken[0]), float(taken[1]), decoded(taken[2]))] if taken else held
 
     def extend(self, key: str, holder: locks.Holder, *, seconds: float) -> bool:
         """Extend the holder's slot to `seconds` from now. Returns false if the holder has lost it."""
-        return bool(self._scripts.run("extend", stored_key(key), holder.id, repr(length(seconds, what="seconds"))))
+        return bool(self._change_lock("extend", stored_key(key), holder.id, repr(length(seconds, what="seconds"))))
 
     def hand_over(self, key: str, holder: locks.Holder, to: locks.Holder, *, seconds: float) -> bool:
         """Pass the holder's slot to `to` without freeing it. Returns whether `to` now has a slot."""
         lifetime = repr(length(seconds, what="seconds"))
-        return bool(self._scripts.run("hand_over", stored_key(key), holder.id, *_holder_arguments(to), lifetime))
+        return bool(self._change_lock("hand_over", stored_key(key), holder.id, *_holder_arguments(to), lifetime))
 
     def release(self, key: str, holder: locks.Holder) -> bool:
         """Release the holder's slot. Returns whether a slot was held."""
-        return bool(self._scripts.run("release", stored_key(key), holder.id))
+        return bool(self._change_lock("release", stored_key(key), holder.id))
+
+    def _change_lock(self, script: str, *arguments: Argument) -> Any:
+        """Run a lock's script, and repeat it on the new primary after a failover. It is idempotent for its holder."""
+        try:
+            return self._scripts.run(script, *arguments)
+        except PrimaryReplaced:
+            return self._scripts.run(script, *arguments)
 
     def book(self, quotas: Sequence[Quota], *, owner: str, name: str, ahead: bool = True) -> locks.Granted | locks.Turn:
         """Count one job start against every quota. If any quota is exhausted, none of them is changed."""
@@ -98,7 +107,7 @@ class RedisLockBackend(locks.InspectableStore):
 
     def free(self, hold: locks.Hold) -> bool:
         """Force-release a lock slot. Returns false if its holder no longer holds a slot."""
-        return bool(self._scripts.run("release", hold.key, hold.holder))
+        return bool(self._change_lock("release", hold.key, hold.holder))
 
     def turns(self, *, limit: int = 50) -> list[locks.BookedTurn]:
         """Return the unexpired rate limit reservations, ordered by expiry."""

@@ -17,9 +17,11 @@ from redis.cluster import ClusterNode
 from redis.connection import parse_url, to_bool
 from redis.exceptions import AuthenticationError, RedisError
 from redis.retry import Retry
-from redis.sentinel import MasterNotFoundError, Sentinel
+from redis.sentinel import MasterNotFoundError, Sentinel, SentinelConnectionPool
 
 from ...config.urls import ENCODE_PASSWORD, has_unescaped_password
+from .failover import FailoverGuard
+from .sentinels import SentinelGroup
 
 CONNECT_TIMEOUT = 2.0
 """The default connect timeout in seconds. The URL can override it (``?socket_connect_timeout=``)."""
@@ -94,7 +96,7 @@ class QuickPool(redis.ConnectionPool):
 
 
 class PoolTopology:
-    """A single server, or the primary that a Sentinel reports."""
+    """The server that a connection pool leads to."""
 
     def __init__(self, pool: redis.ConnectionPool, *, is_owned: bool) -> None:
         self._pool = pool
@@ -117,6 +119,31 @@ class PoolTopology:
         """Close the connections, unless the caller owns them. They reopen with the next command."""
         if self._is_owned:
             self._pool.disconnect(inuse_connections=in_use)
+
+
+class SentinelTopology(PoolTopology):
+    """The primary that the Sentinels report. If there is a `guard`, commands must be sent through it."""
+
+    _pool: SentinelConnectionPool
+
+    def __init__(self, pool: SentinelConnectionPool, guard: FailoverGuard | None) -> None:
+        super().__init__(pool, is_owned=True)
+        self.guard = guard
+
+    def pool(self) -> redis.ConnectionPool:
+        """Return the connection pool, without connections to a primary that is known to have been replaced."""
+        if self.guard is not None and self.guard.find_primary() not in (self._pool.master_address, None):
+            # The pool notices the new address, and drops its connections to the old one.
+            self._pool.get_master_address()  # type: ignore[no-untyped-call]  # redis-py leaves it untyped
+        return self._pool
+
+    def close(self, *, in_use: bool = True) -> None:
+        """Close the connections to the primary and the Sentinels. They reopen with the next command."""
+        super().close(in_use=in_use)
+        for sentinel in self._pool.sentinel_manager.sentinels:
+            sentinel.connection_pool.disconnect(inuse_connections=in_use)
+        if self.guard is not None:
+            self.guard.close(in_use=in_use)
 
 
 class ClusterTopology:
@@ -158,7 +185,7 @@ class ClusterTopology:
                 node.redis_connection.connection_pool.disconnect(inuse_connections=False)
 
 
-def find_topology(url: str, key: str) -> Topology:
+def find_topology(url: str, key: str, *, wait_for_replicas: bool = True) -> Topology:
     """Return the topology for a URL. Raises `ValueError` or `TypeError` if the URL is invalid."""
     if has_unescaped_password(url):
         raise ValueError(ENCODE_PASSWORD)
@@ -166,11 +193,16 @@ def find_topology(url: str, key: str) -> Topology:
     url = re.sub(r"(?i)(?<=ssl_cert_reqs=)(?:ssl\.)?(?:CERT_)?(\w+)", lambda found: found[1].lower(), url)
     if url.startswith(("redis+cluster://", "rediss+cluster://")):
         return _cluster_topology(url.replace("+cluster", "", 1), key)
-    is_sentinel = url.startswith(("redis+sentinel://", "rediss+sentinel://"))
-    pool = _sentinel_pool(url) if is_sentinel else QuickPool.from_url(url, **_default_options())
-    # An unknown option raises `TypeError` now, rather than on the first command.
-    pool.connection_class(**pool.connection_kwargs)
+    if url.startswith(("redis+sentinel://", "rediss+sentinel://")):
+        return _sentinel_topology(url, wait_for_replicas=wait_for_replicas)
+    pool = QuickPool.from_url(url, **_default_options())
+    _check_options(pool)
     return PoolTopology(pool, is_owned=True)
+
+
+def _check_options(pool: redis.ConnectionPool) -> None:
+    """Raise `TypeError` for an unknown option now, rather than on the first command."""
+    pool.connection_class(**pool.connection_kwargs)
 
 
 def _cluster_topology(url: str, key: str) -> ClusterTopology:
@@ -231,8 +263,17 @@ class _Sentinel(Sentinel):
     redis-py's own error either omits the reasons or exposes the Sentinels' passwords.
     """
 
+    guard: FailoverGuard | None = None
+
     def discover_master(self, service_name: str) -> tuple[str, int]:
         """Return the primary's host and port."""
+        address = self._ask_in_turn(service_name)
+        if self.guard is None:
+            return address
+        # During a failover, the first Sentinel that answers may still name the old primary.
+        return self.guard.find_primary(is_connecting=True) or address
+
+    def _ask_in_turn(self, service_name: str) -> tuple[str, int]:
         errors: list[RedisError] = []
         for index, sentinel in enumerate(self.sentinels):
             try:
@@ -250,25 +291,28 @@ class _Sentinel(Sentinel):
         raise kind(f"no Sentinel reports a primary named {service_name!r}: {reasons}")
 
 
-def _sentinel_pool(url: str) -> redis.ConnectionPool:
+def _sentinel_topology(url: str, *, wait_for_replicas: bool) -> SentinelTopology:
     parts = urlsplit(url)
     credentials, _, hosts = parts.netloc.rpartition("@")
     username, _, password = credentials.partition(":")
     service, _, database = parts.path.strip("/").partition("/")
     if not hosts or not service:
         raise ValueError("the URL has no Sentinel host or no service name")
-    addresses = [urlsplit(f"//{entry}") for entry in hosts.split(",")]
+    entries = [urlsplit(f"//{entry}") for entry in hosts.split(",")]
+    addresses: list[Any] = [(entry.hostname, entry.port or 26379) for entry in entries]
     options = parse_qsl(parts.query)
     for_primary, for_sentinels = _typed(options, of_sentinels=False), _typed(options, of_sentinels=True)
     common = {**_default_options(), "ssl": parts.scheme.startswith("rediss"), **for_primary}
     own = {"username": unquote(username) or None, "password": unquote(password) or None, "db": int(database or 0)}
     # Sentinels use the same connection and TLS options as the primary, but not its credentials or database.
     shared = {name: value for name, value in common.items() if name in _default_options() or name.startswith("ssl")}
-    sentinel: Any = _Sentinel(  # type: ignore[no-untyped-call]  # redis-py leaves it untyped
-        [(address.hostname, address.port or 26379) for address in addresses], sentinel_kwargs=shared | for_sentinels
-    )
-    pool: redis.ConnectionPool = sentinel.master_for(service, **own | common).connection_pool
-    return pool
+    settings = shared | for_sentinels
+    sentinel: Any = _Sentinel(addresses, sentinel_kwargs=settings)  # type: ignore[no-untyped-call]  # by redis-py
+    if wait_for_replicas:
+        sentinel.guard = FailoverGuard(SentinelGroup(addresses, service, settings))
+    pool = sentinel.master_for(service, **own | common).connection_pool
+    _check_options(pool)
+    return SentinelTopology(pool, sentinel.guard)
 
 
 def _typed(options: Sequence[tuple[str, str]], *, of_sentinels: bool) -> dict[str, Any]:
