@@ -1,4 +1,4 @@
-"""Read-only monitoring queries for blocked partitions and bulk job state lookups."""
+"""Read-only monitoring queries for blocked partitions, job states and the server's mode."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _IS_WAITING = jobs.c.state == constant(WAITING)
 
 
 class Diagnostics(DatabaseBase, FindsStoppedPartitions, ReportsJobStates):
-    """Monitoring queries, all served by indexes."""
+    """Monitoring queries, none of which scans a table."""
 
     def job_states(self, job_ids: Collection[str]) -> Mapping[str, JobState]:
         """Return the state of each stored or failed job."""
@@ -45,6 +45,12 @@ class Diagnostics(DatabaseBase, FindsStoppedPartitions, ReportsJobStates):
             return 0
         params = {"job_id": envelope.id, "queue": partition.queue, "partition": float(partition.number)}
         return int(self.read_autocommit(self._diagnostic_statements.behind, params)[0][0])
+
+    def is_in_read_only_mode(self) -> bool:
+        """Whether the server is in a read-only mode that still lets administrators write."""
+        if (statement := self.dialect.read_only_mode) is None:
+            return False
+        return self.read_autocommit(statement, {})[0][0] not in (0, "OFF")  # MariaDB 12 has named modes
 
     @cached_property
     def _diagnostic_statements(self) -> _DiagnosticStatements:

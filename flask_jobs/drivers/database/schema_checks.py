@@ -17,7 +17,14 @@ from .direct_url import DirectUrl
 from .outcomes.access import OutcomeAccess
 from .servers.dialect import Dialect
 from .servers.engines import dialect_of, engine_beside
-from .servers.errors import DIRECT_URL_WARNING, POOLER_WARNING, NotAllowed, Translation, describe_lagging_sequence
+from .servers.errors import (
+    DIRECT_URL_WARNING,
+    POOLER_WARNING,
+    NotAllowed,
+    ReadOnly,
+    Translation,
+    describe_lagging_sequence,
+)
 
 logger = logging.getLogger(__name__)
 
@@ -54,6 +61,8 @@ class SchemaChecks(Driver):
         """
         try:
             self.create_tables()
+        except ReadOnly:  # no job can run yet, and the upgrade will succeed after the failover
+            raise
         except (SchemaMissing, StoreRefused) as error:
             if not self.has_tables():
                 raise
@@ -279,6 +288,8 @@ class SchemaChecks(Driver):
             schema.create_tables(connection, missing)
         except sa.exc.DBAPIError as error:
             translated = self.dialect.translate(error, self.engine, Stored.NO)
+            if isinstance(translated, ReadOnly):
+                connection.invalidate()  # after a failover, a new connection reaches the new primary
             if not isinstance(translated, NotAllowed):
                 raise
             if found:

@@ -16,7 +16,7 @@ from ...errors import (
 )
 from ...worker.settings import WorkSettings
 from ..findings import Finding
-from ..health.availability import check_server
+from ..health.availability import find_problems
 
 
 class WorkerPlan(NamedTuple):
@@ -108,7 +108,7 @@ class Deployment:
 
     def _check_store(self, bound: BoundConnection) -> list[Finding]:
         try:
-            return check_server(bound.name, bound.driver)
+            return find_problems(bound.name, bound.driver)
         except ConnectionLost as error:
             self._unreachable.add(bound.name)
             return [Finding("store", str(error), connection=bound.name)]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Protocol, runtime_checkable
 
 from ... import clock
 from ...driver import Driver
@@ -14,6 +15,13 @@ CLOCK_TOLERANCE = 5.0
 """The acceptable clock skew between this host and a store, in seconds."""
 
 
+@runtime_checkable
+class _Database(Protocol):
+    """Identifies the database driver without importing it, which would load SQLAlchemy."""
+
+    def is_in_read_only_mode(self) -> bool: ...
+
+
 def check_store(connection: str, driver: Driver) -> list[Finding]:
     """Check a store's availability, schema, settings and clock."""
     try:
@@ -23,7 +31,22 @@ def check_store(connection: str, driver: Driver) -> list[Finding]:
 
 
 def check_server(connection: str, driver: Driver) -> list[Finding]:
-    """Check a store's schema and settings. Raises `ConnectionLost` if it is unavailable."""
+    """Check a store's schema, settings and read-only mode. Raises `ConnectionLost` if it is unavailable."""
+    return find_problems(connection, driver) or list(_check_read_only_mode(connection, driver))
+
+
+def _check_read_only_mode(connection: str, driver: Driver) -> Iterator[Finding]:
+    if isinstance(driver, _Database) and driver.is_in_read_only_mode():
+        problem = (
+            f"The server of connection {connection} is read-only, but its user is privileged and can still write. If "
+            "the server is a replica or a demoted primary, jobs that are stored there can be lost."
+        )
+        advice = "Point the URL at the primary, and connect as a user without SUPER or an equivalent privilege."
+        yield Finding("store", problem, advice, connection=connection, may_be_intended=True)
+
+
+def find_problems(connection: str, driver: Driver) -> list[Finding]:
+    """Return what keeps a store from working. Raises `ConnectionLost` if it is unavailable."""
     try:
         return [Finding("store", problem, connection=connection) for problem in driver.problems()]
     except StoreRefused as error:

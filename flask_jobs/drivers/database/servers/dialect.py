@@ -70,6 +70,9 @@ class Dialect(ABC):
     charsets: ClassVar[Statement | None] = None
     """Selects the character sets that stored text is converted through. None means that any text can be stored."""
 
+    read_only_mode: ClassVar[Statement | None] = None
+    """Selects the server's read-only setting, if administrators are exempt from it."""
+
     has_schemas: ClassVar[bool] = True
     """Whether the same table name may resolve differently on different connections."""
 

@@ -18,7 +18,8 @@ from ..dialect import Columns, Condition, Rows, Select, SingleStatement, Stateme
 from ..errors import (
     SERVER_TOO_SLOW,
     ErrorCodes,
-    TransactionConflict,
+    NotAllowed,
+    ReadOnly,
     driver_error,
     lost_connection,
     pool_timeout,
@@ -55,6 +56,8 @@ class Mysql(base.Dialect):
     # The server reads its statistics when it opens a table, which may have been before many jobs were stored.
     refresh_statistics = Statement("SHOW INDEX FROM flask_jobs", None)
 
+    read_only_mode = Statement("SELECT @@global.read_only", None)
+
     charsets = Statement(
         "SELECT @@character_set_client UNION SELECT @@character_set_connection UNION "
         "SELECT character_set_name FROM information_schema.columns WHERE table_schema = DATABASE() "
@@ -69,7 +72,9 @@ class Mysql(base.Dialect):
             connection.exec_driver_sql("SELECT version FROM flask_jobs_schema LIMIT 1 FOR UPDATE SKIP LOCKED").all()
         except sa.exc.DBAPIError as error:
             own = translate(error, connection.engine, Stored.NO)
-            if isinstance(own, ConnectionLost | TransactionConflict):
+            if isinstance(own, ReadOnly | NotAllowed):  # the server has parsed the statement, so it is recent enough
+                return
+            if isinstance(own, ConnectionLost) or (isinstance(own, StoreRefused) and own.is_temporary):
                 raise
             raise ConfigurationError(
                 f"{mask_password(connection.engine.url)} cannot store jobs: it does not support FOR UPDATE SKIP "
@@ -237,8 +242,8 @@ _ERROR_CODES = ErrorCodes(
     # encryption. The last three are client-side codes.
     bad_login={1044, 1045, 1049, 1130, 1251, 1698, 1820, 1862, 3118, 3159, 4151, 2026, 2059, 2061},
     no_permission={1142},
-    # The server is read-only, or the transaction is read-only as a result.
-    read_only={1290, 1792, 1836},
+    # The server or InnoDB is read-only, or the transaction is read-only as a result.
+    read_only={1036, 1290, 1792, 1836, 1874},
     temporary={1021, 1114, 3024, 1969},
     advice={
         1205: "another transaction held a lock for too long. Look for one that stays open during slow work",

@@ -40,12 +40,14 @@ NAME_TAKEN = "42P05"
 PREPARED_INVALID = {"26000", "0A000"}
 """The SQLSTATEs for a prepared statement that is unknown, or whose table has changed since it was prepared."""
 
+_READ_ONLY = "25006"
+
 _ERROR_CODES = errors.ErrorCodes(
     conflicts={"40001", "40P01"},
     no_tables={"42P01", "42703", "3F000"},
     bad_login={"28000", "28P01", "3D000"},
     no_permission={"42501"},
-    read_only={"25006"},
+    read_only={_READ_ONLY},
     temporary={"57014", "55P03", "53100"},
     advice={
         "57014": "a statement timed out. Check for long-held locks or an overloaded server",
@@ -83,7 +85,7 @@ def _code_of(error: BaseException) -> str:
 
 
 def _refused(code: str, cause: BaseException, where: str) -> JobsError | None:
-    translated = _ERROR_CODES.error_for(code, _message(cause), where)
+    translated = _ERROR_CODES.error_for(_READ_ONLY if _is_from_standby(code, cause) else code, _message(cause), where)
     if translated is not None:
         return translated
     if code == "23505" and re.search(r"\bflask_jobs(_failed|_ended|_outcomes)?_pkey\b", str(cause)):
@@ -96,6 +98,12 @@ def _refused(code: str, cause: BaseException, where: str) -> JobsError | None:
     if code[:2] in ("53", "57", "58", "XX", "54", "22", "23", "25"):
         return errors.refused_statement(_message(cause), where)
     return None
+
+
+def _is_from_standby(code: str, cause: BaseException) -> bool:
+    """Whether a standby has rejected a statement, even a read, because the default isolation level is serializable."""
+    # The message may be translated, but the name of the setting is not.
+    return code == "0A000" and "default_transaction_isolation" in str(cause)
 
 
 def _denial(cause: BaseException, url: sa.URL) -> str | None:
