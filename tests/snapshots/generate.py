@@ -59,6 +59,7 @@ def _named(server: str) -> list[tuple[str, str]]:
     match server:
         case "postgresql":
             found.append(("sessions.transaction_settings", sessions.transaction_settings(None, durable=False)[:-2]))
+            found.append(("Postgresql.begin_replicated", f"SELECT {sessions.UNFLUSHED_UNLESS_REPLICATED}"))
             found.append(("sessions.configure_session", sessions.configuration(":backend_pid", sessions.Session())))
         case "mysql":
             found += [("engines.prepare_session", text) for text in engines._MYSQL_SESSION]

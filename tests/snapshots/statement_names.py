@@ -8,6 +8,7 @@ STATEMENTS: Mapping[str, str] = {
     # sessions
     "sessions.configure_session": "Once for each connection of the driver's own, if no pooler is between.",
     "sessions.transaction_settings": "Before a transaction in any other session.",
+    "Postgresql.begin_replicated": "With the BEGIN of a transaction that grants or extends a lock.",
     "engines.prepare_session": "Once for each connection of the driver's own.",
     "DatabaseDriver._select_now": "jobs, find, held, retry: reads the server's time.",
     "DatabaseDriver._write_nothing": "pop, wait: an idle worker checks that the server accepts writes. Matches no row.",

@@ -71,19 +71,24 @@ class DatabaseBase(SchemaChecks, KeepsHistory):
         return RateLimits(self.compile)
 
     @contextmanager
-    def writing(self, *, durable: bool = True, busy_timeout: float | None = None) -> Iterator[OwnTransaction]:
+    def writing(
+        self, *, durable: bool = True, replicated: bool = False, busy_timeout: float | None = None
+    ) -> Iterator[OwnTransaction]:
         """Open a read-write transaction. Commit on success, roll back on error.
 
-        Unless `durable` is set, the commit may skip the disk flush, and be lost in a power failure. `busy_timeout`
-        is only for SQLite, and sets how many seconds to wait for the write lock.
+        Unless `durable` is set, the commit may skip the disk flush, and be lost in a power failure. With
+        `replicated`, it still waits for a synchronous standby. `busy_timeout` is only for SQLite, and sets how many
+        seconds to wait for the write lock.
         """
         renewals = self.deferred_renewals
         with self.translating() as translation, self.checkout() as connection:
             try:
-                if busy_timeout is None:
-                    self.dialect.begin(connection, durable=durable)
-                else:
+                if busy_timeout is not None:
                     begin_within(connection, busy_timeout)
+                elif replicated and not durable:
+                    self.dialect.begin_replicated(connection)
+                else:
+                    self.dialect.begin(connection, durable=durable)
                 transaction = self._transaction(connection)
                 applied = () if renewals is None else renewals.apply(transaction)
                 try:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextlib import AbstractContextManager
 from itertools import count
 from typing import Any
 
@@ -74,13 +75,17 @@ class Locks(InspectableStore):
         """Acquire both locks in one transaction."""
         return self._acquire_each([self._begin_acquiring(key, holder, 1, seconds) for key, holder in holders.items()])
 
+    def _granting(self) -> AbstractContextManager[OwnTransaction]:
+        """Open a transaction that grants a slot. A standby that missed it would grant it again once promoted."""
+        return self._database.writing(durable=False, replicated=True)
+
     def _acquire(self, row: Mapping[str, object]) -> Held | Taken:
         return self._acquire_each([row])[0]
 
     @retry_on_conflict
     def _acquire_each(self, rows: Sequence[Mapping[str, object]]) -> list[Held | Taken]:
         results: list[Held | Taken] = []
-        with self._database.writing(durable=False) as transaction:
+        with self._granting() as transaction:
             for row in rows:
                 results.append(self._acquire_within(transaction, row))
                 if isinstance(results[-1], Taken):
@@ -101,7 +106,7 @@ class Locks(InspectableStore):
     def extend(self, key: str, holder: Holder, *, seconds: float) -> bool:
         """Extend the slot to `seconds` from now. Return False if the holder has lost it."""
         row = {"lock_key": stored_key(key), "lock_holder": holder.id, "seconds": length(seconds, what="seconds")}
-        with self._database.writing(durable=False) as transaction:
+        with self._granting() as transaction:
             if holder.delivery is not None:
                 # A job holds its slot for the duration of its lease, which the worker renews.
                 return bool(transaction.rows(self._is_held, row))
@@ -112,7 +117,7 @@ class Locks(InspectableStore):
         """Pass the holder's slot to `to` without freeing it. Return whether `to` now has a slot."""
         row = {"lock_key": stored_key(key), "places": _ALL_PLACES}
         row |= self._holder_parameters(to, length(seconds, what="seconds"))
-        with self._database.writing(durable=False) as transaction:
+        with self._granting() as transaction:
             transaction.rows(self._rows, row)  # locks the rows, as `acquire` does
             row["now"] = clock.now()
             places = {holder_id: place for place, holder_id, _, _ in transaction.rows(self._live, row)}

@@ -121,6 +121,10 @@ class Dialect(ABC):
         Unless `durable` is set, the commit may skip the disk flush, and be lost in a power failure.
         """
 
+    def begin_replicated(self, connection: PoolProxiedConnection) -> None:
+        """Like `begin`. The commit may skip the disk flush, unless it has to wait for a synchronous standby."""
+        self.begin(connection, durable=False)
+
     def commit(self, connection: PoolProxiedConnection) -> None:
         """Commit the transaction."""
         connection.commit()

@@ -129,6 +129,10 @@ class Postgresql(OnConflictDialect):
         session = self._prepared.session(connection)
         connection.cursor().execute(f"BEGIN; {sessions.transaction_settings(session, durable=durable)}")
 
+    def begin_replicated(self, connection: PoolProxiedConnection) -> None:
+        settings = sessions.transaction_settings(self._prepared.session(connection), durable=True)
+        connection.cursor().execute(f"BEGIN; {settings}SELECT {sessions.UNFLUSHED_UNLESS_REPLICATED}")
+
     def commit(self, connection: PoolProxiedConnection) -> None:
         connection.cursor().execute("COMMIT")
 

@@ -1,7 +1,8 @@
 """Fast paths for PostgreSQL: acquire a free lock, or charge rate limits that have capacity, in one round trip.
 
 Other cases fall back to the transactions in `locks.py` and `rate_limits.py`. Both paths lock and write the same rows,
-so they cannot interfere with each other. Neither path flushes its commit to disk.
+so they cannot interfere with each other. Neither path flushes its commit to disk, except that granting a lock waits for
+a synchronous standby.
 """
 
 from __future__ import annotations
@@ -16,19 +17,20 @@ from ...lock_backend import DatabaseLockBackend
 from ...schema import RESERVED
 from ..errors import retry_on_conflict
 from .dialect import text_statement
+from .sessions import UNFLUSHED_UNLESS_REPLICATED
 
 # Inserts the lowest slot that has no row. The primary key resolves races between concurrent inserts.
-_TAKE_UNUSED = """
+_TAKE_UNUSED = f"""
 WITH used AS MATERIALIZED (SELECT place, holder FROM flask_jobs_locks WHERE key = %(lock_key)s::text)
 INSERT INTO flask_jobs_locks (key, place, holder, job_id, seq, token, until)
 SELECT %(lock_key)s::text, c.place, %(lock_holder)s::text, %(lock_job)s::text, %(lock_seq)s::bigint,
-    %(lock_token)s::text, {now} + %(seconds)s::float8
+    %(lock_token)s::text, {{now}} + %(seconds)s::float8
 FROM (SELECT 0 UNION ALL SELECT place + 1 FROM used) AS c(place)
 WHERE c.place < %(places)s::int AND c.place NOT IN (SELECT place FROM used)
     AND NOT EXISTS (SELECT FROM used WHERE holder = %(lock_holder)s::text)
 ORDER BY c.place LIMIT 1
 ON CONFLICT (key, place) DO NOTHING
-RETURNING set_config('synchronous_commit', 'off', true)"""
+RETURNING {UNFLUSHED_UNLESS_REPLICATED}"""
 
 _RELEASE = """
 DELETE FROM flask_jobs_locks WHERE key = %(lock_key)s::text AND holder = %(lock_holder)s::text
@@ -41,7 +43,7 @@ WITH first AS (
     VALUES (%(lock_key)s::text, 0, %(lock_holder)s::text, %(lock_job)s::text, %(lock_seq)s::bigint,
         %(lock_token)s::text, {{now}} + %(seconds)s::float8)
     ON CONFLICT (key, place) DO NOTHING
-    RETURNING *, set_config('synchronous_commit', 'off', true)
+    RETURNING *, {UNFLUSHED_UNLESS_REPLICATED}
 ),
 second AS (
     INSERT INTO flask_jobs_locks (key, place, holder, job_id, seq, token, until)

@@ -63,6 +63,11 @@ _CONFIGURE_SESSION = "SELECT {}, {} WHERE pg_backend_pid() = {{pid}}".format(
 
 _UNFLUSHED = "SET LOCAL synchronous_commit = off"
 
+UNFLUSHED_UNLESS_REPLICATED = (
+    "CASE current_setting('synchronous_standby_names') WHEN '' THEN set_config('synchronous_commit', 'off', true) END"
+)
+"""An expression that lets the transaction's commit skip the disk flush, unless there is a synchronous standby."""
+
 # Stop using a session this many seconds before its idle timeout, because a statement could be lost.
 _IDLE_MARGIN = 0.5
 
