@@ -145,8 +145,12 @@ class StoreError(JobsError):
     If a dispatch raises the error, `packages` are the jobs, chains and batches that may not have been stored. Use
     `Jobs.push_again` to retry them. `ids` lists their ids, using the first job's id for a chain. `connections` gives
     the connection name for each id.
+
+    `is_temporary` means that the cause is the server's current state, such as a restart, a failover or a full disk,
+    and not a permission or a setting.
     """
 
+    is_temporary = False
     packages: tuple[Package, ...] = ()
     ids: tuple[str, ...] = ()
     not_cancelled: tuple[str, ...] = ()
@@ -155,11 +159,7 @@ class StoreError(JobsError):
 
 
 class StoreRefused(StoreError):
-    """The store rejected the operation (disk full, locked, read-only). Nothing was written.
-
-    `is_temporary` means that the cause is the server's current state, such as a failover or a full disk, and not a
-    permission or a setting.
-    """
+    """The store rejected the operation (disk full, locked, read-only). Nothing was written."""
 
     def __init__(self, *args: object, is_temporary: bool = False) -> None:
         super().__init__(*args)
@@ -180,6 +180,8 @@ class ConnectionLost(StoreError):
     `stored` indicates whether the push was stored. If it is `Stored.UNKNOWN`, repeat the push with `Jobs.push_again` or
     with the same id. Either way, each job is stored only once.
     """
+
+    is_temporary = True
 
     def __init__(self, message: str, *, stored: Stored = Stored.NO) -> None:
         super().__init__(message)

@@ -10,6 +10,7 @@ frees it. In a separate store the holder may belong to any connection or app, so
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 
 from .._internal.redaction import redact
@@ -18,8 +19,10 @@ from ..driver import Inspectable, history
 from ..driver.envelope import WaitingLine
 from ..driver.locks import Held, Holder, Taken
 from ..driver.stored import State
+from ..errors import ConnectionLost, Stored
 from ..registry.limits import LockBackend
 from .lock_holders import find_kept_holder, holders_by_key, is_mirror, is_semaphore, kept_holder
+from .lock_releases import release_or_retry, retry_release
 
 KEPT_SECONDS = 600.0
 """How long a job that has yielded keeps its lock. This leaves time for the workers to restart during a deploy."""
@@ -71,7 +74,12 @@ class AttemptLock:
 
     def acquire(self) -> Taken | None:
         """Acquire the keys until the attempt ends. Return what blocks the job, if anything."""
-        taken = self._acquire_keys()
+        try:
+            taken = self._acquire_keys()
+        except ConnectionLost as error:
+            if error.stored is not Stored.NO and not self.shares_connection:  # the store may have granted a key
+                self.run.cleanups.insert(0, self._release_unconfirmed)
+            raise
         if (self._acquired or taken) and not self._was_kept and self._should_have_kept():
             self.run.warn("lock-lost", _LOST.format(minutes=KEPT_SECONDS / 60))
         return taken
@@ -114,6 +122,17 @@ class AttemptLock:
                 return result
         return None
 
+    def _release_unconfirmed(self) -> None:
+        for key, holder in self.holders.items():
+            if (self.store, key) not in self.run.held_locks:
+                retry_release(partial(self.store.release, key, holder), seconds=self._seconds)
+
+    def _release(self, release: Callable[[], object]) -> None:
+        if self.shares_connection:  # the keys are also freed when the job is settled
+            release()
+        else:
+            release_or_retry(release, seconds=self._seconds)
+
     def _extend(self) -> bool:
         """Extend the acquired keys. Return False if one was lost."""
         return all(self.store.extend(key, holder, seconds=self._seconds) for key, holder in self._acquired.items())
@@ -132,7 +151,7 @@ class AttemptLock:
         if self._seconds_to_keep(None) > 0:  # these cleanups run next
             self.run.cleanups += [partial(self._keep_or_release, key) for key in self.holders]
         else:
-            self.store.release_pair(self.holders)
+            self._release(partial(self.store.release_pair, self.holders))
 
     def _acquire_key(self, key: str) -> Held | Taken:
         result = self.store.acquire(key, self.holders[key], places=self._limit, seconds=self._seconds)
@@ -168,10 +187,11 @@ class AttemptLock:
         if self._limit == 1 and (seconds := self._seconds_to_keep(kept_until)) > 0:
             job = kept_holder(self._job_id, shares_connection=self.shares_connection)
             kept = holders_by_key(self._key, job, 1)[key]
-            self.run.undo.append(partial(self.store.release, key, kept))  # the job may yet be stopped or failed
+            # The job may yet be stopped or failed.
+            self.run.undo.append(partial(release_or_retry, partial(self.store.release, key, kept), seconds=seconds))
             if self.store.hand_over(key, self.holders[key], kept, seconds=seconds):
                 return
-        self.store.release(key, self.holders[key])
+        self._release(partial(self.store.release, key, self.holders[key]))
 
     def _seconds_to_keep(self, kept_until: float | None) -> float:
         if self.run.pause is PauseKind.YIELD:
