@@ -91,6 +91,7 @@ class Attempt(CurrentAttempt):
 
     has_started = False
     has_made_calls = False
+    has_failed_to_load = False
     refused_call: BaseException | None = None
     swallowed: BaseException | None = None
     prepaid_calls: frozenset[tuple[Store, str]] = frozenset()
@@ -218,12 +219,17 @@ class Attempt(CurrentAttempt):
             if not self.can_run_without(error):
                 self._has_missing_row = True
                 raise DiscardJob(missing_row_reason(error)) if error.quietly else FailJob(error) from error
+        except Exception:  # whatever the app's database or types raise
+            self.has_failed_to_load = True
+            raise
 
     def release_for_outage(self, error: BaseException) -> Released | None:
         """Return a release that uses no attempt if the error is an outage that has kept `handle()` from starting."""
         if self.has_started or not self._worker.can_retry:
             return None
-        return release_for_outage(error, self.reservation.history, self.store_time())
+        # In a test, a missing column or a lock is a mistake that must show at once.
+        waits = self.has_failed_to_load and self.driver.durable
+        return release_for_outage(error, self.reservation.history, self.store_time(), waits_for_migrations=waits)
 
     def is_outage(self, error: BaseException) -> bool:
         """Whether the error releases the job without using an attempt, unless middleware handles it."""

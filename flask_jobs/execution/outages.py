@@ -1,19 +1,19 @@
-"""Releases a job that cannot start because the app's database, or the store of its middleware, is unavailable."""
+"""Releases a job that cannot start because of an outage or a migration of the app's database, or of a lock backend."""
 
 from __future__ import annotations
 
 import random
 import re
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 from .._internal.redaction import redact
 from ..control import ReleaseJob
 from ..driver import history
 from ..driver.envelope import Entry, Event
 from ..driver.holds import HoldCause, outage_began_at, outage_reason
-from ..errors import ConnectionLost
-from ..sessions.database_errors import is_unreachable
+from ..errors import StoreError
+from ..sessions.database_errors import BLOCKED, MISSING_COLUMN, Code, find_code, is_unreachable
 from .outcome import Released
 
 # After this many seconds, the database may be gone permanently, so the job's attempts count again.
@@ -24,6 +24,11 @@ _MIN_DELAY, _MAX_DELAY = 2.0, 120.0
 # This only chooses the wording. PostgreSQL's clients report no error code for a failed connection.
 _TOO_MANY_CONNECTIONS = re.compile(r"(?i)too many (connections|clients)|connection slots|max_(user|client)_conn")
 
+_MIGRATION_CAUSES: Mapping[Code | None, HoldCause] = {
+    **dict.fromkeys(BLOCKED, HoldCause.DATABASE_BLOCKED),
+    **dict.fromkeys(MISSING_COLUMN, HoldCause.MISSING_COLUMN),
+}
+
 
 class OutageRelease(ReleaseJob):
     """Carries a release through the middleware, if the outage has hit one of the library's row loads or locks."""
@@ -33,12 +38,14 @@ class OutageRelease(ReleaseJob):
         self.outcome = outcome
 
 
-def release_for_outage(error: BaseException, entries: Sequence[Entry], now: float) -> Released | None:
+def release_for_outage(
+    error: BaseException, entries: Sequence[Entry], now: float, *, waits_for_migrations: bool
+) -> Released | None:
     """Return the release of a job that this error kept from starting, or None if the error counts as usual."""
     if _has_waited_too_long(entries):
         return None
     for each in _with_causes(error):  # a codec or middleware may wrap the error
-        if (cause := _find_cause(each)) is not None:
+        if (cause := _find_cause(each, waits_for_migrations)) is not None:
             return _release(cause, each, entries, now)
     return None
 
@@ -59,8 +66,8 @@ def _release(cause: HoldCause, error: BaseException, entries: Sequence[Entry], n
     return Released(delay, reason, started=False, is_outage=True)
 
 
-def _find_cause(error: BaseException) -> HoldCause | None:
-    if isinstance(error, ConnectionLost):
+def _find_cause(error: BaseException, waits_for_migrations: bool) -> HoldCause | None:
+    if isinstance(error, StoreError) and error.is_temporary:
         return HoldCause.STORE_UNAVAILABLE
     if "sqlalchemy" not in sys.modules:  # the app has no database
         return None
@@ -68,10 +75,12 @@ def _find_cause(error: BaseException) -> HoldCause | None:
 
     if isinstance(error, exc.TimeoutError):  # the app's pool is exhausted
         return HoldCause.OUT_OF_CONNECTIONS
-    if not isinstance(error, exc.DBAPIError) or not is_unreachable(error):
+    if not isinstance(error, exc.DBAPIError):
         return None
-    is_full = _TOO_MANY_CONNECTIONS.search(str(error.orig))
-    return HoldCause.OUT_OF_CONNECTIONS if is_full else HoldCause.DATABASE_UNREACHABLE
+    if is_unreachable(error):
+        is_full = _TOO_MANY_CONNECTIONS.search(str(error.orig))
+        return HoldCause.OUT_OF_CONNECTIONS if is_full else HoldCause.DATABASE_UNREACHABLE
+    return _MIGRATION_CAUSES.get(find_code(error.orig)) if waits_for_migrations else None
 
 
 def _has_waited_too_long(entries: Sequence[Entry]) -> bool:

@@ -35,9 +35,6 @@ _ADVICE = {
     HoldCause.MISSING_TABLE: f"Run `flask jobs init-db`, {_RUN_NOW}",
     HoldCause.LOCK: "`flask jobs locks` shows the lock. Stop its holder if that job is stuck.",
     HoldCause.CIRCUIT: "Check the service that the job depends on. The jobs run when the circuit closes.",
-    HoldCause.DATABASE_UNREACHABLE: "Check that the server is running, and that the workers can log in.",
-    HoldCause.OUT_OF_CONNECTIONS: "Run fewer processes or threads, or raise the limit; see `flask jobs check`.",
-    HoldCause.STORE_UNAVAILABLE: "Check the server of JOBS_STORE, or of the middleware's `store`.",
 }
 
 
@@ -91,7 +88,7 @@ def check_outages(snapshot: Snapshot) -> Iterator[Finding]:
             f"{title}: at least {format_job_count(len(stalls))} could not start, the first for "
             f"{duration(snapshot.now - oldest.since)}. Jobs keep their attempts for an hour."
         )
-        advice = f"{_ADVICE[hold]} `flask jobs explain {oldest.job.envelope.id}` shows the error."
+        advice = f"{OUTAGES[hold]} `flask jobs explain {oldest.job.envelope.id}` shows the error."
         yield Finding("stalled-jobs", problem, advice, title=title, affected=len(stalls), cause=hold.name)
 
 
