@@ -52,6 +52,11 @@ class Proxy:
         self._threads = [threading.Thread(target=self._accept)]
         self._threads[0].start()
 
+    @property
+    def connections_made(self) -> int:
+        """How many connections the proxy has accepted, even while frozen."""
+        return len(self._clients)
+
     def cut_before(self, number: int, *, matching: bytes = b"EVAL") -> None:
         """Forward `number` commands that match `matching`, then cut the connection before the next one."""
         self._cut = _Fault(number, matching, execute=False)

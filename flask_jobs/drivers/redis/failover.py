@@ -63,11 +63,19 @@ class FailoverGuard:
         self._shortfall = _Shortfall()
         self._may_wait = True
 
-    def find_primary(self, *, is_connecting: bool = False) -> Address | None:
+    def find_primary(self) -> Address | None:
         """Return the primary's address once no promotion is under way, or None if it is unknown."""
         if not self._may_wait:
             return None
-        return self._sentinels.report(max_age=_CONCLUSIVE_AGE if is_connecting else _ROUTINE_AGE).primary
+        return self._sentinels.report(max_age=_ROUTINE_AGE).primary
+
+    def verify_primary(self, address: Address) -> Address:
+        """Return the primary's address, given the one that a single Sentinel has just reported."""
+        if not self._may_wait:
+            return address
+        if self._sentinels.latest.primary is None:  # none of them answered, but one is evidently back
+            self._sentinels.include_skipped()
+        return self._sentinels.report(max_age=_CONCLUSIVE_AGE).primary or address
 
     def run(self, connection: Any, command: tuple[Any, ...]) -> Any:
         """Send the command and return its reply. Raises `PrimaryReplaced`, or one of redis-py's errors."""

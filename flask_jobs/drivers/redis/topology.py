@@ -271,7 +271,7 @@ class _Sentinel(Sentinel):
         if self.guard is None:
             return address
         # During a failover, the first Sentinel that answers may still name the old primary.
-        return self.guard.find_primary(is_connecting=True) or address
+        return self.guard.verify_primary(address)
 
     def _ask_in_turn(self, service_name: str) -> tuple[str, int]:
         errors: list[RedisError] = []

@@ -68,6 +68,8 @@ def test_dashboard_timeout_overrides_the_url_timeout(url):
         {"url": "redis://127.0.0.1:6379/0?socket_timeout=soon"},
         {"url": "redis://127.0.0.1:6379/0?colour=red"},
         {"url": 7},
+        {"wait_for_replicas": "sometimes"},
+        {"wait_for_replicas": 2},
         {"prefix": ["shop"]},
         {"prefix": "{tag}"},
         {"client": "redis://127.0.0.1"},
