@@ -352,8 +352,15 @@ def _on_connection_commit(connection: sa.Connection) -> None:
             except BaseException:
                 # SQLAlchemy treats this as a failed COMMIT and sends no ROLLBACK. Without one, the pool would reuse the
                 # connection with the app's uncommitted changes on it.
-                connection.connection.rollback()
+                _roll_back_or_invalidate(connection)
                 raise
+
+
+def _roll_back_or_invalidate(connection: sa.Connection) -> None:
+    try:
+        connection.connection.rollback()
+    except Exception as error:  # the connection is lost, and this must not hide the error that says so
+        connection.invalidate(error)
 
 
 def _on_connection_prepare(connection: sa.Connection, xid: object) -> None:
