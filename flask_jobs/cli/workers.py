@@ -82,6 +82,8 @@ def _runs(report: SupervisorReport, worker: WorkerReport) -> str:
         f"{job.name} {job.id} for {duration(job.seconds + report.seconds_ago)}{job.lock_wait and f', {job.lock_wait}'}"
         for job in worker.jobs
     ]
+    if worker.lock_wait and not any(job.lock_wait for job in worker.jobs):
+        jobs.append(worker.lock_wait)
     if worker.is_unresponsive:
         jobs.append("unresponsive")
     if worker.is_stopping:

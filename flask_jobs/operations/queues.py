@@ -15,7 +15,7 @@ from ..driver.stored import Sizes, State, StoredJob, StoredLine
 from .findings import Finding
 from .formatting import duration
 from .notes.audit_log import Action, latest_pauses
-from .notes.heartbeats import RunningJob, SupervisorReport, WorkerReport
+from .notes.heartbeats import DATABASE_LOCK_ADVICE, RunningJob, SupervisorReport, WorkerReport
 from .notes.kinds import store_time
 from .notes.load_errors import LoadError
 from .notes.queue_marks import served
@@ -30,8 +30,6 @@ DRAINING_AFTER = 3.0
 
 PAUSED_AFTER = 3_600.0
 """The latency in seconds at which a paused queue raises an alert."""
-
-DATABASE_LOCK_ADVICE = "Commit or end the database transaction that holds the lock."
 
 # Minimum similarity of a suggested queue name, from 0 to 1. "hihg" and "high" score 0.75.
 _MIN_SIMILARITY = 0.7
@@ -62,8 +60,8 @@ class QueueStatus:
     suggests a similarly named queue that does. `line` is the queue's oldest line, if it determines the latency,
     and `holders` are the jobs that hold its lock. `is_in_maintenance` and `is_unresponsive` refer to all workers.
     `ready_waiting` is the latency without `line`. `has_exiting_workers` is true during a brief shutdown.
-    `blocked_jobs` occupy the queue's workers while they wait for a database lock. `busiest` is the queue and name of
-    the jobs that take most of their time.
+    `blocked_jobs` occupy the queue's workers while they wait for a database lock. `lock_wait` describes such a wait of
+    any of its workers. `busiest` is the queue and name of the jobs that take most of their time.
     """
 
     name: str
@@ -85,6 +83,7 @@ class QueueStatus:
     blocked_jobs: Sequence[RunningJob] = ()
     load_error: LoadError | None = None
     busiest: tuple[str, str] | None = None
+    lock_wait: str = ""
 
     def is_overdue(self, late_after: float) -> bool:
         """Whether the oldest job is late, or has waited for longer than workers take to restart."""
@@ -126,6 +125,13 @@ def _read(
     live = [report for report in supervisors if not report.is_silent]
     exiting = {queue for report in live if report.is_exiting_soon for queue in report.queues}
     blocked = [(job, report.queues) for report in live for job in report.jobs if job.waits_for_database_lock]
+    lock_waits = {
+        queue: worker.lock_wait
+        for report in live
+        for worker in report.workers
+        if worker.lock_wait
+        for queue in report.queues
+    }
     measured, are_served = measure_queues(driver, queues, levels), _are_served(driver, queues, supervisors)
     statuses = [
         QueueStatus(
@@ -139,6 +145,7 @@ def _read(
             has_draining_workers=queue in draining,
             has_exiting_workers=queue in exiting,
             blocked_jobs=tuple(job for job, its_queues in blocked if queue in its_queues),
+            lock_wait=lock_waits.get(queue, ""),
             is_in_maintenance=_all_workers(supervisors, queue, lambda worker: worker.is_in_maintenance),
             is_unresponsive=_all_workers(supervisors, queue, lambda worker: worker.is_unresponsive),
             paused_by=paused[queue].by if queue in paused else "",
@@ -210,8 +217,12 @@ def _check_queue(queue: QueueStatus, late_after: float, rates: QueueRates | None
         advice = "Turn JOBS_MAINTENANCE off. If it is a function, check the workers' log for its errors."
         return unserved(f"The workers of queue {name} are in maintenance mode and take no jobs", advice)
     if queue.is_unresponsive and is_overdue:
+        title = f"All workers of queue {name} are unresponsive"
+        if queue.lock_wait:
+            advice = f"{DATABASE_LOCK_ADVICE} If it is a migration, let it finish. New workers would wait too."
+            return unserved(title, advice, f" At least one is {queue.lock_wait}.")
         advice = "`flask jobs workers` shows their pids. Kill them, and their supervisor starts new ones."
-        return unserved(f"All workers of queue {name} are unresponsive", advice)
+        return unserved(title, advice)
     if queue.has_paused_workers and is_overdue:
         return unserved(f"All workers of queue {name} are paused", "Resume them with `flask jobs workers resume HOST`.")
     if queue.is_served is False and queue.has_draining_workers and queue.waiting >= DRAINING_AFTER:

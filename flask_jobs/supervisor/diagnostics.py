@@ -14,14 +14,18 @@ from .._internal.threads import PeriodicThread
 from ..driver import Driver, Inspectable, KeepsNotes, KeepsRecords
 from ..errors import ConnectionLost, SchemaMissing, StoreRefused
 from ..operations.notes.load_errors import clear_load_error, save_load_error
+from ..scoreboard.layout import TIMER_STOPPED, ThreadView
 from .pool import Pool
-from .worker_process import ObservedProgress
+from .worker_process import ObservedProgress, WorkerProcess
 
 FindLockWaits = Callable[[Sequence[str]], Mapping[str, int | None]]
 """Maps those of the given backends that wait for a lock to the id of the blocking session, if it is known."""
 
 # Seconds between checks, which is also how long a job runs before it is checked.
 _LOCK_INTERVAL, _PROGRESS_INTERVAL = 5.0, 20.0
+
+# Code before and after a job is checked after this many seconds, so that a check precedes the kill of its process.
+_STUCK_AFTER = 0.5
 
 _LOAD_ERROR_INTERVAL = 1.0
 
@@ -66,18 +70,19 @@ class WorkerDiagnostics:
                 self._stored_loads[pool] = load
 
     def _check_locks(self) -> None:
-        jobs_by_process = {
+        views_by_process = {
             process: {
-                backend: job
-                for thread, job in process.jobs_older_than(_LOCK_INTERVAL).items()
-                for backend in process.scoreboard.backends_of(thread)
+                backend: view
+                for view in process.views()
+                if _may_be_blocked(process, view)
+                for backend in process.scoreboard.backends_of(view.number)
             }
             for pool in self._pools
             for process in pool.processes
         }
-        waits = self._find_lock_waits([backend for jobs in jobs_by_process.values() for backend in jobs])
-        for process, jobs in jobs_by_process.items():
-            process.lock_waits = {(job.id, job.receipt): waits[key] for key, job in jobs.items() if key in waits}
+        waits = self._find_lock_waits([backend for views in views_by_process.values() for backend in views])
+        for process, views in views_by_process.items():
+            process.lock_waits = {view: waits[backend] for backend, view in views.items() if backend in waits}
 
     def _check_progress(self) -> None:
         with suppress(ConnectionLost, StoreRefused):  # the workers log outages
@@ -100,3 +105,10 @@ class WorkerDiagnostics:
             record = driver.find_record(job_id) if isinstance(driver, KeepsRecords) else None
         progress, checkpoints = job and job.progress, record and record.text
         return hash((repr(progress), checkpoints)) if progress or checkpoints else None
+
+
+def _may_be_blocked(process: WorkerProcess, view: ThreadView) -> bool:
+    """Whether a thread has been in one place for long enough to ask the database about it."""
+    if view.running is None or view.running.limit == TIMER_STOPPED:
+        return clock.monotonic() - process.last_change(view) >= _STUCK_AFTER
+    return clock.monotonic() - view.running.began >= _LOCK_INTERVAL

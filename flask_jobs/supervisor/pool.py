@@ -7,7 +7,7 @@ import socket
 from collections import deque
 
 from ..driver import Driver
-from ..operations.notes.heartbeats import supervisor_key
+from ..operations.notes.heartbeats import WorkerDeath, supervisor_key
 from ..worker.settings import WorkSettings
 from .autoscaler import Autoscaler
 from .slots import ProcessSlot
@@ -21,8 +21,8 @@ class Pool:
         self.settings = settings
         self.position = position
         self.slots = [ProcessSlot(first_slot + offset, settings=settings) for offset in range(settings.processes)]
-        self.deaths: deque[tuple[float, str, tuple[str, ...]]] = deque(maxlen=10)
-        """The time, cause and job names of the most recent unexpected worker deaths."""
+        self.deaths: deque[tuple[float, WorkerDeath]] = deque(maxlen=10)
+        """The most recent unexpected worker deaths, each with its monotonic time."""
         self.last_load: tuple[float, str] | None = None
         """When a worker last tried to load the app, and its error, which is empty if it succeeded."""
         self.may_have_jobs = False

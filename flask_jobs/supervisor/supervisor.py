@@ -202,7 +202,7 @@ class Supervisor:
             version=version,
             is_paused=self._remote_control.is_pool_paused(settings),
             workers=tuple(workers),
-            deaths=tuple(WorkerDeath(cause, now - died_at, names) for died_at, cause, names in list(pool.deaths)),
+            deaths=tuple(replace(death, seconds_ago=now - died_at) for died_at, death in list(pool.deaths)),
             most_workers=None if settings.pool is None else settings.pool.max_processes,
             min_workers=None if settings.pool is None else settings.pool.min_processes,
             threads=settings.threads,
@@ -298,7 +298,7 @@ class Supervisor:
         rules = replace(self._rules, timeout=pool.settings.worker.defaults.timeout or 0.0)
         for view in process.views():
             if (reason := process.reason_to_kill(view, rules)) is not None:
-                process.kill(reason)
+                process.kill(reason, view)
         if self._remote_control.stop_jobs(process, grace=self._rules.overtime):
             process.kill(KillReason.STOPPED_JOB)
 
@@ -320,7 +320,8 @@ class Supervisor:
         is_stopped = exited.code in _STOPPED_BY_SIGNAL and (not process.has_been_ready or dead_worker.held_nothing)
         if (has_died and not is_stopped) or process.kill_reason not in _EXPECTED_KILL_REASONS:
             job_names = tuple(sorted({job.name for job in process.running_jobs}))
-            pool.deaths.append((dead_worker.died_at, dead_worker.cause, job_names))
+            death = WorkerDeath(dead_worker.cause, 0.0, job_names, dead_worker.was_blocked)
+            pool.deaths.append((dead_worker.died_at, death))
         if has_died and not is_stopped:
             cause = exited if process.scoreboard.load_error() else dead_worker.cause  # the worker has logged that error
             _warn("Worker %d (pid %d) %s%s.", slot.number, process.pid, cause, process.running_jobs_text)
@@ -359,6 +360,7 @@ class Supervisor:
             cause=self._cause_of_death(process, exited),
             was_killed=reason is not None,
             was_shut_down=reason is KillReason.STOP,
+            was_blocked=bool(process.lock_wait_at_kill),
             has_lost_lease=reason is KillReason.LEASE,
             timed_out=frozenset(timed_out if reason is KillReason.TIMEOUT else ()),
             stopped=process.stopped,
@@ -368,7 +370,7 @@ class Supervisor:
 
     def _cause_of_death(self, process: WorkerProcess, exited: ProcessExit) -> str:
         if process.kill_reason is not None:
-            return f"was ended because {process.kill_reason.value}"
+            return f"was ended because {process.kill_reason_text}"
         if exited.code == -signal.SIGKILL and self._oom_kills.has_increased():
             return f"{exited}, which the kernel does when memory runs out"
         if error := process.scoreboard.load_error():

@@ -16,7 +16,7 @@ from .. import clock
 from .._internal import log
 from ..driver import Renewable
 from ..execution.attempt_log import count_done
-from ..operations.notes.heartbeats import RunningJob, WorkerReport
+from ..operations.notes.heartbeats import RunningJob, WorkerReport, describe_lock_wait
 from ..scoreboard.layout import ControlFlag, HeldEntry, ProcessStatus, ThreadView
 from ..scoreboard.scoreboard import Scoreboard
 from ..worker.leases import reservation_of
@@ -57,11 +57,12 @@ class WorkerProcess:
         self.scoreboard = scoreboard
         self.started_at = clock.monotonic()
         self.ready_at: float | None = None
-        self.lock_waits: dict[tuple[str, str], int | None] = {}
-        """The jobs that wait for a database lock, by id and receipt, each with the blocking session if it is known."""
+        self.lock_waits: dict[ThreadView, int | None] = {}
+        """The threads that wait for a database lock, each with the blocking session if it is known."""
         self.progress: dict[tuple[str, str], ObservedProgress] = {}
         """The latest progress of long jobs, by id and receipt."""
         self.kill_reason: KillReason | None = None
+        self.lock_wait_at_kill = ""
         self.is_suspended = False
         self._process = process
         self._pipe = pipe
@@ -166,12 +167,24 @@ class WorkerProcess:
             # A suspended process does not handle SIGTERM until it is resumed.
             os.kill(self.pid, signal.SIGCONT)
 
-    def kill(self, reason: KillReason) -> None:
-        """Kill the process and its group immediately, even if a job has moved the process to another group."""
+    @property
+    def kill_reason_text(self) -> str:
+        """Why the supervisor has killed the process, including the database lock that it was waiting for."""
+        assert self.kill_reason is not None
+        return f"{self.kill_reason.value}{self.lock_wait_at_kill and f', while it was {self.lock_wait_at_kill}'}"
+
+    def kill(self, reason: KillReason, culprit: ThreadView | None = None) -> None:
+        """Kill the process and its group immediately, even if a job has moved the process to another group.
+
+        `culprit` is the thread that is the reason, if it is a single one.
+        """
         if self.kill_reason is None:
-            message = "Worker %d (pid %d) is being killed: %s%s."
-            log.write(logger, logging.WARNING, message, self.slot, self.pid, reason.value, self.running_jobs_text)
             self.kill_reason = reason
+            self.lock_wait_at_kill = self._describe_lock_wait(self.views() if culprit is None else [culprit])
+            message = "Worker %d (pid %d) is being killed: %s%s."
+            log.write(
+                logger, logging.WARNING, message, self.slot, self.pid, self.kill_reason_text, self.running_jobs_text
+            )
         # The running jobs may have started subprocesses in separate sessions.
         starts = [view.running.began for view in self.views() if view.is_busy and view.running is not None]
         trees = find_process_trees(self.pid, since=min(starts)) if starts else {}
@@ -230,7 +243,10 @@ class WorkerProcess:
         is_in_maintenance = not is_held_back and any(view.not_fetching_at > view.fetched_at for view in views[:1])
         counts = memory_of(self.pid), self._done
         flags = is_stopping, is_in_maintenance and not is_unresponsive, is_unresponsive
-        return WorkerReport(self.slot, self.pid, self.has_been_ready, tuple(jobs), is_paused, *counts, *flags)
+        lock_wait = self._describe_lock_wait(views)
+        return WorkerReport(
+            self.slot, self.pid, self.has_been_ready, tuple(jobs), is_paused, *counts, *flags, lock_wait
+        )
 
     def request_hook(self, job_id: str) -> bool:
         """Ask the worker to call this job's `failed()`. Return False if the pipe is full or the worker has exited."""
@@ -291,10 +307,20 @@ class WorkerProcess:
             self._last_views[view.number] = view, now
         return now - since
 
+    def last_change(self, view: ThreadView) -> float:
+        """Return when `unchanged_for` first saw this entry. Safe to call from another thread."""
+        before, since = self._last_views.get(view.number, (None, 0.0))
+        return since if before == view else clock.monotonic()
+
+    def _describe_lock_wait(self, views: Iterable[ThreadView]) -> str:
+        waits = self.lock_waits  # another thread may replace it
+        return next((describe_lock_wait(waits[view]) for view in views if view in waits), "")
+
     def _running_job(self, job: HeldEntry, view: ThreadView, now: float) -> RunningJob:
-        began, limit = (now, 0.0) if view.running is None else (view.running.began, max(view.running.limit, 0.0))
-        key = job.id, job.receipt
-        progress = self.progress.get(key)
+        # A job's timer starts only once its rows have been loaded.
+        began = min(now, self.last_change(view)) if view.running is None else view.running.began
+        limit = 0.0 if view.running is None else max(view.running.limit, 0.0)
+        progress = self.progress.get((job.id, job.receipt))
         return RunningJob(
             job.id,
             job.name,
@@ -303,8 +329,8 @@ class WorkerProcess:
             now - began,
             limit,
             progressed_ago=None if progress is None else now - progress.at,
-            waits_for_database_lock=key in self.lock_waits,
-            blocking_session=self.lock_waits.get(key),
+            waits_for_database_lock=view in self.lock_waits,
+            blocking_session=self.lock_waits.get(view),
         )
 
     def _update_suspended(self) -> None:

@@ -7,10 +7,11 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 import pytest
+import time_machine
 
 from flask_jobs import clock
 from flask_jobs._internal.threads import CallThread
-from flask_jobs.driver.envelope import Envelope, Fail, Room, Settled, Settlement
+from flask_jobs.driver.envelope import Counters, Envelope, Fail, Room, Settled, Settlement
 from flask_jobs.driver.pushes import Push
 from flask_jobs.driver.stored import Sizes
 from flask_jobs.drivers.memory.driver import MemoryDriver
@@ -259,3 +260,34 @@ def test_only_unstarted_jobs_of_a_shared_pop_are_requeued(
     assert driver.size("default") == Sizes(ready=2, delayed=0, reserved=0)
     back = driver.pop(["default"], "next", room).reservations
     assert [(of.envelope.id, of.counters.attempts) for of in back] == [("b", 1), ("d", 1)]
+
+
+def kill_while_blocked(driver: MemoryDriver, rescuer: Rescuer, stage: JobStage) -> None:
+    """Fetch the only job, and rescue it from a worker that was killed while it waited for a database lock."""
+    (held,) = driver.pop(["default"], "a", Room()).reservations
+    view = ThreadView(0, 1, token="a", held=(HeldEntry("a", held.receipt, "default", "demo", held.attempt, stage),))
+    rescuer.rescue(replace(dead_worker(view), was_killed=True, was_blocked=True, defaults=WorkerDefaults()))
+    wait_until(lambda: not rescuer.dead_workers)
+
+
+def test_kills_during_a_lock_wait_cost_an_unstarted_job_nothing_for_an_hour() -> None:
+    with time_machine.travel(1_800_000_000, tick=False) as traveller:
+        driver = MemoryDriver()
+        driver.push([Push(Envelope("a", "demo", "default", body="{}"))])
+        rescuer = start_rescuer(driver, Hooks())
+        counters = []
+        for _ in range(32):
+            kill_while_blocked(driver, rescuer, JobStage.ENTERED)
+            counters += [job.counters for job in driver.jobs("default")]
+            traveller.shift(120)
+
+    assert counters == [Counters()] * 31 + [Counters(interruptions=1)]
+
+
+def test_a_kill_during_a_lock_wait_interrupts_a_job_that_has_started() -> None:
+    driver = MemoryDriver()
+    driver.push([Push(Envelope("a", "demo", "default", body="{}"))])
+
+    kill_while_blocked(driver, start_rescuer(driver, Hooks()), JobStage.STARTED)
+
+    assert [job.counters for job in driver.jobs("default")] == [Counters(interruptions=1)]

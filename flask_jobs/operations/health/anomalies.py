@@ -12,9 +12,8 @@ from ...driver.stored import FailureCause
 from ...execution.attempt_log import DONE
 from ..findings import Finding
 from ..formatting import duration
-from ..notes.heartbeats import LONG_RUN, SupervisorReport
+from ..notes.heartbeats import DATABASE_LOCK_ADVICE, LONG_RUN, SupervisorReport
 from ..notes.stats import HOUR, MINUTE, Stats, sum_stats
-from ..queues import DATABASE_LOCK_ADVICE
 from .failures import IN_A_ROW, is_deliberate, key_of_error, name_error
 from .snapshot import RECENT, Snapshot
 

@@ -39,6 +39,14 @@ _REPORT_INTERVAL, _POLL_INTERVAL = 10.0, 1.0
 READ_REPORTS = 1_000
 """The number of heartbeats read in one round trip."""
 
+DATABASE_LOCK_ADVICE = "Commit or end the database transaction that holds the lock."
+
+
+def describe_lock_wait(blocking_session: int | None) -> str:
+    """Return the phrase for a wait for a database lock."""
+    blocker = f" behind session {blocking_session}" if blocking_session else ""
+    return f"waiting for a database lock{blocker}"
+
 
 @dataclass(frozen=True, slots=True)
 class RunningJob:
@@ -66,8 +74,7 @@ class RunningJob:
     @property
     def lock_wait(self) -> str:
         """A phrase that describes the job's wait for a database lock. It is empty if no wait is known."""
-        blocker = f" behind session {self.blocking_session}" if self.blocking_session else ""
-        return f"waiting for a database lock{blocker}" if self.waits_for_database_lock else ""
+        return describe_lock_wait(self.blocking_session) if self.waits_for_database_lock else ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,7 +83,7 @@ class WorkerReport:
 
     `memory` is its resident size in bytes, and `done` is its job count. Either is None if it was not reported.
     `is_in_maintenance` means that the worker fetches no jobs because of JOBS_MAINTENANCE, and `is_unresponsive` that it
-    is frozen or blocked outside a job.
+    is frozen or blocked outside a job. `lock_wait` describes a thread's wait for a database lock, in a job or not.
     """
 
     number: int
@@ -89,15 +96,20 @@ class WorkerReport:
     is_stopping: bool = False
     is_in_maintenance: bool = False
     is_unresponsive: bool = False
+    lock_wait: str = ""
 
 
 @dataclass(frozen=True, slots=True)
 class WorkerDeath:
-    """An unexpected exit of a worker process, and the names of the jobs that it was running."""
+    """An unexpected exit of a worker process, and the names of the jobs that it was running.
+
+    `was_blocked` means that it was killed while it waited for a database lock, which `cause` then describes.
+    """
 
     cause: str
     seconds_ago: float
     job_names: tuple[str, ...] = ()
+    was_blocked: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -273,6 +285,13 @@ def _describe_deaths(host: str, deaths: Sequence[WorkerDeath]) -> Finding:
     title, last = f"Workers on {host} keep crashing", min(deaths, key=lambda death: death.seconds_ago)
     problem = f"{title}: {len(deaths)} have died in ten minutes. The last one {last.cause}."
     advice = "Check the log of `flask jobs work` for the jobs they were running."
+    if blocked := sum(death.was_blocked for death in deaths):
+        problem += f" {blocked} of them had to be killed while waiting for a database lock."
+    if 2 * blocked > len(deaths):
+        advice = (
+            f"{DATABASE_LOCK_ADVICE} If it is a migration, let it finish. With a lock timeout on the app's "
+            "connections, such a wait ends without a kill."
+        )
     for name, count in Counter(name for death in deaths for name in death.job_names).most_common(1):
         if 2 * count > len(deaths):
             problem += f" {count} of them were running {name}."
@@ -346,10 +365,7 @@ def _parse(note: StoredNote) -> SupervisorReport | None:
             version=values.get("version"),
             is_paused=bool(values.get("is_paused")),
             workers=tuple(map(_worker, values.get("workers", ()))),
-            deaths=tuple(
-                WorkerDeath(death["cause"], float(death["seconds_ago"]), tuple(death.get("job_names", ())))
-                for death in values.get("deaths", ())
-            ),
+            deaths=tuple(map(_death, values.get("deaths", ()))),
             most_workers=None if (most := values.get("most_workers")) is None else int(most),
             min_workers=None if (fewest := values.get("min_workers")) is None else int(fewest),
             threads=None if (threads := values.get("threads")) is None else int(threads),
@@ -363,6 +379,11 @@ def _parse(note: StoredNote) -> SupervisorReport | None:
         )
     except (ValueError, KeyError, TypeError, AttributeError):
         return None
+
+
+def _death(values: dict[str, Any]) -> WorkerDeath:
+    job_names = tuple(values.get("job_names", ()))
+    return WorkerDeath(values["cause"], float(values["seconds_ago"]), job_names, bool(values.get("was_blocked")))
 
 
 def _worker(values: dict[str, Any]) -> WorkerReport:
@@ -382,5 +403,16 @@ def _worker(values: dict[str, Any]) -> WorkerReport:
     )
     is_ready, is_paused = bool(values.get("is_ready", True)), bool(values.get("is_paused"))
     memory, done = (None if values.get(key) is None else int(values[key]) for key in ("memory", "done"))
-    flags = (bool(values.get(key)) for key in ("is_stopping", "is_in_maintenance", "is_unresponsive"))
-    return WorkerReport(int(values["number"]), int(values["pid"]), is_ready, jobs, is_paused, memory, done, *flags)
+    return WorkerReport(
+        int(values["number"]),
+        int(values["pid"]),
+        is_ready,
+        jobs,
+        is_paused,
+        memory,
+        done,
+        is_stopping=bool(values.get("is_stopping")),
+        is_in_maintenance=bool(values.get("is_in_maintenance")),
+        is_unresponsive=bool(values.get("is_unresponsive")),
+        lock_wait=str(values.get("lock_wait", "")),
+    )
