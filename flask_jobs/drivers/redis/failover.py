@@ -89,12 +89,9 @@ class FailoverGuard:
         wait = ("WAIT", wanted, round(_WAIT_SECONDS * 1_000))
         connection.send_packed_command(connection.pack_commands([command, wait]))
         try:
-            reply = connection.read_response(disable_decoding=True)
+            reply = self._read_reply(connection)
         except exceptions.ResponseError:
             self._confirm(connection, report, wanted)
-            raise
-        except redis.RedisError:
-            connection.disconnect()  # the next command must not read the reply to WAIT
             raise
         self._confirm(connection, report, wanted)
         return reply
@@ -125,15 +122,27 @@ class FailoverGuard:
     def _read_confirmations(self, connection: Any) -> int | None:
         """Return how many replicas have confirmed, or None if this user may not run WAIT."""
         try:
-            if connection.socket_timeout is not None and connection.socket_timeout < 2 * _WAIT_SECONDS:
-                connection.can_read(timeout=_WAIT_SECONDS)  # the time for the replicas must not count as a timeout
-            return int(connection.read_response())
+            return int(self._read_reply(connection, blocks_for=_WAIT_SECONDS))
         except _ERROR_REPLIES as error:  # the command itself has run, so this must not pass for its refusal
             if not isinstance(error, exceptions.NoPermissionError) and "unknown command" not in str(error):
                 return 0
             self._may_wait = False
             logger.info("Cannot protect jobs in a failover: this Redis user may not run WAIT.")
             return None
+
+    def _read_reply(self, connection: Any, *, blocks_for: float = 0.0) -> Any:
+        """Return the next reply. The server may take `blocks_for` seconds longer than a short timeout allows."""
+        try:
+            if (connection.socket_timeout or math.inf) < 2 * blocks_for:
+                connection.can_read(timeout=blocks_for)
+            return connection.read_response(disable_decoding=True)
+        except exceptions.ResponseError:
+            raise
+        except redis.RedisError as error:
+            connection.disconnect()  # the next command must not read the reply to WAIT
+            if _was_closed(error):  # as in Valkey's coordinated failover
+                _check_is_primary(_address(connection), self._sentinels.report(max_age=_CONCLUSIVE_AGE))
+            raise
 
     def _rule_out_promotion(self, server: Address) -> None:
         """Raise if a replica is missing because it was promoted."""
@@ -146,6 +155,11 @@ class FailoverGuard:
             if report.is_complete or report.primary is None or clock.monotonic() >= ends:
                 return
             time.sleep(POLL_INTERVAL)
+
+
+def _was_closed(error: redis.RedisError) -> bool:
+    # redis-py also turns some refusals into connection errors. A refused command is known not to have run.
+    return type(error) is redis.ConnectionError and not isinstance(error.__context__, exceptions.ReadOnlyError)
 
 
 def _address(connection: Any) -> Address:

@@ -184,6 +184,23 @@ def test_commands_that_reach_the_old_primary_are_repeated_or_raise(deployment, o
 
 
 @pytest.mark.release
+def test_a_lock_is_released_on_the_new_primary_if_the_old_one_closes_the_connection(deployment, open_driver):
+    deployment.start(replicas=2, has_proxy=True)
+    locks = open_driver(deployment.url("socket_timeout=50")).store
+    locks.acquire("key", Holder("first", "1"), seconds=60)
+    deployment.proxy.halt_at(0, execute=False, matching=b"EVAL")
+
+    with ThreadPoolExecutor(1) as thread:
+        released = thread.submit(locks.release, "key", Holder("first", "1"))
+        assert deployment.proxy.halted.wait(50)
+        promoted = open_driver(deployment.promote().url)
+        deployment.proxy.thaw()
+
+    assert released.result()
+    assert promoted.store.acquire("key", Holder("second", "2"), seconds=60) == Held()
+
+
+@pytest.mark.release
 def test_a_replica_that_has_recovered_cannot_confirm_in_place_of_the_promoted_one(deployment, open_driver, prefix):
     deployment.start(replicas=2)
     stalled = deployment.replicas[0]
