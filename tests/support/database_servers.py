@@ -90,6 +90,12 @@ class PostgresqlServer(DatabaseServer):
         wait_until(lambda: self.execute(streaming), what="the standby to stream")
         return standby
 
+    def demote(self) -> None:
+        """Restart this primary as a read-only server. Its shutdown first sends everything to its standbys."""
+        self.stop()
+        (self.folder / "data" / "standby.signal").touch()
+        self.start()
+
     def promote(self) -> None:
         """Promote this standby, and wait until it accepts writes."""
         assert self.execute("SELECT pg_promote()"), "The standby was not promoted in time"

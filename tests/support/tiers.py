@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-CI_FOLDERS = {"system", "browser", "chaos", "matrix", "platforms"}
+CI_FOLDERS = {"system", "browser", "chaos", "failovers", "matrix", "platforms"}
 
 
 class FolderTiers:
