@@ -12,7 +12,7 @@ from sqlalchemy.exc import ArgumentError, NoSuchModuleError
 from ...config import ConnectionSettings
 from ...config.urls import ENCODE_PASSWORD
 from ...errors import ConfigurationError
-from .. import Surroundings
+from .. import Surroundings, flag_option
 from .direct_url import DirectUrl
 from .driver import DatabaseDriver, TableDriver
 from .schema import create_sql, metadata
@@ -47,7 +47,7 @@ def create(settings: ConnectionSettings, surroundings: Surroundings) -> Database
 def create_as(driver_class: type[D], settings: ConnectionSettings, surroundings: Surroundings) -> D:
     """Create a `driver_class` instance for a connection with ``"driver": "database"``."""
     where = f"JOBS_CONNECTIONS[{settings.name!r}]"
-    flags = {key: _flag(settings, where, key, default) for key, default in _FLAGS.items()}
+    flags = {key: flag_option(settings, key, default=default) for key, default in _FLAGS.items()}
     url, user_engine = settings.options.get("url"), settings.options.get("engine")
     sources = [key for key in ("url", "engine", "bind") if settings.options.get(key) is not None]
     if len(sources) > 1:
@@ -75,7 +75,7 @@ def create_as(driver_class: type[D], settings: ConnectionSettings, surroundings:
         owns_engine=engine is not app_engine,
     )
     if settings.options.get("pooler") is not None:
-        driver.dialect.pooler = _flag(settings, where, "pooler", False)
+        driver.dialect.pooler = flag_option(settings, "pooler", default=False)
     # The dashboard's drivers are read-only, and must not wait for one of the app's connections.
     if direct_url is not None and app_engine is not None and surroundings.answer_within is None:
         driver.direct_url = DirectUrl(driver.dialect, driver.engine, app_engine, surroundings.app_connection)
@@ -143,10 +143,3 @@ def _create_folder(folder: Path) -> None:
             f"The instance folder {folder}, where jobs are kept when no database is given, cannot be created "
             f"({error.strerror}). Create it with write permission for this process, or give the connection a url."
         ) from error
-
-
-def _flag(settings: ConnectionSettings, where: str, key: str, default: bool) -> bool:
-    value = settings.options.get(key, default)
-    if isinstance(value, bool):
-        return value
-    raise ConfigurationError(f"{where}[{key!r}] must be True or False, not {value!r}.")

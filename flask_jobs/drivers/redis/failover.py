@@ -17,6 +17,7 @@ import redis
 from redis import exceptions
 
 from ... import clock
+from ..._internal.app_warnings import warn
 from ...errors import ConnectionLost, Stored
 from .sentinels import POLL_INTERVAL, Address, Report, SentinelGroup
 
@@ -127,7 +128,8 @@ class FailoverGuard:
             if not isinstance(error, exceptions.NoPermissionError) and "unknown command" not in str(error):
                 return 0
             self._may_wait = False
-            logger.info("Cannot protect jobs in a failover: this Redis user may not run WAIT.")
+            message = "A Sentinel failover can lose jobs, because the Redis user may not run WAIT. Grant it +wait."
+            warn(logger, "failover-permission", message, once=message)
             return None
 
     def _read_reply(self, connection: Any, *, blocks_for: float = 0.0) -> Any:

@@ -15,6 +15,7 @@ import redis
 from redis.exceptions import NoPermissionError
 
 from ... import clock
+from ..._internal.app_warnings import warn
 
 logger = logging.getLogger(__name__)
 
@@ -33,6 +34,11 @@ _SENTINEL_TIMEOUT = 0.5
 # seconds. One that times out thus delays few commands, and one that refuses connections is noticed once it is back.
 _SKIP_FACTOR = 60
 _MAX_SKIP = 30.0
+
+_DENIED = (
+    "A Sentinel failover can lose jobs, because the Sentinel user lacks a permission. Grant it +sentinel|masters, "
+    "+sentinel|replicas and +sentinel|get-master-addr-by-name."
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,7 +142,6 @@ class _Sentinel:
         self.client: Any = redis.Redis(*address, **{**options, **timeouts, "protocol": 2, "decode_responses": True})
         self.skipped_until = -math.inf
         self._service = service
-        self._has_logged_denial = False
 
     def ask(self) -> _Answer | None:
         """Return what the Sentinel knows, or None if it is skipped, unavailable or does not know the primary."""
@@ -147,7 +152,7 @@ class _Sentinel:
             return self._request()
         except (redis.RedisError, OSError) as error:
             if isinstance(error, NoPermissionError):
-                self._log_denial()
+                warn(logger, "failover-permission", _DENIED, once=_DENIED)
             now = clock.monotonic()
             self.skipped_until = now + min(_SKIP_FACTOR * (now - began), _MAX_SKIP)
             return None
@@ -163,14 +168,6 @@ class _Sentinel:
         if state is None or not address:
             return None
         return _parse_answer(state, [_fields(replica) for replica in replicas], (address[0], int(address[1])))
-
-    def _log_denial(self) -> None:
-        if not self._has_logged_denial:
-            self._has_logged_denial = True
-            logger.info(
-                "Cannot protect jobs in a failover: the Sentinel user needs +sentinel|masters, +sentinel|replicas and "
-                "+sentinel|get-master-addr-by-name."
-            )
 
 
 def _parse_answer(state: Mapping[str, str], replicas: Sequence[Mapping[str, str]], primary: Address) -> _Answer:

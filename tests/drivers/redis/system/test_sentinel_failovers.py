@@ -282,8 +282,17 @@ def test_dashboard_queries_do_not_wait(stable, prefix):
     assert waits == []
 
 
+@pytest.fixture
+def has_warned(caplog):
+    """Returns whether the missing protection has been reported. Each app is warned only once."""
+    app = Flask("shop")
+    Jobs(app)
+    with app.app_context():
+        yield lambda: "failover-permission" in caplog.text
+
+
 @pytest.mark.parametrize(("rule", "expected"), [("+ping", {2}), ("-wait", set())], ids=["documented", "without-wait"])
-def test_a_restricted_user_waits_if_it_may(stable, open_driver, rule, expected):
+def test_a_restricted_user_waits_if_it_may(stable, open_driver, has_warned, rule, expected):
     stable.primary.client().execute_command("ACL", "SETUSER", "shop", "reset", *USER.split()[1:], rule)
     driver = open_driver(stable.url(user="shop:secret@"), prefix="shop")
 
@@ -292,12 +301,15 @@ def test_a_restricted_user_waits_if_it_may(stable, open_driver, rule, expected):
 
     assert len(stored) == 2
     assert set(waits) == expected
+    assert has_warned() == (not expected)
 
 
 @pytest.mark.parametrize(
     ("commands", "expected"), [("masters replicas get-master-addr-by-name", {2}), ("masters", set())]
 )
-def test_a_restricted_sentinel_user_waits_if_it_may_list_the_replicas(stable, open_driver, commands, expected):
+def test_a_restricted_sentinel_user_waits_if_it_may_list_the_replicas(
+    stable, open_driver, has_warned, commands, expected
+):
     rules = [f"+sentinel|{command}" for command in commands.split()]
     stable.sentinels[0].client().execute_command("ACL", "SETUSER", "shop", "reset", "on", ">other", *rules)
     driver = open_driver(stable.url("sentinel_username=shop&sentinel_password=other"))
@@ -306,6 +318,7 @@ def test_a_restricted_sentinel_user_waits_if_it_may_list_the_replicas(stable, op
         assert push(driver)
 
     assert set(waits) == expected
+    assert has_warned() == (not expected)
 
 
 def test_a_sentinel_that_does_not_answer_is_not_asked_for_every_command(stable, open_driver):
