@@ -219,7 +219,7 @@ class Attempt(CurrentAttempt):
             if not self.can_run_without(error):
                 self._has_missing_row = True
                 raise DiscardJob(missing_row_reason(error)) if error.quietly else FailJob(error) from error
-        except Exception:  # whatever the app's database or types raise
+        except (Exception, JobTimeout):  # whatever the app's database or types raise
             self.has_failed_to_load = True
             raise
 
@@ -510,7 +510,7 @@ class Attempt(CurrentAttempt):
                 return Unretryable(cause if cause.__traceback__ else cause.with_traceback(error.__traceback__))
             case JobStopped() | MissingCommit():
                 return Unretryable(error)
-            case JobTimeout():
+            case JobTimeout() if not self.is_outage(error):
                 assert self.options is not None
                 return TimedOut(self.options.timeout, error)
             case JobInterrupted():

@@ -8,7 +8,7 @@ import sys
 from collections.abc import Iterator, Mapping, Sequence
 
 from .._internal.redaction import redact
-from ..control import ReleaseJob
+from ..control import JobTimeout, ReleaseJob
 from ..driver import history
 from ..driver.envelope import Entry, Event
 from ..driver.holds import HoldCause, outage_began_at, outage_reason
@@ -42,11 +42,9 @@ def release_for_outage(
     error: BaseException, entries: Sequence[Entry], now: float, *, waits_for_migrations: bool
 ) -> Released | None:
     """Return the release of a job that this error kept from starting, or None if the error counts as usual."""
-    if _has_waited_too_long(entries):
-        return None
     for each in _with_causes(error):  # a codec or middleware may wrap the error
         if (cause := _find_cause(each, waits_for_migrations)) is not None:
-            return _release(cause, each, entries, now)
+            return release_because(cause, each, entries, now)
     return None
 
 
@@ -58,7 +56,10 @@ def _with_causes(error: BaseException | None) -> Iterator[BaseException]:
         error = error.__cause__
 
 
-def _release(cause: HoldCause, error: BaseException, entries: Sequence[Entry], now: float) -> Released:
+def release_because(cause: HoldCause, error: BaseException, entries: Sequence[Entry], now: float) -> Released | None:
+    """Return the release of an unstarted job for this kind of outage, or None once it has waited for an hour."""
+    if _has_waited_too_long(entries):
+        return None
     latest = _find_latest(entries, Event.INTERRUPTED)
     began = (latest and outage_began_at(latest)) or now
     delay = min(max(_MIN_DELAY, (now - began) / 2), _MAX_DELAY) * random.uniform(0.5, 1)
@@ -69,6 +70,8 @@ def _release(cause: HoldCause, error: BaseException, entries: Sequence[Entry], n
 def _find_cause(error: BaseException, waits_for_migrations: bool) -> HoldCause | None:
     if isinstance(error, StoreError) and error.is_temporary:
         return HoldCause.STORE_UNAVAILABLE
+    if waits_for_migrations and type(error) is JobTimeout:  # the job's time limit covers reloading its rows
+        return HoldCause.DATABASE_BLOCKED
     if "sqlalchemy" not in sys.modules:  # the app has no database
         return None
     from sqlalchemy import exc

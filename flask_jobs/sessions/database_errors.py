@@ -18,7 +18,7 @@ Code = str | int
 # The server is shutting down, or has ended the session. Not every client reports that as a lost connection.
 _SESSION_ENDED = frozenset[Code]({"57P01", "57P02", "57P03", "57P05", 1053, 1927, 4031})
 
-READ_ONLY = frozenset[Code]({"25006", 1290, 1792, 1836})
+READ_ONLY = frozenset[Code]({"25006", 1036, 1290, 1792, 1836, 1874})
 """The server, or the transaction, does not accept writes."""
 
 BLOCKED = frozenset[Code]({"55P03", "57014", "40P01", 1205, 1213, 1969, 3024, "SQLITE_BUSY", "SQLITE_LOCKED"})

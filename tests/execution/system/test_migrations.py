@@ -158,6 +158,17 @@ class TestOnOneClient:
         assert finding["title"] == f"The app's database {cause}"
         assert advice in finding["advice"]
 
+    def test_a_job_that_times_out_while_its_rows_are_reloaded_keeps_its_attempt(self, shop, jobs):
+        with migrating(shop) as migration:
+            lock_table = Skip.when(lambda job: migration.exec_driver_sql("LOCK TABLE orders").close())
+            ship = register_ship(shop, timeout=3, middleware=[lock_table, WithoutOverlapping()])
+            jobs.dispatch(ship(shop.add_order()))
+            shop.session.close()
+            result = jobs.work_one()
+
+        assert BLOCKED in result.outcome.reason
+        assert result.settlement.counters.attempts == 0
+
     def test_attempts_count_again_after_an_hour(self, shop, jobs, travel):
         jobs.dispatch(register_ship(shop)(shop.add_order()))
 
