@@ -161,9 +161,10 @@ class StoreError(JobsError):
 class StoreRefused(StoreError):
     """The store rejected the operation (disk full, locked, read-only). Nothing was written."""
 
-    def __init__(self, *args: object, is_temporary: bool = False) -> None:
-        super().__init__(*args)
-        self.is_temporary = is_temporary
+    def __init__(self, *args: object, is_temporary: bool = False, **of_subclass: object) -> None:
+        super().__init__(*args, **of_subclass)
+        if is_temporary:  # a subclass may define the attribute itself
+            self.is_temporary = True
 
 
 class Stored(Enum):
