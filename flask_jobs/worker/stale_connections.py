@@ -83,11 +83,11 @@ class _ConnectionTester:
         if info.pop(_IS_NEW, False):  # if a replacement were rejected too, the pool would give up and raise
             _mark_used(connection, entry)
             return
-        if info.get(_KNOWN_REFUSALS, 0) != self._refusals:
+        may_be_demoted = info.get(_KNOWN_REFUSALS, 0) != self._refusals
+        may_be_closed = self._pings and clock.monotonic() - info.get(_USED_AT, -math.inf) >= _PING_AFTER
+        if (may_be_demoted or may_be_closed) and not _is_in_use(connection):
             info[_KNOWN_REFUSALS] = self._refusals
-            self._replace_unless(_is_writable, connection)
-        elif self._pings and clock.monotonic() - info.get(_USED_AT, -math.inf) >= _PING_AFTER:
-            self._replace_unless(_ping, connection)
+            self._replace_unless(_is_writable if may_be_demoted else _ping, connection)
 
     def _replace_unless(self, test: Callable[[sa.Dialect, Any], bool], connection: Any) -> None:
         """Make the pool open a new connection, unless this one passes the test."""
@@ -103,6 +103,11 @@ class _ConnectionTester:
 
 def _mark_used(connection: object, entry: ConnectionPoolEntry) -> None:
     entry.info[_USED_AT] = clock.monotonic()
+
+
+def _is_in_use(connection: object) -> bool:
+    """Whether psycopg's connection is in a transaction, as one from a `StaticPool` may be, and cannot be tested."""
+    return bool(getattr(getattr(connection, "info", None), "transaction_status", 0))
 
 
 def _ping(dialect: sa.Dialect, connection: Any) -> bool:

@@ -7,7 +7,7 @@ import pytest
 import sqlalchemy as sa
 
 from tests.support.apps import Order
-from tests.support.clients import CLIENTS, with_client
+from tests.support.clients import CLIENTS, POSTGRESQL_CLIENTS, with_client
 from tests.support.stores import command, committed
 
 
@@ -114,6 +114,27 @@ def test_a_transaction_that_the_app_has_made_read_only_costs_no_connection(shop)
 
     assert opened == [2, 2, 2]
     assert committed(shop) == ["paid"] * 3
+
+
+@pytest.mark.parametrize("url", POSTGRESQL_CLIENTS, indirect=True)
+def test_a_shared_connection_keeps_its_transaction_after_a_read_only_savepoint(open_store, url):
+    options = {"poolclass": sa.StaticPool}
+    shop = open_store(separate={}, url=url.render_as_string(hide_password=False), SQLALCHEMY_ENGINE_OPTIONS=options)
+
+    @shop.jobs.task("report", max_attempts=1)
+    def report():
+        shop.session.execute(sa.insert(Order).values(state="paid"))
+        with suppress(sa.exc.DBAPIError), shop.session.begin_nested():
+            shop.session.execute(sa.text("SET TRANSACTION READ ONLY"))
+            shop.session.execute(sa.insert(Order).values(state="refused"))
+        with shop.engine.begin():
+            pass
+        shop.session.commit()
+
+    shop.jobs.dispatch(report())
+    work(shop)
+
+    assert committed(shop) == ["paid"]
 
 
 def test_reads_from_a_replica_cost_no_connection(shop):
