@@ -48,7 +48,7 @@ from ..registry.options import JobOptions
 from ..serializer.metadata import tick_of
 from . import policy
 from .coroutines import await_result, close_coroutine
-from .outages import OutageRelease, release_for_outage
+from .outages import Obstacle, OutageRelease, find_failed_connection, find_migration, find_refusal
 from .outcome import Done, Interrupted, Outcome, Raised, Released, Skipped, TimedOut, Unretryable
 from .runtime import AttemptRecord, JobLoader, WorkerRuntime
 from .skipping import CheckpointFinder, SkipRules, missing_row_reason, name_deleted_rows
@@ -91,7 +91,6 @@ class Attempt(CurrentAttempt):
 
     has_started = False
     has_made_calls = False
-    has_failed_to_load = False
     refused_call: BaseException | None = None
     swallowed: BaseException | None = None
     prepaid_calls: frozenset[tuple[Store, str]] = frozenset()
@@ -106,7 +105,8 @@ class Attempt(CurrentAttempt):
     checkpoints: AttemptRecord | None = None
     writes: WriteTracker | None = None
     _body_error: BaseException | None = None
-    _library_error: Exception | None = None
+    _library_error: BaseException | None = None
+    _obstacle: Obstacle | None = None
     _outer_context: Context | None = None
     _deadline = math.inf
     _innermost = ""
@@ -213,36 +213,41 @@ class Attempt(CurrentAttempt):
             if find_session() is not context.run(find_session):  # middleware has pushed an app context
                 reload = partial(context.run, reload)
         try:
-            with self.library_call():
-                reload()
+            reload()
         except ModelNotFound as error:
             if not self.can_run_without(error):
                 self._has_missing_row = True
                 raise DiscardJob(missing_row_reason(error)) if error.quietly else FailJob(error) from error
-        except (Exception, JobTimeout):  # whatever the app's database or types raise
-            self.has_failed_to_load = True
+        except (Exception, JobTimeout) as error:  # whatever the app's database or types raise
+            self.record_loading_error(error)
+            raise
+
+    def record_loading_error(self, error: BaseException) -> None:
+        """Record that loading the job's rows has raised this error."""
+        self._library_error = error
+        self._obstacle = find_migration(error)
+
+    @contextlib.contextmanager
+    def calling_backend(self) -> Iterator[None]:
+        """Record an error of the block as one of the library's calls to a lock backend."""
+        try:
+            yield
+        except (Exception, JobTimeout) as error:  # middleware may still handle it
+            self._library_error = error
+            is_own_fault = self.writes is not None and self.writes.sessions.holds_sqlite_lock()
+            self._obstacle = None if is_own_fault else find_refusal(error)
             raise
 
     def release_for_outage(self, error: BaseException) -> Released | None:
         """Return a release that uses no attempt if the error is an outage that has kept `handle()` from starting."""
-        if self.has_started or not self._worker.can_retry:
-            return None
         # In a test, a missing column or a lock is a mistake that must show at once.
-        waits = self.has_failed_to_load and self.driver.durable
-        return release_for_outage(error, self.reservation.history, self.store_time(), waits_for_migrations=waits)
+        if self._obstacle is not None and self._obstacle.has_caused(error) and self.driver.durable:
+            return self._release_for(self._obstacle)
+        return self._release_for(find_failed_connection(error))
 
     def is_outage(self, error: BaseException) -> bool:
         """Whether the error releases the job without using an attempt, unless middleware handles it."""
         return self.release_for_outage(error) is not None
-
-    @contextlib.contextmanager
-    def library_call(self) -> Iterator[None]:
-        """Mark the block as the library's use of rows, locks or limits. An outage in it bypasses outer middleware."""
-        try:
-            yield
-        except Exception as error:  # the layer that has made the call may still handle it
-            self._library_error = error
-            raise
 
     @contextlib.contextmanager
     def waiting_for_store(self) -> Iterator[Callable[[float], None]]:
@@ -347,6 +352,11 @@ class Attempt(CurrentAttempt):
         # Also free any rate limit slot that an earlier attempt reserved and this attempt did not use.
         return (*self.undo, self._cancel_booking)
 
+    def _release_for(self, obstacle: Obstacle | None) -> Released | None:
+        if obstacle is None or self.has_started or not self._worker.can_retry:
+            return None
+        return obstacle.release(self.reservation.history, self.store_time())
+
     def _cancel_booking(self) -> None:
         with contextlib.suppress(ConfigurationError):  # without a store, no slot can be reserved
             self.services.lock_backend(None).store.give_back(self.reservation.envelope.id)
@@ -368,8 +378,9 @@ class Attempt(CurrentAttempt):
             layer = layers[index]
             self._innermost = type(layer).__name__
             result: object = layer.handle(self.job, lambda: self._call_layer(layers, index + 1))  # type: ignore[func-returns-value]
-        except Exception as error:
-            if error is not self._library_error or (release := self.release_for_outage(error)) is None:
+        except Exception as error:  # outer middleware sees every error but a failed connection of the library's
+            release = self._release_for(find_failed_connection(error)) if error is self._library_error else None
+            if release is None:
                 raise
             raise OutageRelease(release) from error
         if inspect.isawaitable(result):
@@ -431,7 +442,7 @@ class Attempt(CurrentAttempt):
         ties = self.reservation.envelope.ties
         if ties is None or ties.key is None or not ties.key.until_processing:
             return
-        with self.library_call():
+        with self.calling_backend():
             if isinstance(self.driver, HoldsKeys) and not self.driver.give_back_key(self.reservation):
                 raise JobInterrupted("its lease passed to another worker before its body started")
         # Changes made while the key was held did not dispatch a new job, so reload the instances to pick them up.
@@ -529,7 +540,9 @@ class Attempt(CurrentAttempt):
     def _outcome_of_error(self, error: BaseException) -> Outcome:
         if (release := self.release_for_outage(error)) is None:
             return Raised(error)
-        return release if error is self._library_error else replace(release, unhandled=error)
+        if error is self._library_error and self._obstacle is None:  # a failed connection, as in `_call_layer`
+            return release
+        return replace(release, unhandled=error)
 
 
 def scheduled_time(reservation: Reservation, default_zone: str) -> dt.datetime:

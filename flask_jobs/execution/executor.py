@@ -147,7 +147,7 @@ class AppContextExecutor:
             run.options = override(self._resolve(run.job, defaults), overrides)
         except BaseException as error:  # rebuilding runs the application's code: models, codecs, upcasters
             run.redactor = self._start_redacting(reservation.envelope)
-            run.has_failed_to_load = True
+            run.record_loading_error(error)
             run.end(run.release_for_outage(error) or outcome_of_rebuilding(error))
             return error
         if run.job.sensitive:

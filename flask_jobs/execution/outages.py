@@ -1,19 +1,24 @@
-"""Releases a job that cannot start because of an outage or a migration of the app's database, or of a lock backend."""
+"""Releases a job that cannot start because of an outage or a migration of the app's database, or of a lock backend.
+
+A failed connection is an outage wherever it is raised. Other errors count only if one of the library's own calls has
+raised them, because in the app's code a lock timeout or a refusal may be intended.
+"""
 
 from __future__ import annotations
 
 import random
 import re
 import sys
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
 
 from .._internal.redaction import redact
 from ..control import JobTimeout, ReleaseJob
 from ..driver import history
 from ..driver.envelope import Entry, Event
 from ..driver.holds import HoldCause, outage_began_at, outage_reason
-from ..errors import StoreError
-from ..sessions.database_errors import BLOCKED, MISSING_COLUMN, Code, find_code, is_unreachable
+from ..errors import ConnectionLost, StoreRefused
+from ..sessions.database_errors import BLOCKED, MISSING_COLUMN, find_code, is_unreachable, was_executing
 from .outcome import Released
 
 # After this many seconds, the database may be gone permanently, so the job's attempts count again.
@@ -24,11 +29,6 @@ _MIN_DELAY, _MAX_DELAY = 2.0, 120.0
 # This only chooses the wording. PostgreSQL's clients report no error code for a failed connection.
 _TOO_MANY_CONNECTIONS = re.compile(r"(?i)too many (connections|clients)|connection slots|max_(user|client)_conn")
 
-_MIGRATION_CAUSES: Mapping[Code | None, HoldCause] = {
-    **dict.fromkeys(BLOCKED, HoldCause.DATABASE_BLOCKED),
-    **dict.fromkeys(MISSING_COLUMN, HoldCause.MISSING_COLUMN),
-}
-
 
 class OutageRelease(ReleaseJob):
     """Carries a release through the middleware, if the outage has hit one of the library's row loads or locks."""
@@ -38,13 +38,59 @@ class OutageRelease(ReleaseJob):
         self.outcome = outcome
 
 
-def release_for_outage(
-    error: BaseException, entries: Sequence[Entry], now: float, *, waits_for_migrations: bool
-) -> Released | None:
-    """Return the release of a job that this error kept from starting, or None if the error counts as usual."""
+@dataclass(frozen=True, slots=True)
+class Obstacle:
+    """What keeps a job from starting, and the error that has shown it."""
+
+    cause: HoldCause
+    error: BaseException
+
+    def has_caused(self, error: BaseException) -> bool:
+        """Whether `error` is this obstacle's error, or wraps it."""
+        if type(self.error) is JobTimeout:  # in a thread, the timer replaces the error with one that has a message
+            return type(error) is JobTimeout
+        return any(each is self.error for each in _with_causes(error))
+
+    def release(self, entries: Sequence[Entry], now: float) -> Released | None:
+        """Return the release of the job with this history, or None once it has waited for an hour."""
+        if _has_waited_too_long(entries):
+            return None
+        latest = _find_latest(entries, Event.INTERRUPTED)
+        began = (latest and outage_began_at(latest)) or now
+        delay = min(max(_MIN_DELAY, (now - began) / 2), _MAX_DELAY) * random.uniform(0.5, 1)
+        reason = outage_reason(self.cause, since=began, error=redact(history.summary(self.error)))
+        return Released(delay, reason, started=False, is_outage=True)
+
+
+def find_failed_connection(error: BaseException) -> Obstacle | None:
+    """Return the obstacle if a connection could not be opened, or was lost."""
     for each in _with_causes(error):  # a codec or middleware may wrap the error
-        if (cause := _find_cause(each, waits_for_migrations)) is not None:
-            return release_because(cause, each, entries, now)
+        if (cause := _classify_connection_error(each)) is not None:
+            return Obstacle(cause, each)
+    return None
+
+
+def find_migration(error: BaseException) -> Obstacle | None:
+    """Return the obstacle if this error of loading a job's rows means that their table is locked or outdated."""
+    if type(error) is JobTimeout:
+        return Obstacle(HoldCause.DATABASE_BLOCKED, error) if was_executing(error) else None
+    if "sqlalchemy" not in sys.modules:  # the app has no database
+        return None
+    from sqlalchemy.exc import DBAPIError
+
+    for each in _with_causes(error):
+        code = find_code(each.orig) if isinstance(each, DBAPIError) else None
+        if code in BLOCKED:
+            return Obstacle(HoldCause.DATABASE_BLOCKED, each)
+        if code in MISSING_COLUMN:
+            return Obstacle(HoldCause.MISSING_COLUMN, each)
+    return None
+
+
+def find_refusal(error: BaseException) -> Obstacle | None:
+    """Return the obstacle if this error of a lock backend will pass. The backend may be waiting for a replica."""
+    if type(error) is JobTimeout or (isinstance(error, StoreRefused) and error.is_temporary):
+        return Obstacle(HoldCause.STORE_UNAVAILABLE, error)
     return None
 
 
@@ -56,34 +102,19 @@ def _with_causes(error: BaseException | None) -> Iterator[BaseException]:
         error = error.__cause__
 
 
-def release_because(cause: HoldCause, error: BaseException, entries: Sequence[Entry], now: float) -> Released | None:
-    """Return the release of an unstarted job for this kind of outage, or None once it has waited for an hour."""
-    if _has_waited_too_long(entries):
-        return None
-    latest = _find_latest(entries, Event.INTERRUPTED)
-    began = (latest and outage_began_at(latest)) or now
-    delay = min(max(_MIN_DELAY, (now - began) / 2), _MAX_DELAY) * random.uniform(0.5, 1)
-    reason = outage_reason(cause, since=began, error=redact(history.summary(error)))
-    return Released(delay, reason, started=False, is_outage=True)
-
-
-def _find_cause(error: BaseException, waits_for_migrations: bool) -> HoldCause | None:
-    if isinstance(error, StoreError) and error.is_temporary:
+def _classify_connection_error(error: BaseException) -> HoldCause | None:
+    if isinstance(error, ConnectionLost):
         return HoldCause.STORE_UNAVAILABLE
-    if waits_for_migrations and type(error) is JobTimeout:  # the job's time limit covers reloading its rows
-        return HoldCause.DATABASE_BLOCKED
     if "sqlalchemy" not in sys.modules:  # the app has no database
         return None
     from sqlalchemy import exc
 
     if isinstance(error, exc.TimeoutError):  # the app's pool is exhausted
         return HoldCause.OUT_OF_CONNECTIONS
-    if not isinstance(error, exc.DBAPIError):
+    if not isinstance(error, exc.DBAPIError) or not is_unreachable(error):
         return None
-    if is_unreachable(error):
-        is_full = _TOO_MANY_CONNECTIONS.search(str(error.orig))
-        return HoldCause.OUT_OF_CONNECTIONS if is_full else HoldCause.DATABASE_UNREACHABLE
-    return _MIGRATION_CAUSES.get(find_code(error.orig)) if waits_for_migrations else None
+    is_full = _TOO_MANY_CONNECTIONS.search(str(error.orig))
+    return HoldCause.OUT_OF_CONNECTIONS if is_full else HoldCause.DATABASE_UNREACHABLE
 
 
 def _has_waited_too_long(entries: Sequence[Entry]) -> bool:

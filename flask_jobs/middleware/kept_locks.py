@@ -14,7 +14,7 @@ from collections.abc import Callable
 from functools import partial
 
 from .._internal.redaction import redact
-from ..control import CurrentAttempt, PauseKind
+from ..control import CurrentAttempt, JobInterrupted, JobTimeout, PauseKind
 from ..driver import Inspectable, history
 from ..driver.envelope import WaitingLine
 from ..driver.locks import Held, Holder, Taken
@@ -76,8 +76,9 @@ class AttemptLock:
         """Acquire the keys until the attempt ends. Return what blocks the job, if anything."""
         try:
             taken = self._acquire_keys()
-        except ConnectionLost as error:
-            if error.stored is not Stored.NO and not self.shares_connection:  # the store may have granted a key
+        except (ConnectionLost, JobTimeout, JobInterrupted) as error:
+            may_be_granted = not isinstance(error, ConnectionLost) or error.stored is not Stored.NO
+            if may_be_granted and not self.shares_connection:
                 self.run.cleanups.insert(0, self._release_unconfirmed)
             raise
         if (self._acquired or taken) and not self._was_kept and self._should_have_kept():

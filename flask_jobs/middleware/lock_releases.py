@@ -29,6 +29,7 @@ def release_or_retry(release: Callable[[], object], *, seconds: float) -> None:
     except StoreError as error:
         if error.is_temporary:
             retry_release(release, seconds=seconds)
+            error.add_note("The worker keeps trying to release the lock.")
         raise
 
 

@@ -100,7 +100,7 @@ class ConcurrencyLimit(ReleasingMiddleware):
         """Acquire a lock, reload the job's model instances and run it. If no lock is free, release or drop the job."""
         run = current_job.run
         lock, line = self._prepare_attempt(run, run.services.name_of(job))
-        with run.library_call():
+        with run.calling_backend():
             if (taken := lock.acquire()) is not None:
                 self._release_or_drop(_RELEASE_AFTER, lock_reason(self._key, self._limit, taken), line.join())
         line.wake_next_afterwards()

@@ -52,3 +52,8 @@ def _was_connecting(error: DBAPIError) -> bool:
         frame.f_code.co_qualname == "Engine.raw_connection" and frame.f_globals["__name__"].startswith("sqlalchemy.")
         for frame, _ in walk_tb(error.__traceback__)
     )
+
+
+def was_executing(error: BaseException) -> bool:
+    """Whether this error, such as a job's timeout, has interrupted a connection rather than the conversion of rows."""
+    return any(frame.f_globals.get("__name__") == "sqlalchemy.engine.base" for frame, _ in walk_tb(error.__traceback__))

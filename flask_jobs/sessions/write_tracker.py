@@ -99,6 +99,7 @@ def rolled_back(error: BaseException | None, *, by_app: bool) -> Loss:
 class AppSessions(Protocol):
     """Identifies the sessions that a tracker follows. Implemented by `Sessions`."""
 
+    def holds_sqlite_lock(self) -> bool: ...
     def existing(self) -> Session | None:
         """Return the current context's session, or None if there is none."""
 

@@ -7,7 +7,7 @@ from contextlib import ExitStack, contextmanager
 import pytest
 import sqlalchemy as sa
 
-from flask_jobs import Skip, WithoutOverlapping, current_job
+from flask_jobs import FailOnException, JobTimeout, Skip, WithoutOverlapping, current_job
 from tests.support.apps import Order, note
 from tests.support.clients import CLIENTS, POSTGRESQL_CLIENTS, with_client
 from tests.support.processes import wait_until
@@ -168,6 +168,25 @@ class TestOnOneClient:
 
         assert BLOCKED in result.outcome.reason
         assert result.settlement.counters.attempts == 0
+
+    def test_outer_middleware_can_handle_the_error_of_a_reload(self, shop, jobs):
+        with ExitStack() as stack:
+            begin = Skip.when(lambda job: stack.enter_context(missing_column(shop)))
+            layers = [FailOnException(sa.exc.ProgrammingError), begin, WithoutOverlapping()]
+            jobs.dispatch(register_ship(shop, middleware=layers)(shop.add_order()))
+
+            jobs.work_one().assert_failed_with(sa.exc.ProgrammingError)
+
+    def test_a_timeout_outside_the_query_uses_an_attempt(self, shop, jobs):
+        def time_out(*_):
+            raise JobTimeout
+
+        slow_down = Skip.when(lambda job: sa.event.listen(Order, "refresh", time_out))
+        jobs.dispatch(register_ship(shop, middleware=[slow_down, WithoutOverlapping()])(shop.add_order()))
+        try:
+            jobs.work_one().assert_failed_with(JobTimeout)
+        finally:
+            sa.event.remove(Order, "refresh", time_out)
 
     def test_attempts_count_again_after_an_hour(self, shop, jobs, travel):
         jobs.dispatch(register_ship(shop)(shop.add_order()))

@@ -5,8 +5,17 @@ from contextlib import ExitStack, closing, contextmanager
 
 import pytest
 
-from flask_jobs import ConcurrencyLimit, Limit, RateLimited, StoreRefused, WithoutOverlapping, current_job
-from tests.support.apps import copy_template_database, note
+from flask_jobs import (
+    ConcurrencyLimit,
+    FailOnException,
+    Limit,
+    RateLimited,
+    Skip,
+    StoreRefused,
+    WithoutOverlapping,
+    current_job,
+)
+from tests.support.apps import Order, copy_template_database, note
 from tests.support.databases import POSTGRESQL, own_database, required_server, run_statements
 from tests.support.processes import free_port, wait_until
 from tests.support.proxy import proxy_to
@@ -126,6 +135,27 @@ def test_a_refusal_costs_an_unstarted_job_no_attempt(backend, open_with, travel,
     assert shop.noted == ["attempt 1"]
 
 
+@refused_by("too few replicas")
+def test_outer_middleware_can_handle_a_refusal(backend, open_with):
+    shop = open_with(backend.settings)
+    layers = [FailOnException(StoreRefused), WithoutOverlapping()]
+    shop.jobs.dispatch(shop.jobs.task("charge", middleware=layers)(lambda: None)())
+
+    with backend.refusing():
+        shop.jobs.work_one().assert_failed_with(StoreRefused)
+
+
+@pytest.mark.release
+def test_a_job_that_holds_sqlites_write_lock_itself_does_not_wait_for_it(shop, jobs):
+    def write(job):
+        shop.session.add(Order())
+        shop.session.flush()
+
+    jobs.dispatch(jobs.task("charge", max_attempts=1, middleware=[Skip.when(write), WithoutOverlapping()])(lambda: 1)())
+
+    jobs.work_one().assert_failed_with(StoreRefused, match="commit it first")
+
+
 @refused_by("no permission")
 def test_a_missing_permission_is_no_outage(backend, open_with):
     shop = open_with(backend.settings)
@@ -159,4 +189,20 @@ def test_a_lock_whose_reply_was_lost_is_released(open_with, tmp_path, travel):
         proxy.drop_reply(0)
         shop.jobs.work_one().assert_released()
 
+        wait_until(lambda: is_free(shop))
+
+
+def test_a_job_that_times_out_while_it_takes_a_lock_keeps_its_attempt_and_frees_the_lock(open_with, tmp_path):
+    with redis_server(tmp_path, "--save", "") as server, proxy_to(server.port) as proxy:
+        shop = open_with({"driver": "redis", "url": f"{proxy.url}?socket_timeout=60"})
+        charge = register_charge(shop, WithoutOverlapping())
+        shop.jobs.dispatch(charge())
+        shop.jobs.work_one().assert_done()
+        shop.jobs.dispatch(charge(), timeout=2)
+
+        proxy.halt_at(0, execute=True, matching=b"EVAL")  # as if the server were waiting for a replica
+        result = shop.jobs.work_one()
+        proxy.thaw()
+
+        assert result.settlement.counters.attempts == 0
         wait_until(lambda: is_free(shop))
