@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import decimal
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from contextvars import Context
 from functools import partial
 
 from ..._internal.introspection import signature_of
@@ -23,6 +25,17 @@ from ...registry.unique_ids import describe_missing_unique_id
 from ...sessions.base import NoSessions
 from ..findings import Finding
 from .deployment import Deployment, SkippedCheck
+
+# Python's documented defaults. `decimal.DefaultContext` no longer has them once the app has changed it.
+_ORIGINAL_DECIMAL_CONTEXT = decimal.Context(
+    prec=28,
+    rounding=decimal.ROUND_HALF_EVEN,
+    Emin=-999_999,
+    Emax=999_999,
+    capitals=1,
+    clamp=0,
+    traps=[decimal.DivisionByZero, decimal.InvalidOperation, decimal.Overflow],
+)
 
 
 def check_jobs(deployment: Deployment) -> Iterator[Finding]:
@@ -63,6 +76,18 @@ def check_session(deployment: Deployment) -> Iterator[Finding]:
     if isinstance(deployment.state.sessions, NoSessions) and (names := deployment.state.registry.model_names()):
         problem = f"The model {names[0]} is registered, but no SQLAlchemy session is known, so jobs with rows fail."
         yield Finding("settings", problem, "Use Flask-SQLAlchemy, or Jobs(session=scoped_session(...)).")
+
+
+def check_decimal_context(deployment: Deployment) -> Iterator[Finding]:
+    """Warn about changes to the decimal context of the thread that loaded the app, which jobs do not inherit."""
+    in_app = _list_decimal_settings(decimal.getcontext())
+    in_jobs = _list_decimal_settings(Context().run(decimal.getcontext))
+    # The app's context keeps the original values if it was created before the app changed `DefaultContext`.
+    original = _list_decimal_settings(_ORIGINAL_DECIMAL_CONTEXT)
+    if missing := [setting for setting in in_app if setting not in in_jobs and setting not in original]:
+        problem = "Jobs do not inherit the app's decimal context, so they may compute other results than its views."
+        assignments = "; ".join(f"decimal.DefaultContext.{setting}" for setting in missing)
+        yield Finding("settings", problem, f"Also set the defaults at import: {assignments}")
 
 
 def check_record_options(deployment: Deployment) -> Iterator[Finding | SkippedCheck]:
@@ -137,6 +162,15 @@ def check_frozen_times(deployment: Deployment) -> Iterator[Finding]:
             problem = f"The query of the schedule {name} contains the time {time}, which is fixed at import."
             advice = "To compute it for each run, pass a function: for_each=lambda: select(...).where(...)."
             yield Finding("schedule", problem, advice, name)
+
+
+def _list_decimal_settings(context: decimal.Context) -> list[str]:
+    """Return each setting of the context as an assignment, such as `prec = 28`."""
+    return [
+        f"rounding = decimal.{context.rounding}",
+        *(f"{name} = {getattr(context, name)}" for name in ("prec", "Emin", "Emax", "capitals", "clamp")),
+        *(f"traps[decimal.{signal.__name__}] = {bool(is_set)}" for signal, is_set in context.traps.items()),
+    ]
 
 
 def _check_connection(state: AppState, cls: type[Job]) -> None:
