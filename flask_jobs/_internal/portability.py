@@ -6,6 +6,7 @@ at call time where possible: gevent and eventlet may patch the standard library 
 
 from __future__ import annotations
 
+import errno
 import math
 import os
 import select
@@ -101,3 +102,12 @@ def read_peak_memory() -> int | None:
         return None
     peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
     return peak if sys.platform == "darwin" else peak * 1_024
+
+
+def is_out_of_descriptors() -> bool:
+    """Whether this process has used nine tenths of its file descriptors. False if the platform cannot count them."""
+    try:
+        used = len(os.listdir("/dev/fd"))
+    except OSError as error:
+        return error.errno == errno.EMFILE
+    return hasattr(os, "sysconf") and 0 < 0.9 * os.sysconf("SC_OPEN_MAX") <= used

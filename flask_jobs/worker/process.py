@@ -226,11 +226,11 @@ class SupervisedProcess:
     def run(self, workers: WorkerThreads, name: str) -> StopReason:
         """Run the workers, and record on the scoreboard when they are ready and why they stopped."""
         self._pipe.on_stop_request = workers.check_stop_requests
-        workers.on_draining = lambda reason: self._scoreboard.draining(list(StopReason).index(reason))
+        workers.on_draining = lambda reason: self._scoreboard.draining(reason.index)
         self._pipe.watch(lambda: self._outlive_supervisor(workers))
         self._scoreboard.ready()
         reason = workers.run(name)
-        self._scoreboard.leaving(list(StopReason).index(reason))
+        self._scoreboard.leaving(reason.index)
         return reason
 
     def end(self) -> None:

@@ -37,6 +37,12 @@ class StopReason(Enum):
     ORPHANED = "its supervisor is gone"
     CODE_CHANGED = "its code has changed, and a fresh process takes over"
     LEAVE = "an operator has told it to leave"
+    DAMAGED = "its jobs have damaged the process, and a fresh one takes over"
+
+    @property
+    def index(self) -> int:
+        """The number on the scoreboard. A supervisor of an earlier release must be able to read it."""
+        return list(StopReason).index(StopReason.RECYCLED if self is StopReason.DAMAGED else self)
 
     @property
     def description(self) -> str:
@@ -56,9 +62,10 @@ class StopReason(Enum):
     @property
     def needs_new_process(self) -> bool:
         """Whether a fresh process must take over."""
-        return self in (StopReason.MEMORY, StopReason.RECYCLED, StopReason.TIMED_OUT, StopReason.CODE_CHANGED)
+        return self in _REPLACING
 
 
+_REPLACING = (StopReason.MEMORY, StopReason.RECYCLED, StopReason.TIMED_OUT, StopReason.CODE_CHANGED, StopReason.DAMAGED)
 _EXIT_CODES = {StopReason.INTERRUPTED: 1, StopReason.STORE_UNAVAILABLE: 3}
 _DESCRIPTIONS = {
     StopReason.SIGNAL: "a stop signal was received",
@@ -75,6 +82,7 @@ _DESCRIPTIONS = {
     StopReason.ORPHANED: "the supervisor has exited",
     StopReason.CODE_CHANGED: "the code has changed; replacing the process",
     StopReason.LEAVE: "an operator requested shutdown",
+    StopReason.DAMAGED: "jobs have damaged the process; replacing it",
 }
 
 
@@ -86,7 +94,7 @@ def reason_to_stop(
     jobs: int = 0,
     age: float = 0.0,
     outage: float = 0.0,
-    needs_new_process: bool = False,
+    replacement: StopReason | None = None,
     has_fetched: bool = False,
     is_idle: bool = False,
 ) -> StopReason | None:
@@ -94,7 +102,7 @@ def reason_to_stop(
 
     `signal` is the reason to report after a stop signal. `request` is a stop reason from the process or supervisor.
     `jobs` counts the jobs that the process has run. `age` and `outage` are the seconds since the worker started and
-    since the store became unavailable. `needs_new_process` means that a job timed out or was stopped by an operator.
+    since the store became unavailable. `replacement` says why a job has left the process unfit for further jobs.
     """
     # A process that exceeds its memory limit from the start would otherwise never run a job.
     is_too_early = request is StopReason.MEMORY and not jobs
@@ -103,7 +111,7 @@ def reason_to_stop(
         (StopReason.MAX_JOBS, _is_reached(settings.max_jobs, jobs)),
         (StopReason.MAX_TIME, _is_reached(settings.max_time, age)),
         (StopReason.RECYCLED, _is_reached(settings.recycle_after, jobs)),
-        (StopReason.TIMED_OUT, needs_new_process),
+        (replacement, True),
         (request, not is_too_early),
         (StopReason.STORE_UNAVAILABLE, _is_reached(settings.give_up_after, outage)),
         (StopReason.ONCE, is_finished),

@@ -101,6 +101,8 @@ class WorkerThreads:
             if thread.error is not None:
                 raise thread.error
         reasons = {thread.reason for thread in self._threads if thread.reason is not None}
+        if StopReason.DAMAGED in reasons:  # the failed job may be due again, although another thread has found none
+            reasons.discard(StopReason.EMPTY)
         return next(reason for reason in _BY_IMPORTANCE if reason in reasons)
 
 

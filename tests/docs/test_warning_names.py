@@ -51,7 +51,7 @@ UNNAMED = {
     "worker/process.py": 1,
     "worker/query_cancellation.py": 1,
     "worker/wildcard.py": 1,
-    "worker/worker.py": 2,
+    "worker/worker.py": 3,
 }
 """How often each module warns without `warn()`: of an event such as an outage, or to output a named warning."""
 

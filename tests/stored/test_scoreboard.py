@@ -107,4 +107,6 @@ def test_scoreboard_enum_values_are_stable() -> None:
         "ORPHANED",
         "CODE_CHANGED",
         "LEAVE",
+        "DAMAGED",
     ]
+    assert [reason.index for reason in StopReason] == [*range(14), 9]  # a running supervisor knows only these

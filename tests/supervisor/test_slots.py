@@ -42,6 +42,7 @@ def test_stop_reason_determines_whether_a_worker_is_replaced(stop: StopReason) -
         StopReason.INTERRUPTED,
         StopReason.ORPHANED,
         StopReason.CODE_CHANGED,
+        StopReason.DAMAGED,
     }
 
     restart = next_restart(stop_reason=stop, was_ready=True, lived=0.1, had_work=False)

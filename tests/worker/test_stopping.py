@@ -31,7 +31,7 @@ def test_worker_without_limits_keeps_running() -> None:
         ({"give_up_after": 5}, {"outage": 4.9}, {"outage": 5}, StopReason.STORE_UNAVAILABLE),
         ({"once": True}, {"is_idle": True}, {"has_fetched": True}, StopReason.ONCE),
         ({"stop_when_empty": True}, {"has_fetched": True}, {"is_idle": True}, StopReason.EMPTY),
-        ({}, {"jobs": 1}, {"needs_new_process": True}, StopReason.TIMED_OUT),
+        ({}, {"jobs": 1}, {"replacement": StopReason.TIMED_OUT}, StopReason.TIMED_OUT),
         ({}, {"jobs": 1}, {"request": StopReason.RESTART}, StopReason.RESTART),
     ],
 )
@@ -53,7 +53,7 @@ def test_signal_takes_precedence_over_other_stop_reasons() -> None:
     settings = WorkerSettings(("default",), max_jobs=1)
 
     reason = reason_to_stop(
-        settings, signal=StopReason.SIGNAL, request=StopReason.MEMORY, jobs=9, needs_new_process=True
+        settings, signal=StopReason.SIGNAL, request=StopReason.MEMORY, jobs=9, replacement=StopReason.TIMED_OUT
     )
 
     assert reason is StopReason.SIGNAL

@@ -22,7 +22,7 @@ from sqlalchemy.pool import PoolProxiedConnection
 
 from .... import clock
 from ...._internal import log
-from ...._internal.portability import can_poll, wait_readable
+from ...._internal.portability import can_poll, is_out_of_descriptors, wait_readable
 from ....errors import ConfigurationError, ConnectionLost, JobsError, SchemaMissing, Stored, StoreRefused
 from .dialect import NO_OP, OnConflictDialect, SingleStatement, StatementResult, Watch
 
@@ -212,6 +212,12 @@ def _cannot_open(file: str) -> JobsError:
         return ConfigurationError(
             f"{file} cannot be opened: there is no directory {directory}. Create it, or give the connection another "
             "url."
+        )
+    if is_out_of_descriptors():  # SQLite does not report the errno
+        return StoreRefused(
+            f"{file} cannot be opened, because the process has run out of file descriptors; nothing was written. Look "
+            "for code that leaves files or sockets open, or raise the limit with `ulimit -n`.",
+            is_temporary=True,
         )
     return StoreRefused(
         f"{file} cannot be opened; nothing was written. Give the process read and write access to the file and "
