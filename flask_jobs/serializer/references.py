@@ -20,6 +20,7 @@ from ..sessions.base import SessionGetter
 from ..sessions.internals import is_flushing, marked_as_flushing
 from ..sessions.own_reads import own_reads
 from ..sessions.plain_rows import read_plain_rows
+from ..sessions.primary_reads import routing_as_writes
 from ..sessions.row_refresh import refresh_after_locks
 from ..sessions.transactions import end_loading
 from .codec import SCALAR_CLASSES, ColumnValue, Reference, unfrozen
@@ -135,7 +136,12 @@ class ModelReferences:
         known |= stale
         # A newly enabled filter, such as for soft deletion, can hide a row from queries, but `refresh` bypasses it.
         for reference in [reference for reference in missing if reference in known]:
-            with suppress(exc.InvalidRequestError), marked_as_flushing(session), own_reads():
+            with (
+                suppress(exc.InvalidRequestError),
+                marked_as_flushing(session),
+                routing_as_writes(session),
+                own_reads(),
+            ):
                 session.refresh(known[reference])
                 rows[reference] = known[reference]
                 del missing[reference]
@@ -180,7 +186,7 @@ class ModelReferences:
         held = set(session.identity_map.all_states())
         query = KeyQuery(session, self._registry, autocommit=self._autocommit and is_ours and not is_open)
         # Read from the primary. A replica may lack the rows, or have versions from before the dispatch.
-        with marked_as_flushing(session), own_reads():
+        with marked_as_flushing(session), routing_as_writes(session), own_reads():
             for name in sorted({reference.model for reference in references}):
                 model = self._registry.model_named(name)
                 keys = {reference: self._key_of(reference) for reference in references if reference.model == name}

@@ -123,6 +123,11 @@ def has_loader_options(context: QueryContext) -> bool:
     return bool(context.query._with_options)
 
 
+def options_of(select: sa.Select[Any]) -> tuple[Any, ...]:
+    """Return what was passed to the query's `options()`. A query does not expose it."""
+    return select._with_options
+
+
 # Events
 
 
@@ -269,20 +274,25 @@ def intercept_locking_queries(session: Session, around: Callable[[Session, Any, 
     vars(session)["_execute_internal"] = execute
 
 
-@contextmanager
-def reading_through(session: Session, model: Mapper[Any], connection: sa.Connection) -> Iterator[None]:
-    """Within the block, send the queries for a model to this connection, and all others where a flush would go.
+def reading_through(session: Session, model: Mapper[Any], connection: sa.Connection) -> AbstractContextManager[None]:
+    """Within the block, send the queries for a model to this connection, and all others where a flush would go."""
 
-    `refresh()` and lazy loads take no bind, and a routing session's `get_bind` may ignore one that it is given.
-    """
-    get_bind, was_replaced = session.get_bind, "get_bind" in vars(session)
-
-    def route(mapper: Any = None, clause: Any = None, **kwargs: Any) -> object:
+    def route(get_bind: Callable[..., object], mapper: Any = None, clause: Any = None, **kwargs: Any) -> object:
         if mapper is model:
             return connection
         return get_bind(mapper=mapper, clause=clause if mapper is None else None, **kwargs)
 
-    vars(session)["get_bind"] = route
+    return intercepting_get_bind(session, route)
+
+
+@contextmanager
+def intercepting_get_bind(session: Session, route: Callable[..., object]) -> Iterator[None]:
+    """Within the block, call `route` in place of `get_bind`, with that method and then its arguments.
+
+    `refresh()` and lazy loads take no bind, and a routing session's `get_bind` may ignore one that it is given.
+    """
+    get_bind, was_replaced = session.get_bind, "get_bind" in vars(session)
+    vars(session)["get_bind"] = partial(route, get_bind)
     try:
         yield
     finally:

@@ -33,6 +33,7 @@ from .loaded_rows import (
     related_states,
 )
 from .own_reads import own_reads
+from .primary_reads import routing_as_writes
 from .refresh_rule import current_rule
 from .row_comparison import Attributes, loaded_names, update_instances, warn_once
 
@@ -139,7 +140,7 @@ def _refresh(lock: _Lock) -> None:
         if state.persistent and (names := loaded_names(state).difference(lock.reloaded.get(state, ()))):
             by_model_and_shard[state.mapper, state.identity_token][state] = names
     changed: set[_State] = set()
-    with internals.marked_as_flushing(lock.session), own_reads():
+    with internals.marked_as_flushing(lock.session), routing_as_writes(lock.session), own_reads():
         for attributes in by_model_and_shard.values():
             changed |= _refresh_model(lock, attributes)
     if unreturned := changed.difference(lock.returned):

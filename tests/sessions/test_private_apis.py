@@ -199,6 +199,12 @@ def test_a_model_can_be_read_through_another_connection(session):
     assert states == ["elsewhere", "new"]
 
 
+def test_the_options_of_a_query_can_be_read():
+    option = sa.orm.load_only(Order.state)
+
+    assert internals.options_of(sa.select(Order).options(option)) == (option,)
+
+
 def test_a_query_with_loader_options_is_recognised(session):
     seen, query = [], sa.select(Order).execution_options(populate_existing=True)
     session.add(order := Order())
