@@ -317,7 +317,7 @@ def test_checks_run_despite_an_eviction_policy_and_are_listed_if_they_cannot(dep
         assert "could not run" not in new.invoke("check").output
 
     skipped = json.loads(new.invoke("check", "--json").stdout)["skipped"]
-    assert skipped == {"connection redis": ["clock", "queued-names", "queued-arguments", "queued-jobs"]}
+    assert skipped == {"connection redis": ["clock", "queued-names", "queued-arguments", "queued-jobs", "renamed-job"]}
     assert "could not run on connection redis: clock" in new.invoke("check").output
 
 

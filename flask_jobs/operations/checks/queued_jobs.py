@@ -1,9 +1,9 @@
-"""Checks that this code can rebuild the jobs that are already queued."""
+"""Checks that this code can take over the jobs that are already queued."""
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections import Counter, defaultdict
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from contextvars import copy_context
 
@@ -18,6 +18,7 @@ from ...errors import (
 )
 from ...job import Job, TaskJob
 from ...job.fields import advice_on_missing_field
+from ...middleware import ConcurrencyLimit, ThrottlesExceptions
 from ...serializer.codec import Reference
 from ..findings import Finding
 from .deployment import Deployment, SkippedCheck
@@ -26,6 +27,14 @@ _PAGE = 20
 
 _SEARCHED_JOBS = 1_000
 """How many of each queue's oldest jobs are checked."""
+
+_SAMPLED_JOBS = 20
+"""How many jobs of each alias are rebuilt with their rows, to see their middleware."""
+
+_RENAME_ADVICE = (
+    "The two names do not share such a key, so jobs may run twice or at the same time. Follow 'Renaming a job' in the "
+    "deployment guide."
+)
 
 
 def check_names(deployment: Deployment) -> Iterator[Finding | SkippedCheck]:
@@ -43,6 +52,24 @@ def check_doubtful_jobs(deployment: Deployment) -> Iterator[Finding | SkippedChe
     return _report(deployment, "arguments", _find_doubt)
 
 
+def check_renamed_jobs(deployment: Deployment) -> Iterator[Finding | SkippedCheck]:
+    """Warn about jobs that are stored under an alias, if a key of theirs contains the job's name."""
+    state = deployment.state
+
+    def check(bound: BoundConnection) -> Iterator[Finding]:
+        for alias, envelopes in _group_by_alias(state, bound.driver).items():
+            name = state.registry.name_of(state.registry.job_class(alias))
+            if keys := _find_named_keys(state, name, envelopes):
+                problem = (
+                    f"{_count(len(envelopes))} stored as {alias!r} in connection {bound.name}. That is an alias of "
+                    f"{name}, and the name is part of its {' and its '.join(keys)}."
+                )
+                yield Finding("name", problem, _RENAME_ADVICE, alias, bound.name)
+
+    if deployment.reads_data:
+        yield from deployment.check_each_store(check)
+
+
 def _report(
     deployment: Deployment, kind: str, find_fault: Callable[[AppState, Envelope], tuple[str, str] | None]
 ) -> Iterator[Finding | SkippedCheck]:
@@ -52,12 +79,15 @@ def _report(
         faults = Counter((job.queue, job.name, find_fault(deployment.state, job)) for job in _read_jobs(bound.driver))
         for (queue, name, fault), count in faults.items():
             if fault is not None:
-                jobs = "1 job is" if count == 1 else f"{count:,} jobs are"
-                problem = f"{jobs} stored as {name!r} in queue {queue} of connection {bound.name}: {fault[0]}"
+                problem = f"{_count(count)} stored as {name!r} in queue {queue} of connection {bound.name}: {fault[0]}"
                 yield Finding(kind, problem, fault[1], name, bound.name)
 
     if deployment.reads_data:
         yield from deployment.check_each_store(check)
+
+
+def _count(jobs: int) -> str:
+    return "1 job is" if jobs == 1 else f"{jobs:,} jobs are"
 
 
 def _read_jobs(driver: Driver) -> Iterator[Envelope]:
@@ -68,6 +98,51 @@ def _read_jobs(driver: Driver) -> Iterator[Envelope]:
         while left > 0 and (page := driver.jobs(queue, after=after, limit=_PAGE)):
             yield from (job.envelope for job in page)
             after, left = page[-1].envelope.id, left - len(page)
+
+
+def _group_by_alias(state: AppState, driver: Driver) -> dict[str, list[Envelope]]:
+    names = state.registry.jobs()
+    groups: dict[str, list[Envelope]] = defaultdict(list)
+    for envelope in _read_jobs(driver):
+        if envelope.name not in names and _find_unknown_name(state, envelope) is None:
+            groups[envelope.name].append(envelope)
+    return groups
+
+
+def _find_named_keys(state: AppState, name: str, envelopes: Sequence[Envelope]) -> list[str]:
+    """Return the kinds of keys that these jobs of one alias do not share with jobs of the registered name."""
+    alias = envelopes[0].name
+    layers = [layer for envelope in envelopes[:_SAMPLED_JOBS] for layer in _read_middleware(state, envelope)]
+    locks = [layer for layer in layers if isinstance(layer, ConcurrencyLimit)]
+    circuits = [layer for layer in layers if isinstance(layer, ThrottlesExceptions)]
+    keys = []
+    if any(envelope.ties is not None and envelope.ties.key is not None for envelope in envelopes):
+        keys.append("unique key")
+    if any(_has_named_key(lock, name, alias) for lock in locks):
+        keys.append("lock key")
+    if any(circuit._key is None for circuit in circuits):
+        keys.append("circuit key")
+    return keys
+
+
+def _has_named_key(lock: ConcurrencyLimit, name: str, alias: str) -> bool:
+    try:
+        return lock.lock_key(name) != lock.lock_key(alias)
+    except Exception:  # the method of a subclass may work only in a worker
+        return True
+
+
+def _read_middleware(state: AppState, envelope: Envelope) -> Sequence[object]:
+    """Return the job's middleware, or only the app's if the job cannot be rebuilt or needs a worker for its own."""
+
+    def read() -> Sequence[object]:
+        return list(state.serializer.decode(envelope, restores=True).middleware())
+
+    try:
+        with state.isolated_context():
+            return [*state.config.middleware, *copy_context().run(read)]
+    except Exception:  # the app's code and its database may raise anything
+        return state.config.middleware
 
 
 def _find_unknown_name(state: AppState, envelope: Envelope) -> tuple[str, str] | None:
