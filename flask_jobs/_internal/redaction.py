@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import copyreg
 import json
 import re
 import sys
 from bisect import bisect_left
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
-from functools import cached_property
+from functools import cached_property, lru_cache
 from itertools import groupby, takewhile
 from operator import eq
+from typing import Any, cast
 from urllib.parse import quote, quote_plus
 
 HIDDEN = "[hidden]"
@@ -104,7 +106,8 @@ def redact(text: str) -> str:
 def redact_error(error: BaseException) -> BaseException:
     """Return the error, or a redacted copy if it or one of its causes contains a sensitive value of the current job.
 
-    The copy has the same class name and traceback. The original is unchanged, because the application receives it.
+    The copy has the same class name and traceback, and it and its class can be pickled. The original is unchanged,
+    because the application receives it.
     """
     if current_redactor.get() is None or all(redact(text) == text for each in _walk(error) for text in _texts(each)):
         return error
@@ -189,6 +192,37 @@ def _create_substitute(error: BaseException, message: str, members: Sequence[Bas
         return BaseExceptionGroup(redact(error.message), members)  # a subclass would no longer be unwrapped
     # The copy is not an instance of the original class, whose constructor and attributes are unknown.
     cls = type(error)
-    namespace = {"__module__": cls.__module__, "__qualname__": cls.__qualname__, "__str__": lambda self: message}
-    substitute: type[Exception] = type(cls.__name__, (ExceptionGroup if members else Exception,), namespace)
+    substitute = _create_substitute_class(cls.__module__, cls.__qualname__, cls.__name__, bool(members))
     return substitute(message, members) if members else substitute(message)
+
+
+class _SubstituteClass(type):
+    """The metaclass of redacted copies. Their classes have borrowed names, so pickle cannot find them by name."""
+
+
+class _Substitute(Exception, metaclass=_SubstituteClass):
+    """The redacted copy of an error."""
+
+    def __str__(self) -> str:
+        return str(self.args[0])  # the message of a group already counts its members
+
+    def __reduce__(self) -> tuple[object, ...]:
+        # Restore `__suppress_context__` last, because setting `__cause__` changes it.
+        chain = {name: getattr(self, name) for name in ("__cause__", "__context__", "__suppress_context__")}
+        return type(self), self.args, vars(self) | chain
+
+
+@lru_cache
+def _create_substitute_class(module: str, qualified_name: str, name: str, is_group: bool) -> type[Exception]:
+    """Return a class with these names. Pickles refer to this function."""
+    bases = (_Substitute, ExceptionGroup) if is_group else (_Substitute,)
+    namespace = {"__module__": module, "__qualname__": qualified_name}
+    return cast("type[Exception]", _SubstituteClass(name, bases, namespace))
+
+
+def _reduce_substitute_class(cls: _SubstituteClass) -> tuple[Callable[..., Any], tuple[object, ...]]:
+    return _create_substitute_class, (cls.__module__, cls.__qualname__, cls.__name__, issubclass(cls, ExceptionGroup))
+
+
+# Log handlers with a queue pickle an error's class. Pickle ignores the `__reduce__` method of a metaclass.
+copyreg.pickle(_SubstituteClass, _reduce_substitute_class)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import logging
+import pickle
 import traceback
 import uuid
 from collections.abc import Callable
@@ -172,6 +173,57 @@ def test_an_error_while_rebuilding_the_job_is_redacted(shop: InProcessShop, capl
 
     assert "base 10: '[hidden]'" in caplog.text
     assert TOKEN not in caplog.text + job_output(shop, job_id)
+
+
+def raise_local_class(job: Charge) -> None:
+    class Declined(Exception):
+        def __init__(self, *, token: str) -> None:
+            super().__init__(f"declined {token}")
+            self.token = token
+
+    raise Declined(token=job.token)
+
+
+def raise_nested_groups(job: Charge) -> None:
+    class Payments(ExceptionGroup[Exception]):
+        pass
+
+    member = KeyError("card")
+    member.__context__ = OSError(job.token)
+    raise Payments(job.token, [ExceptionGroup("inner", [member]), ValueError(job.token)]) from OSError(job.token)
+
+
+def format_without_frames(error: BaseException) -> str:
+    return "".join(traceback.format_exception(error, limit=0))
+
+
+@pytest.mark.parametrize(
+    "members",
+    [
+        {},
+        {"handle": raise_with_cause},
+        {"handle": raise_with_suppressed_context},
+        {"handle": raise_group_with_note},
+        {"handle": raise_own_cause},
+        {"handle": raise_local_class},
+        {"handle": raise_nested_groups},
+        {"failed": lambda job, error: int(job.token)},
+    ],
+)
+def test_a_log_handler_can_pickle_a_redacted_error_and_its_class(
+    shop: InProcessShop, caplog: pytest.LogCaptureFixture, members: dict[str, Any]
+) -> None:
+    shop.jobs.dispatch(charge(shop, **members)())
+    shop.work()
+    logged = [record.exc_info[:2] for record in caplog.records if record.exc_info]
+
+    pickled = pickle.dumps(logged)
+
+    assert logged
+    assert TOKEN.encode() not in pickled
+    for (_, error), (restored_class, restored) in zip(logged, pickle.loads(pickled), strict=True):
+        assert type(restored) is restored_class
+        assert format_without_frames(restored) == format_without_frames(error)
 
 
 def test_the_application_receives_the_original_error(shop: InProcessShop) -> None:
