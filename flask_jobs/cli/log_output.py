@@ -21,6 +21,8 @@ from .. import clock, events
 from ..driver import history
 from .output import is_terminal, iso, plain, wrap_text
 
+_DEFAULT_ROOT_LEVEL = logging.WARNING
+
 
 @contextmanager
 def log_to_stderr(*, verbose: bool, name: str) -> Iterator[None]:
@@ -40,7 +42,7 @@ def log_to_stderr(*, verbose: bool, name: str) -> Iterator[None]:
     levels = {each: each.level for each in ([logger, events.lifecycle] if verbose else [logger])}
     logger.addHandler(handler)
     for each, level in levels.items():
-        each.setLevel(logging.DEBUG if verbose else level or logging.INFO)
+        each.setLevel(logging.DEBUG if verbose else level or _choose_default_level(logger))
     try:
         yield
     finally:
@@ -63,10 +65,20 @@ def _is_unhandled(record: logging.LogRecord, *, own: logging.Handler) -> bool:
 
 def _is_configured(logger: logging.Logger) -> bool:
     """Whether the application has set up logging for this logger, beyond Python's defaults."""
-    if not logger.hasHandlers():
+    if logger.handlers:
+        return True
+    # A NullHandler on the root logger is not aimed at this library: it turns off Python's handler of last resort.
+    inherited = [handler for handler in logging.root.handlers if not isinstance(handler, logging.NullHandler)]
+    if not inherited or not logger.propagate:
         return False
-    has_level = logger.level != logging.NOTSET or logging.root.level != logging.WARNING
-    return has_level or bool(logger.handlers) or not all(map(_is_default_handler, logging.root.handlers))
+    has_level = logger.level != logging.NOTSET or logging.root.level != _DEFAULT_ROOT_LEVEL
+    return has_level or not all(map(_is_default_handler, inherited))
+
+
+def _choose_default_level(logger: logging.Logger) -> int:
+    """Return INFO, unless the logger inherits a root logger that has a handler and a raised level."""
+    is_raised = logger.propagate and logging.root.hasHandlers() and logging.root.level > _DEFAULT_ROOT_LEVEL
+    return logging.root.level if is_raised else logging.INFO
 
 
 def _is_default_handler(handler: logging.Handler) -> bool:

@@ -5,13 +5,18 @@ from __future__ import annotations
 import json
 import logging
 import logging.config
+import os
+import re
+import signal
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
-from tests.support.faults.app import Brief, Broken, Nap
+from flask_jobs.cli import jobs_cli
+from tests.support.faults.app import Brief, Broken, Gated, Nap
 from tests.support.faults.workers import Site
+from tests.support.processes import wait_until
 
 # The example from Flask's documentation, which leaves `disable_existing_loggers` on.
 DOCUMENTED_BY_FLASK = {
@@ -118,6 +123,61 @@ def test_a_worker_process_logs_with_the_config_from_the_flask_docs(site: Site) -
     assert "worker started on" in worker.log
     assert "faults.brief (queue default, attempt 1) succeeded" in worker.log
     assert "faults.broken (queue default, attempt 1) failed: ValueError" in worker.log
+
+
+def null_handler_config(root_level: str = "WARNING", **library_logger: Any) -> dict[str, Any]:
+    """Return a logging config with a `NullHandler` on the root logger, and these settings for `flask_jobs`."""
+    return {
+        "version": 1,
+        "disable_existing_loggers": False,
+        "handlers": {"null": {"class": "logging.NullHandler"}},
+        "root": {"level": root_level, "handlers": ["null"]},
+        "loggers": {"flask_jobs": library_logger},
+    }
+
+
+def test_a_null_handler_on_the_root_logger_hides_neither_failures_nor_worker_deaths(site: Site) -> None:
+    site.environment["FAULTS_LOGGING"] = json.dumps(null_handler_config())
+    site.dispatch(Broken(), Gated("killed"))
+    supervisor = site.supervise()
+    (started,) = wait_until(lambda: site.ledger("begin", label="killed"))
+
+    os.kill(started["pid"], signal.SIGKILL)
+
+    wait_until(lambda: re.search(r"WARNING supervisor .*SIGKILL", supervisor.log))
+    assert supervisor.log.count("faults.broken (queue default, attempt 1) failed: ValueError") == 1
+
+
+@pytest.mark.parametrize(
+    ("config", "levels"),
+    [
+        (null_handler_config(), {"INFO", "ERROR"}),
+        (null_handler_config("DEBUG"), {"INFO", "ERROR"}),
+        (null_handler_config("ERROR"), {"ERROR"}),
+        (null_handler_config("CRITICAL"), set()),
+        (null_handler_config("CRITICAL", level="ERROR"), {"ERROR"}),
+        (null_handler_config(level="CRITICAL"), set()),
+        (null_handler_config(handlers=["null"]), set()),
+        (null_handler_config(handlers=["null"], propagate=False), set()),
+        (null_handler_config("CRITICAL", propagate=False), {"INFO", "ERROR"}),
+    ],
+)
+def test_only_a_level_or_a_handler_of_its_own_logger_silences_a_worker(
+    site: Site,
+    configured: list[logging.LogRecord],
+    monkeypatch: pytest.MonkeyPatch,
+    config: dict[str, Any],
+    levels: set[str],
+) -> None:
+    site.dispatch(Brief(), Broken())
+    logger = logging.getLogger("flask_jobs")
+    monkeypatch.setattr(logger, "propagate", True)  # restored afterwards
+    logger.setLevel(logging.NOTSET)
+    logging.config.dictConfig(config)
+
+    output = site.app.test_cli_runner().invoke(jobs_cli, ["work", "--stop-when-empty"]).output
+
+    assert set(re.findall(r"Z ([A-Z]+) .*\[job:", output)) == levels
 
 
 def test_a_failure_is_logged_even_if_existing_loggers_were_disabled(
