@@ -48,6 +48,7 @@ from ..registry.options import JobOptions
 from ..serializer.metadata import tick_of
 from . import policy
 from .coroutines import await_result, close_coroutine
+from .frames import clear_library_frames
 from .outages import Obstacle, OutageRelease, find_failed_connection, find_migration, find_refusal
 from .outcome import Done, Interrupted, Outcome, Raised, Released, Skipped, TimedOut, Unretryable
 from .runtime import AttemptRecord, JobLoader, WorkerRuntime
@@ -70,6 +71,8 @@ _STOPPING_SHARE, _STOPPING_SECONDS = 0.1, 5.0
 # The number of heads for a line whose jobs no longer need its lock, because a deploy has removed or changed the lock.
 _UNLOCKED_LINE_LIMIT = 100
 
+ATTEMPT_ENDED = "the attempt has ended"
+
 
 class JobRecords(CheckpointFinder, Protocol):
     """What an attempt needs from the layers above it. Implemented by `ConnectionRecords`."""
@@ -87,8 +90,11 @@ class Attempt(CurrentAttempt):
 
     Middleware accesses this object through `current_job.run`. `started_at` is on the store's clock. Both it and
     `store_time` can be up to `max_clock_lag` seconds behind that clock.
+
+    `needs_closing` is set once an error, middleware, a checkpoint or a context may refer back to the attempt.
     """
 
+    needs_closing = False
     has_started = False
     has_made_calls = False
     refused_call: BaseException | None = None
@@ -104,7 +110,9 @@ class Attempt(CurrentAttempt):
     pause: PauseKind | None = None
     checkpoints: AttemptRecord | None = None
     writes: WriteTracker | None = None
+    _error: BaseException | None = None
     _body_error: BaseException | None = None
+    _group: BaseException | None = None
     _library_error: BaseException | None = None
     _obstacle: Obstacle | None = None
     _outer_context: Context | None = None
@@ -154,7 +162,7 @@ class Attempt(CurrentAttempt):
             grace = GRACE if limit and _is_coroutine(type(self.job)) else 0  # type: ignore[arg-type]  # classes are hashable
             self.swallowed = self._worker.timer(limit, self._call_middleware, grace=grace)
         except BaseException as raised:  # SystemExit and control flow are outcomes as well
-            error = raised
+            self._error = error = raised
         scoreboard.timer_stopped()
         # Middleware may swallow a timeout or an interruption, but the attempt was still interrupted.
         if self._interruption is not None and not isinstance(error, JobTimeout | JobInterrupted):
@@ -180,6 +188,28 @@ class Attempt(CurrentAttempt):
                 self._worker.scoreboard.job_done()
             case Skipped():
                 self._worker.scoreboard.job_done(skipped=True)
+                self.needs_closing = True
+            case _:
+                self.needs_closing = True
+
+    def close(self) -> None:
+        """Break the reference cycles around the job and its errors, so that their memory is freed at once.
+
+        Call this after the outcome has been reported. A thread or task that outlives the job finds the attempt over.
+        """
+        errors = [self._error, self._body_error, self._group, self._library_error, self.swallowed, self.refused_call]
+        errors.append(getattr(self.outcome, "error", None))
+        if self.checkpoints is not None:
+            errors += self.checkpoints.close()
+        self._error = self._body_error = self._group = self._library_error = None
+        self.swallowed = self.refused_call = self._interruption = self._obstacle = None
+        self.job = self.checkpoints = self.writes = self._outer_context = None
+        self.outcome = Interrupted(ATTEMPT_ENDED)
+        if self.options is not None and callable(self.options.backoff):  # a method of the job
+            self.options = replace(self.options, backoff=None)
+        self.undo.clear()
+        self._call_limits.clear()
+        clear_library_frames(errors)
 
     def store_time(self) -> float:
         """Estimate the store's current time."""
@@ -272,6 +302,9 @@ class Attempt(CurrentAttempt):
     def open_checkpoints(self) -> AttemptRecord:
         """Return the steps and cursors of this attempt."""
         if self.checkpoints is None:
+            if self.outcome is not None and self.job is None:
+                raise JobInterrupted(ATTEMPT_ENDED)
+            self.needs_closing = True
             self.checkpoints = self._records.open_checkpoints(self)
         return self.checkpoints
 
@@ -307,6 +340,9 @@ class Attempt(CurrentAttempt):
         """Return the limit on calls that the attempt's threads and tasks share."""
         if (found := self._call_limits.get((limiter, store))) is not None:
             return found
+        if self.job is None:
+            raise JobStopped("The job's attempt has ended.")
+        self.needs_closing = True
         return self._call_limits.setdefault((limiter, store), AttemptCallLimit(self, self.job, limiter, store))
 
     def scheduled_for(self) -> dt.datetime:
@@ -367,6 +403,7 @@ class Attempt(CurrentAttempt):
         if type(job).middleware is Job.middleware and not self.services.global_middleware:
             self._call_body()
         else:
+            self.needs_closing = True
             self._outer_context = copy_context()
             self._call_layer((*self.services.global_middleware, *job.middleware()), 0)
 
@@ -417,7 +454,12 @@ class Attempt(CurrentAttempt):
                 self.checkpoints.body_raised(error)
             if error is raised:
                 raise
-            raise error from error.__cause__
+            self._group = raised
+            context = error.__context__
+            try:
+                raise error from error.__cause__
+            finally:
+                error.__context__ = context  # the group contains the error, so they would form a reference cycle
         if self.checkpoints is not None:
             self.checkpoints.body_returned(result)
 
@@ -432,6 +474,7 @@ class Attempt(CurrentAttempt):
         return await_result(awaited, max(0.001, self._deadline - clock.monotonic()))
 
     async def _await_steps(self, body: Awaitable[object]) -> object:
+        self.needs_closing = True  # the tasks of a shared client outlive the job, with a copy of its context
         value = await body
         if self.checkpoints is not None:
             self.checkpoints.reject_running_step()

@@ -10,7 +10,7 @@ import threading
 from collections.abc import Awaitable, Coroutine, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from contextvars import copy_context
+from contextvars import Context, copy_context
 from typing import Any
 
 from ..control import JobTimeout
@@ -68,11 +68,15 @@ class _SharedLoop:
         """Run the coroutine, and cancel the tasks that it leaves running."""
         runner, wakeup_fd = self._open(), _signal_wakeup_fd()
         self._is_clean = False
+        errors: list[BaseException] = []
         try:
             # Leaving the block waits for functions that the job runs in threads.
             with ThreadPoolExecutor(thread_name_prefix="asyncio") as threads:
                 runner.get_loop().set_default_executor(threads)
-                return runner.run(self._run_and_clean_up(body), context=copy_context())
+                value = runner.run(self._run_and_catch(body, errors), context=copy_context())
+                if errors:
+                    raise errors.pop()
+                return value
         finally:
             # Closing the loop also removes signal handlers that the job has added to the loop.
             if not self._is_clean or _signal_wakeup_fd() != wakeup_fd:
@@ -88,7 +92,18 @@ class _SharedLoop:
         # A job may have closed the loop itself.
         if self._runner is None or self._runner.get_loop().is_closed():
             self._runner = asyncio.Runner()
+            Context().run(self._runner.get_loop)  # a new loop keeps the current context, which has the job
         return self._runner
+
+    async def _run_and_catch(self, body: Coroutine[Any, Any, object], errors: list[BaseException]) -> object:
+        """Keep the job's error off its task. A `TaskGroup` in its frames refers to the task, which would be a cycle."""
+        try:
+            return await self._run_and_clean_up(body)
+        except (asyncio.CancelledError, GeneratorExit, KeyboardInterrupt, SystemExit):  # asyncio acts on these
+            raise
+        except BaseException as error:
+            errors.append(error)
+            return None
 
     async def _run_and_clean_up(self, body: Coroutine[Any, Any, object]) -> object:
         try:

@@ -37,6 +37,7 @@ from ..sessions.write_tracker import start_tracking
 from . import policy, sentry
 from .attempt import GRACE, Attempt, JobRecords
 from .coroutines import await_result
+from .frames import clear_library_frames
 from .hook_context import HookContext
 from .outcome import Interrupted, NewerThanWorker, Outcome, Raised, Skipped, UnknownJobName, Unretryable
 from .runtime import AttemptRecord, JobLoader, WorkerRuntime
@@ -103,9 +104,20 @@ class AppContextExecutor:
         assert run.outcome is not None
         if isinstance(run.outcome, Skipped) or run.progress is not None or run.swallowed is not None:
             self._records.remember_ending(run)
+            run.needs_closing = True
         seconds, undo = clock.monotonic() - began, run.undo_calls()
         return AttemptResult(
-            run.outcome, options, run.job, seconds, undo, now, run.redactor, run.checkpoints, scope, run.line_limit
+            run.outcome,
+            options,
+            run.job,
+            seconds,
+            undo,
+            now,
+            run.redactor,
+            run.checkpoints,
+            scope,
+            run.line_limit,
+            run if run.needs_closing else None,
         )
 
     def _attempt_in_span(self, run: Attempt, defaults: WorkerDefaults) -> BaseException | None:
@@ -223,6 +235,7 @@ class AppContextExecutor:
             message = "failed() of job %s (%s) raised."
             log.write(logger, logging.ERROR, message, envelope.id, envelope.name, fields=fields, error=raised)
             self.on_hook_error(raised)
+            clear_library_frames([raised])
             return Hook.RAISED
         return Hook.RAN
 
@@ -260,7 +273,7 @@ class AttemptResult:
 
     `job` is None if it could not be rebuilt. `seconds` is the attempt's duration, including rebuilding. `undo` frees
     the slots reserved for a later attempt. `started_at` is on the store's clock, or 0 if unknown. `redactor` must be
-    active wherever the outcome's error is converted to text.
+    active wherever the outcome's error is converted to text. `unclosed` must be closed after the report.
     """
 
     outcome: Outcome
@@ -273,6 +286,7 @@ class AttemptResult:
     checkpoints: AttemptRecord | None = None
     sentry_scope: sentry.SentryScope | None = None
     line_limit: int | None = None
+    unclosed: Attempt | None = None
 
     def run_undo(self) -> None:
         """Free the slots reserved for a retry that will not happen. Never raises, as the slots expire anyway."""

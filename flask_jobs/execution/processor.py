@@ -7,6 +7,7 @@ import math
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass, replace
+from functools import partial
 
 from .. import clock
 from .._internal import log
@@ -63,12 +64,12 @@ class ReservationProcessor:
         try:
             request = read_stop_request(self._worker.driver, reservation)
         except ConnectionLost as error:
-            interruption = JobInterrupted(f"it is unknown whether it was stopped: {error}")
+            interruption = partial(JobInterrupted, f"it is unknown whether it was stopped: {error}")
             return self._execute(held_job, _raising(self._worker, interruption))
         if request is None:
             return self._execute(held_job, self._worker)
         # Still use the executor, which rebuilds the job for `failed()` and detects an already stored result.
-        attempt = self._execute(held_job, _raising(self._worker, stopped(request.by)))
+        attempt = self._execute(held_job, _raising(self._worker, partial(stopped, request.by)))
         return attempt if isinstance(attempt.outcome, Done) else replace(attempt, outcome=_stopped_outcome(request))
 
     def _execute(self, held_job: HeldJob, worker: WorkerRuntime) -> AttemptResult:
@@ -135,11 +136,11 @@ def _stopped_outcome(request: StopRequest, *, cause: BaseException | None = None
     return Unretryable(error)
 
 
-def _raising(worker: WorkerRuntime, error: BaseException) -> WorkerRuntime:
-    """Return a copy of `worker` whose timer raises `error` instead of running the middleware and `handle()`."""
+def _raising(worker: WorkerRuntime, create_error: Callable[[], BaseException]) -> WorkerRuntime:
+    """Return a copy of `worker` whose timer raises an error instead of running the middleware and `handle()`."""
 
     def timer(limit: float, body: Callable[[], None], *, grace: float = 0) -> None:
-        raise error
+        raise create_error()
 
     return replace(worker, timer=timer)
 

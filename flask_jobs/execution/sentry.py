@@ -9,7 +9,7 @@ from typing import Any
 
 from .._internal.redaction import HIDDEN, Redactor
 from .._internal.sentry_hooks import find_sdk, start_span
-from ..driver.envelope import Reservation
+from ..driver.envelope import Envelope, Reservation
 from ..events import lifecycle, log_fields
 from ..resources import AppResources
 
@@ -34,17 +34,14 @@ class SentryScope:
     def __init__(self, sdk: Any, reservation: Reservation, resources: AppResources | None) -> None:
         self._sdk = sdk
         self._envelope = envelope = reservation.envelope
-        self._resources = resources
-        self._failure: BaseException | None = None
-        self._is_reported = False
-        self._hides_variables = False
+        self._processor = _EventProcessor(envelope, resources)
         self._scope = scope = sdk.Scope.get_isolation_scope().fork()
         scope.clear_breadcrumbs()
         scope.set_new_propagation_context()
         scope.set_tag("job", envelope.name)
         scope.set_tag("queue", envelope.queue)
         scope.set_context("job", log_fields(reservation))
-        scope.add_event_processor(self._process)
+        scope.add_event_processor(self._processor.process)
 
     def entered(self) -> AbstractContextManager[object]:
         """Make this the active scope within the block."""
@@ -59,17 +56,31 @@ class SentryScope:
     @contextmanager
     def reporting(self, failure: BaseException, *, is_decoded: bool) -> Iterator[None]:
         """Enter the scope and send exactly one event for the failure, even if other code also captures it."""
-        self._failure = failure
-        self._hides_variables = not is_decoded  # an undecoded job's sensitive fields may be unknown
+        self._processor.failure = failure
+        self._processor.hides_variables = not is_decoded  # an undecoded job's sensitive fields may be unknown
         client = self._sdk.get_client()
         is_tracing = client.options.get("traces_sample_rate") or client.options.get("traces_sampler")
         if is_tracing and client.transport is not None and not client.transport.is_healthy():
             client.flush(timeout=_FLUSH_TIMEOUT)  # the SDK drops events while spans fill its queue
-        with self.entered():
-            yield
-            self._sdk.capture_exception(failure)
+        try:
+            with self.entered():
+                yield
+                self._sdk.capture_exception(failure)
+        finally:
+            self._processor.failure = None  # its frames may refer to the scope
 
-    def _process(self, event: dict[str, Any], hint: Mapping[str, Any]) -> dict[str, Any] | None:
+
+class _EventProcessor:
+    """Redacts an attempt's events, and drops repetitions of its failure. It is separate to avoid a reference cycle."""
+
+    def __init__(self, envelope: Envelope, resources: AppResources | None) -> None:
+        self.failure: BaseException | None = None
+        self.hides_variables = False
+        self._envelope = envelope
+        self._resources = resources
+        self._is_reported = False
+
+    def process(self, event: dict[str, Any], hint: Mapping[str, Any]) -> dict[str, Any] | None:
         if self._is_failure(event, hint):
             if self._is_reported:
                 return None
@@ -80,7 +91,7 @@ class SentryScope:
         for owner in (*errors, *event.get("threads", {}).get("values", ())):
             for frame in (owner.get("stacktrace") or {}).get("frames", ()):
                 # The library's own frames may hold the arguments of other jobs.
-                if redactor or self._hides_variables or (frame.get("module") or "").startswith("flask_jobs."):
+                if redactor or self.hides_variables or (frame.get("module") or "").startswith("flask_jobs."):
                     frame.pop("vars", None)
         if redactor is not None:
             # With `attach_stacktrace`, the SDK would add this key afterwards, including local variables.
@@ -91,11 +102,11 @@ class SentryScope:
         return event
 
     def _is_failure(self, event: Mapping[str, Any], hint: Mapping[str, Any]) -> bool:
-        if self._failure is None:
+        if self.failure is None:
             return False
         if event.get("logger") == lifecycle.name:  # the log record's error is already redacted or absent
             return getattr(hint.get("log_record"), "job_id", None) == self._envelope.id
-        return any(part is self._failure for part in hint.get("exc_info") or ())
+        return any(part is self.failure for part in hint.get("exc_info") or ())
 
 
 def _redact(value: object, redactor: Redactor, depth: int = 0) -> object:

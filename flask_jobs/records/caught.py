@@ -177,6 +177,13 @@ class CaughtErrors:
         self._changes[name] = errors
         self._count_failure(name, error)
 
+    def close(self) -> list[BaseException | None]:
+        """Drop the errors that are still held, and return them."""
+        errors = [self._in_flight, *(each.error for each in (self._failure, *self._recent) if each is not None)]
+        self._in_flight = self._failure = None
+        self._recent.clear()
+        return errors
+
     def _find_propagating_failure(self, error: BaseException) -> _Failure | None:
         """Return the failure behind this error, if the job has since run steps only in its `except` or `finally`."""
         if not any(cause is self._in_flight for cause in _causes(error)):

@@ -83,7 +83,7 @@ class AbortingTimer(Timer):
         # Collect them now: on an error `subprocess.run` kills only its direct child, orphaning the rest of the tree.
         self._subprocesses = []
         pids = set(subprocesses.find_children_of_thread(self._native_id))
-        pids.update(subprocesses.find_pids_on_stack(self._position()[0]))
+        pids.update(subprocesses.find_pids_on_stack(self._find_frame()))
         self._collect_subprocesses(pids.__contains__)
         if threading.get_ident() != self._thread:
             check = threading.Timer(_BLOCKED_AFTER, self._abort_if_blocked, [self._position()])
@@ -96,8 +96,12 @@ class AbortingTimer(Timer):
                 self._abort()
 
     def _position(self) -> tuple[FrameType | None, int]:
-        frame = sys._current_frames().get(self._thread)
+        frame = self._find_frame()
         return frame, 0 if frame is None else frame.f_lasti
+
+    def _find_frame(self) -> FrameType | None:
+        # In the job's own thread this is the current frame, so a local variable would be a reference cycle.
+        return sys._current_frames().get(self._thread)
 
     def _collect_subprocesses(self, belongs_to_job: Callable[[int], bool]) -> None:
         for pid, tree in subprocesses.find_process_trees(os.getpid(), since=self._began).items():

@@ -19,7 +19,7 @@ from ..scheduling.scheduler import Scheduler
 from ..sessions.internals import keep_more_connections
 from .context import JobBudget, WorkerContext
 from .fetcher import Fetcher
-from .memory import over_fair_share, over_memory_limit
+from .memory import GarbageCollector, over_fair_share, over_memory_limit
 from .process import SupervisedProcess, SupervisorHandle
 from .query_cancellation import StatementCanceller
 from .settings import WorkSettings
@@ -126,6 +126,7 @@ def create_threads(
         budget=JobBudget.of(settings.worker),
         fetcher=fetcher,
         statements=statements,
+        collector=GarbageCollector(),
         write_locks=stack.enter_context(WriteLockMonitor()) if _uses_sqlite(bound) else None,
     )
     events.of_connection.process_started(settings.worker.queues)

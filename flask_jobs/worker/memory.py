@@ -1,8 +1,9 @@
-"""Measures the memory of a worker process and its control group, and decides when to replace the process."""
+"""Measures the memory of a worker process and its control group, and decides when to collect or replace it."""
 
 from __future__ import annotations
 
 import contextlib
+import gc
 import os
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -21,6 +22,29 @@ def over_memory_limit(megabytes: float) -> Callable[[], StopReason | None]:
     """Return a function that returns `StopReason.MEMORY` while the process uses more than `megabytes`."""
     limit = megabytes * _MEGABYTE
     return clock.cached_for(lambda: StopReason.MEMORY if memory_used() > limit else None, every=_MEASURE_EVERY)
+
+
+# How much a process may grow before its garbage is collected, in bytes.
+_COLLECT_AFTER = 32 * _MEGABYTE
+
+
+class GarbageCollector:
+    """Collects garbage when the process has grown. The workers of a process share one.
+
+    Python schedules its collections by the number of objects, so a few large ones in a reference cycle can stay for
+    thousands of jobs. The app and its libraries make such cycles, as SQLAlchemy does with each database error.
+    """
+
+    def __init__(self) -> None:
+        self._smallest = memory_used()
+
+    def collect_if_grown(self) -> None:
+        """Collect garbage if the process has grown since the last collection, unless the app has disabled that."""
+        used = memory_used()
+        self._smallest = min(self._smallest, used)
+        if used > self._smallest + _COLLECT_AFTER and gc.isenabled():
+            gc.collect()
+            self._smallest = memory_used()
 
 
 # A control group that uses more than this fraction of its limit may soon run out of memory.

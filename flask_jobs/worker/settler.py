@@ -124,6 +124,8 @@ class Settler:
             self._scoreboard.job_settled(finished.held_job.position)
             reason = "the store was unavailable until the lease expired"
             self._reporter.report_lost(finished.attempt, finished.settlement, reason, known=False)
+            if finished.attempt.unclosed is not None:
+                finished.attempt.unclosed.close()
         self._finished = kept
 
     def _record_settled(self, settled: Settled, *, is_recorded: bool = False) -> None:
@@ -149,6 +151,9 @@ class Settler:
             self._reporter.report_all(ended, settled)
         finally:
             self._scoreboard.idle()
+        for attempt, _ in ended:
+            if attempt.unclosed is not None:
+                attempt.unclosed.close()
         # The duration of a `failed()` hook is not representative of other jobs.
         if all(isinstance(settlement, Ack) for _, settlement in ended):
             self.report_seconds = (clock.monotonic() - began) / len(ended)

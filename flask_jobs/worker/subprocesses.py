@@ -15,6 +15,7 @@ from pathlib import Path
 from types import FrameType
 
 from .. import clock
+from ..execution.frames import walk_errors
 
 THIS_THREAD_ONLY = 0x2000_0000
 """Linux's `__WNOTHREAD` for `waitid`: ignore the children of other threads."""
@@ -87,12 +88,10 @@ def find_exit_codes(error: BaseException) -> set[int]:
     if async_process := getattr(sys.modules.get("asyncio.subprocess"), "Process", None):
         kinds += (async_process,)
     values: list[object] = []
-    for cause in _walk_causes(error):
+    for cause in walk_errors([error]):
         values.append(cause)
         for frame, _ in traceback.walk_tb(cause.__traceback__):
-            # Before Python 3.13, reading the locals of the frame that caught the error would create a reference cycle.
-            if frame.f_globals.get("__package__") != __package__:
-                values.extend(frame.f_locals.values())
+            values.extend(frame.f_locals.values())
     codes = (getattr(value, "returncode", None) for value in values if issubclass(type(value), kinds))
     return {code for code in codes if isinstance(code, int)}
 
@@ -100,21 +99,7 @@ def find_exit_codes(error: BaseException) -> set[int]:
 def is_from_broken_pool(error: BaseException) -> bool:
     """Whether the error or one of its causes reports that a process of a `ProcessPoolExecutor` has died."""
     kind = getattr(sys.modules.get("concurrent.futures.process"), "BrokenProcessPool", None)
-    return kind is not None and any(isinstance(cause, kind) for cause in _walk_causes(error))
-
-
-def _walk_causes(error: BaseException) -> Iterator[BaseException]:
-    pending: list[BaseException | None] = [error]
-    seen: set[int] = set()
-    while pending:
-        cause = pending.pop()
-        if cause is None or id(cause) in seen:
-            continue
-        seen.add(id(cause))
-        yield cause
-        pending += (cause.__cause__, cause.__context__)
-        if isinstance(cause, BaseExceptionGroup):
-            pending += cause.exceptions
+    return kind is not None and any(isinstance(cause, kind) for cause in walk_errors([error]))
 
 
 def _read(pid: int) -> Process | None:
