@@ -6,6 +6,7 @@ import errno
 import os
 
 from .._internal.portability import is_out_of_descriptors
+from ..execution.frames import walk_errors
 
 
 class DamageDetector:
@@ -26,13 +27,7 @@ class DamageDetector:
 
 def _has_hit_descriptor_limit(error: BaseException | None) -> bool:
     """Whether the error was EMFILE. A job that needs many descriptors fails while others are still free."""
-    seen = set()
-    while error is not None and id(error) not in seen:
-        if isinstance(error, OSError) and error.errno == errno.EMFILE:
-            return True
-        seen.add(id(error))
-        error = error.__cause__ or error.__context__
-    return False
+    return any(isinstance(each, OSError) and each.errno == errno.EMFILE for each in walk_errors([error]))
 
 
 def _is_directory_deleted() -> bool:
