@@ -136,6 +136,21 @@ def test_the_warning_can_be_silenced(deploy):
     assert deploy(NEW, aliases=[OLD], config={"JOBS_SILENCED_CHECKS": ["renamed-job"]}, **UNIQUE).check() == []
 
 
+def test_check_saves_no_change_that_middleware_makes_to_a_row(deploy):
+    def renumber(order):
+        order.id = 8
+        new.db.session.commit()
+        return []
+
+    deploy(OLD).dispatch()
+    new = deploy(NEW, aliases=[OLD], middleware=renumber)
+
+    new.check()
+
+    with new.app.app_context():
+        assert new.db.session.get(new.model, 7) is not None
+
+
 def test_check_rebuilds_only_some_of_the_jobs(deploy):
     old, calls = deploy(OLD), []
     for _ in range(25):

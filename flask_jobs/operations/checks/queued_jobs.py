@@ -136,7 +136,10 @@ def _read_middleware(state: AppState, envelope: Envelope) -> Sequence[object]:
     """Return the job's middleware, or only the app's if the job cannot be rebuilt or needs a worker for its own."""
 
     def read() -> Sequence[object]:
-        return list(state.serializer.decode(envelope, restores=True).middleware())
+        job = state.serializer.decode(envelope, restores=True)
+        if (session := state.sessions.existing()) is not None:
+            session.expunge_all()  # a check must not save what `middleware()` does to the job's rows
+        return list(job.middleware())
 
     try:
         with state.isolated_context():
