@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from enum import Enum
+from functools import partial
 from typing import Any
 
 import sqlalchemy as sa
@@ -17,10 +18,11 @@ from ..errors import ModelNotFound, NotRegistered, UnrebuildableJob, Unserializa
 from ..registry.inheritance import qualify
 from ..registry.registry import Model, Registry, kebab
 from ..sessions.base import SessionGetter
+from ..sessions.database_errors import may_be_missing_table
 from ..sessions.internals import is_flushing, marked_as_flushing
 from ..sessions.own_reads import own_reads
 from ..sessions.plain_rows import read_plain_rows
-from ..sessions.primary_reads import routing_as_writes
+from ..sessions.primary_reads import has_own_routing, routing_as_writes
 from ..sessions.row_refresh import refresh_after_locks
 from ..sessions.transactions import end_loading
 from .codec import SCALAR_CLASSES, ColumnValue, Reference, unfrozen
@@ -186,11 +188,11 @@ class ModelReferences:
         held = set(session.identity_map.all_states())
         query = KeyQuery(session, self._registry, autocommit=self._autocommit and is_ours and not is_open)
         # Read from the primary. A replica may lack the rows, or have versions from before the dispatch.
-        with marked_as_flushing(session), routing_as_writes(session), own_reads():
+        with marked_as_flushing(session), own_reads():
             for name in sorted({reference.model for reference in references}):
                 model = self._registry.model_named(name)
                 keys = {reference: self._key_of(reference) for reference in references if reference.model == name}
-                rows |= query.load_latest(model, keys) if is_open else query.load(model, keys)
+                rows |= _load_from_primary(partial(query.load_latest if is_open else query.load, model, keys), session)
                 missing |= {reference: model for reference in keys if reference not in rows}
         # New instances include the related rows that were loaded eagerly.
         refresh_after_locks(session, set(session.identity_map.all_states()) - held)
@@ -211,6 +213,22 @@ class ModelReferences:
                 f"{model.cls.__qualname__}, which has no table. Add @jobs.model(...) above {cls.__qualname__} itself."
             )
         return model
+
+
+def _load_from_primary(load: Callable[[], dict[Reference, object]], session: Session) -> dict[Reference, object]:
+    """Load the rows where their writes would go, unless their table exists only where the session sends its reads."""
+    if not has_own_routing(session):
+        return load()
+    is_unused = not session.in_transaction()
+    try:
+        with routing_as_writes(session):
+            return load()
+    except exc.DBAPIError as error:
+        if not may_be_missing_table(error):
+            raise
+    if is_unused:
+        session.rollback()  # on PostgreSQL, the error has aborted the transaction
+    return load()
 
 
 def _mapper(cls: type) -> Mapper[Any] | None:

@@ -33,6 +33,11 @@ def is_unreachable(error: DBAPIError) -> bool:
     return error.connection_invalidated or find_code(error.orig) in _SESSION_ENDED or _was_connecting(error)
 
 
+def may_be_missing_table(error: DBAPIError) -> bool:
+    """Whether the error can mean that a table does not exist. SQLite has one code for every invalid statement."""
+    return find_code(error.orig) in ("42P01", 1146, "SQLITE_ERROR")
+
+
 def find_code(error: BaseException | None) -> Code | None:
     """Return the server's code for an error of a database client."""
     match getattr(error, "args", ()):

@@ -7,9 +7,9 @@ receives an UPDATE in place of each SELECT. That UPDATE is never executed.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from contextlib import AbstractContextManager, nullcontext, suppress
-from functools import lru_cache
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from functools import lru_cache, partial
 from typing import Any
 
 import sqlalchemy as sa
@@ -29,10 +29,15 @@ _UNCHANGED = nullcontext()
 
 def routing_as_writes(session: Session) -> AbstractContextManager[None]:
     """Within the block, send the queries for a model where its writes go. Combine it with `marked_as_flushing`."""
-    cls: type = type(session)
-    if _has_standard_routing(cls) and "get_bind" not in vars(session):
+    if not has_own_routing(session):
         return _UNCHANGED
-    return internals.intercepting_get_bind(session, _route_as_write)
+    return internals.intercepting_get_bind(session, partial(_route_as_write, session))
+
+
+def has_own_routing(session: Session) -> bool:
+    """Whether the app has replaced `get_bind()`."""
+    cls: type = type(session)
+    return not _has_standard_routing(cls) or "get_bind" in vars(session)
 
 
 @lru_cache(maxsize=64)
@@ -41,11 +46,31 @@ def _has_standard_routing(cls: type[Session]) -> bool:
     return not is_wrapped and getattr(cls.get_bind, "__module__", None) in _STANDARD_ROUTING
 
 
-def _route_as_write(get_bind: Callable[..., object], mapper: Any = None, clause: Any = None, **kwargs: Any) -> object:
+def _route_as_write(
+    session: Session, get_bind: Callable[..., object], mapper: Any = None, clause: Any = None, **kwargs: Any
+) -> object:
     if isinstance(mapper, Mapper) and (clause is None or (clause.is_select and not _has_app_options(clause))):
-        with suppress(Exception):  # the app's method may expect a SELECT, or reject writes
+        with suppress(Exception), _restoring_state(session):  # the app's method may expect a SELECT, or reject writes
             return get_bind(mapper=mapper, clause=_as_update(mapper, clause), **kwargs)
     return get_bind(mapper=mapper, clause=clause, **kwargs)
+
+
+@contextmanager
+def _restoring_state(session: Session) -> Iterator[None]:
+    """Undo what the block stores on the session. A router may remember a write, and then stay on the primary."""
+    info = dict(session.info)
+    attributes = dict(vars(session))
+    try:
+        yield
+    finally:
+        _restore(session.info, info)
+        _restore(vars(session), attributes)
+
+
+def _restore(current: dict[Any, Any], before: dict[Any, Any]) -> None:
+    for key in current.keys() - before.keys():
+        del current[key]
+    current.update(before)
 
 
 def _has_app_options(statement: sa.Executable) -> bool:

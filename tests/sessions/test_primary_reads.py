@@ -262,3 +262,27 @@ def test_prefetched_rows_come_from_the_primary(tmp_path):
 
     assert seen == ["primary", "primary"]
     assert len(queries) == 1
+
+
+@pytest.mark.parametrize("middleware", [[], [WithoutOverlapping()]], ids=["load", "reload"])
+def test_a_table_that_exists_only_where_reads_go_is_read_there(site, middleware):
+    site.use_replicas(STYLES["write"])
+    row = site.find()
+    site.write(sa.text("DROP TABLE users"))
+
+    assert "replica" in site.run(lambda user: user.source, row=row, middleware=middleware)
+
+
+@pytest.mark.parametrize("find_state", [lambda session: session.info, vars], ids=["info", "attribute"])
+def test_a_router_that_remembers_a_write_still_sends_the_jobs_own_reads_to_a_replica(site, find_state):
+    def has_written(session, clause):
+        if isinstance(clause, WRITES):
+            find_state(session)["has_written"] = True
+        return "has_written" in find_state(session)
+
+    site.use_replicas(has_written)
+
+    row_source, own_source = site.run(lambda user: (user.source, site.session.scalar(sa.select(Note.source))))
+
+    assert row_source == "primary"
+    assert "replica" in own_source
