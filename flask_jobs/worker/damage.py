@@ -21,7 +21,7 @@ class DamageDetector:
             return "it has run out of file descriptors. Look for a job that leaves files or sockets open"
         # If a deploy has deleted the directory in which the worker started, a new process could not even load the app.
         if _is_directory_deleted() and _identify_directory() != self._directory:
-            return "a job has left it in a deleted directory. Use contextlib.chdir() instead of os.chdir()"
+            return "a job has left it in a deleted directory. Use absolute paths instead of os.chdir()"
         return None
 
 
