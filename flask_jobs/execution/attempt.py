@@ -22,6 +22,7 @@ from .._internal.app_warnings import warn
 from .._internal.cron import time_zone
 from .._internal.redaction import Redactor, redact
 from ..control import (
+    BACKEND_ERRORS,
     CurrentAttempt,
     DiscardJob,
     FailJob,
@@ -195,7 +196,7 @@ class Attempt(CurrentAttempt):
     def close(self) -> None:
         """Break the reference cycles around the job and its errors, so that their memory is freed at once.
 
-        Call this after the outcome has been reported. A thread or task that outlives the job finds the attempt over.
+        Call this after the outcome has been reported. A thread that outlives the job can still read its metadata.
         """
         errors = [self._error, self._body_error, self._group, self._library_error, self.swallowed, self.refused_call]
         errors.append(getattr(self.outcome, "error", None))
@@ -203,13 +204,14 @@ class Attempt(CurrentAttempt):
             errors += self.checkpoints.close()
         self._error = self._body_error = self._group = self._library_error = None
         self.swallowed = self.refused_call = self._interruption = self._obstacle = None
-        self.job = self.checkpoints = self.writes = self._outer_context = None
+        self.job = self._outer_context = None
         self.outcome = Interrupted(ATTEMPT_ENDED)
         if self.options is not None and callable(self.options.backoff):  # a method of the job
             self.options = replace(self.options, backoff=None)
         self.undo.clear()
         self._call_limits.clear()
-        clear_library_frames(errors)
+        if raised := [error for error in errors if error is not None]:
+            clear_library_frames(raised)
 
     def store_time(self) -> float:
         """Estimate the store's current time."""
@@ -257,16 +259,11 @@ class Attempt(CurrentAttempt):
         self._library_error = error
         self._obstacle = find_migration(error)
 
-    @contextlib.contextmanager
-    def calling_backend(self) -> Iterator[None]:
-        """Record an error of the block as one of the library's calls to a lock backend."""
-        try:
-            yield
-        except (Exception, JobTimeout) as error:  # middleware may still handle it
-            self._library_error = error
-            is_own_fault = self.writes is not None and self.writes.sessions.holds_sqlite_lock()
-            self._obstacle = None if is_own_fault else find_refusal(error)
-            raise
+    def record_backend_error(self, error: BaseException) -> None:
+        """Record that one of the library's calls to a lock backend has raised this error."""
+        self._library_error = error
+        is_own_fault = self.writes is not None and self.writes.sessions.holds_sqlite_lock()
+        self._obstacle = None if is_own_fault else find_refusal(error)
 
     def release_for_outage(self, error: BaseException) -> Released | None:
         """Return a release that uses no attempt if the error is an outage that has kept `handle()` from starting."""
@@ -302,8 +299,6 @@ class Attempt(CurrentAttempt):
     def open_checkpoints(self) -> AttemptRecord:
         """Return the steps and cursors of this attempt."""
         if self.checkpoints is None:
-            if self.outcome is not None and self.job is None:
-                raise JobInterrupted(ATTEMPT_ENDED)
             self.needs_closing = True
             self.checkpoints = self._records.open_checkpoints(self)
         return self.checkpoints
@@ -485,9 +480,12 @@ class Attempt(CurrentAttempt):
         ties = self.reservation.envelope.ties
         if ties is None or ties.key is None or not ties.key.until_processing:
             return
-        with self.calling_backend():
+        try:
             if isinstance(self.driver, HoldsKeys) and not self.driver.give_back_key(self.reservation):
                 raise JobInterrupted("its lease passed to another worker before its body started")
+        except BACKEND_ERRORS as error:
+            self.record_backend_error(error)
+            raise
         # Changes made while the key was held did not dispatch a new job, so reload the instances to pick them up.
         self.reload_rows()
 

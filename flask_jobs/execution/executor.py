@@ -39,6 +39,7 @@ from .attempt import GRACE, Attempt, JobRecords
 from .coroutines import await_result
 from .frames import clear_library_frames
 from .hook_context import HookContext
+from .outages import was_loading_rows
 from .outcome import Interrupted, NewerThanWorker, Outcome, Raised, Skipped, UnknownJobName, Unretryable
 from .runtime import AttemptRecord, JobLoader, WorkerRuntime
 from .skipping import missing_row_reason
@@ -159,7 +160,8 @@ class AppContextExecutor:
             run.options = override(self._resolve(run.job, defaults), overrides)
         except BaseException as error:  # rebuilding runs the application's code: models, codecs, upcasters
             run.redactor = self._start_redacting(reservation.envelope)
-            run.record_loading_error(error)
+            if was_loading_rows(error):
+                run.record_loading_error(error)
             run.end(run.release_for_outage(error) or outcome_of_rebuilding(error))
             return error
         if run.job.sensitive:

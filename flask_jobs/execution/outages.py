@@ -11,6 +11,7 @@ import re
 import sys
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from traceback import walk_tb
 
 from .._internal.redaction import redact
 from ..control import JobTimeout, ReleaseJob
@@ -68,6 +69,12 @@ def find_failed_connection(error: BaseException) -> Obstacle | None:
         if (cause := _classify_connection_error(each)) is not None:
             return Obstacle(cause, each)
     return None
+
+
+def was_loading_rows(error: BaseException) -> bool:
+    """Whether a query for the job's rows has raised this error of rebuilding it, rather than a codec or the like."""
+    frames = (frame for each in _with_causes(error) for frame, _ in walk_tb(each.__traceback__))
+    return any(frame.f_globals.get("__name__") == "flask_jobs.serializer.references" for frame in frames)
 
 
 def find_migration(error: BaseException) -> Obstacle | None:

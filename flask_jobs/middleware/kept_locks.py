@@ -128,11 +128,11 @@ class AttemptLock:
             if (self.store, key) not in self.run.held_locks:
                 retry_release(partial(self.store.release, key, holder), seconds=self._seconds)
 
-    def _release(self, release: Callable[[], object]) -> None:
+    def _release(self, release: Callable[..., object], *arguments: object) -> None:
         if self.shares_connection:  # the keys are also freed when the job is settled
-            release()
+            release(*arguments)
         else:
-            release_or_retry(release, seconds=self._seconds)
+            release_or_retry(partial(release, *arguments), seconds=self._seconds)
 
     def _extend(self) -> bool:
         """Extend the acquired keys. Return False if one was lost."""
@@ -152,7 +152,7 @@ class AttemptLock:
         if self._seconds_to_keep(None) > 0:  # these cleanups run next
             self.run.cleanups += [partial(self._keep_or_release, key) for key in self.holders]
         else:
-            self._release(partial(self.store.release_pair, self.holders))
+            self._release(self.store.release_pair, self.holders)
 
     def _acquire_key(self, key: str) -> Held | Taken:
         result = self.store.acquire(key, self.holders[key], places=self._limit, seconds=self._seconds)
@@ -192,7 +192,7 @@ class AttemptLock:
             self.run.undo.append(partial(release_or_retry, partial(self.store.release, key, kept), seconds=seconds))
             if self.store.hand_over(key, self.holders[key], kept, seconds=seconds):
                 return
-        self._release(partial(self.store.release, key, self.holders[key]))
+        self._release(self.store.release, key, self.holders[key])
 
     def _seconds_to_keep(self, kept_until: float | None) -> float:
         if self.run.pause is PauseKind.YIELD:

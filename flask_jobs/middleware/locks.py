@@ -9,7 +9,7 @@ from typing import Any, Self
 
 from .._internal.redaction import redact
 from ..config import Config
-from ..control import CurrentAttempt, current_job
+from ..control import BACKEND_ERRORS, CurrentAttempt, current_job
 from ..driver.envelope import MAX_LINE_LIMIT, Envelope, WaitingLine
 from ..driver.holds import lock_reason
 from ..driver.validation import count
@@ -100,9 +100,12 @@ class ConcurrencyLimit(ReleasingMiddleware):
         """Acquire a lock, reload the job's model instances and run it. If no lock is free, release or drop the job."""
         run = current_job.run
         lock, line = self._prepare_attempt(run, run.services.name_of(job))
-        with run.calling_backend():
+        try:
             if (taken := lock.acquire()) is not None:
                 self._release_or_drop(_RELEASE_AFTER, lock_reason(self._key, self._limit, taken), line.join())
+        except BACKEND_ERRORS as error:
+            run.record_backend_error(error)
+            raise
         line.wake_next_afterwards()
         with lock:
             run.reload_rows()  # the previous lock holder may have changed the job's model instances

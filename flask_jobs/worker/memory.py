@@ -81,7 +81,7 @@ def memory_used() -> int:
 def memory_of(pid: int | str) -> int | None:
     """Return a process's resident memory in bytes, or None if it has exited or the value is unavailable."""
     try:
-        with open(f"/proc/{pid}/statm", "rb") as statm:
+        with open(f"/proc/{pid}/statm", "rb", buffering=0) as statm:
             return int(statm.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
     except (OSError, IndexError):
         return None

@@ -22,7 +22,7 @@ from sentry_sdk.integrations.logging import LoggingIntegration
 from sentry_sdk.transport import Transport
 
 import flask_jobs
-from flask_jobs import Job, JobInterrupted, JobStopped, current_job
+from flask_jobs import Job, JobInterrupted, JobStopped, Skip, current_job
 from flask_jobs.worker.context import WorkerContext
 from flask_jobs.worker.settings import WorkerSettings
 from flask_jobs.worker.threads import WorkerThreads
@@ -249,6 +249,24 @@ def test_a_thread_that_outlives_its_job_cannot_go_on(watch: Watch) -> None:
         left["context"].run(lambda: current_job.rate_limit("wide"))
     with pytest.raises(JobInterrupted):
         left["context"].run(left["cursor"].commit, 1)
+
+
+@pytest.mark.parametrize("has_read", [False, True])
+def test_a_thread_that_outlives_its_job_can_read_the_metadata(watch: Watch, has_read: bool) -> None:
+    contexts = []
+
+    @watch.shop.jobs.register("outlived")
+    class Outlived(Holding):
+        def middleware(self) -> list[Any]:
+            return [Skip.when(False)]
+
+        def end(self, ballast: Ballast) -> None:
+            assert not has_read or current_job.meta == {}
+            contexts.append(copy_context())
+
+    watch.run(Outlived("key"))
+
+    assert contexts[0].run(lambda: current_job.meta) == {}
 
 
 def test_a_suspended_generator_in_a_traceback_is_not_closed(watch: Watch) -> None:

@@ -211,6 +211,13 @@ class TestOnOneClient:
         with missing_column(shop):
             jobs.work_one().assert_failed_with(sa.exc.ProgrammingError)
 
+    def test_the_apps_own_query_for_a_carried_value_uses_an_attempt(self, shop, jobs):
+        jobs.carry("tenant", read=lambda: 1, restore=lambda key: shop.session.get(Order, key))
+        jobs.dispatch(jobs.task("plain")(lambda: None)())
+
+        with missing_column(shop):
+            assert jobs.work_one().settlement.counters.attempts == 1
+
     def test_tests_and_sync_get_the_error_at_once(self, shop, jobs):
         job = register_ship(shop)(shop.add_order())
 
