@@ -105,8 +105,8 @@ def _read_values(session: Session, mapper: Mapper[Any], keys: Sequence[object]) 
     engine = session.get_bind(mapper=mapper)
     if not isinstance(engine, sa.Engine) or internals.has_connection_listeners(engine):
         return {}
-    watch_engine(engine)  # no session may have used it yet
-    _initialize_dialect(engine)
+    if engine.dialect not in _initialized:
+        _initialize_dialect(engine)
     queries = _build_queries(mapper, mapper.attrs, engine.dialect)
     if queries is None or queries.converts_with_session:
         return {}
@@ -123,10 +123,10 @@ def _initialize_dialect(engine: sa.Engine) -> None:
 
     `server_version_info` cannot tell whether that has happened: it is set while another thread is still initializing.
     """
-    if engine.dialect not in _initialized:
-        with engine.begin():  # a rollback would undo the app's changes if the pool shares one connection
-            pass
-        _initialized.add(engine.dialect)
+    watch_engine(engine)  # no session may have used it yet
+    with engine.begin():  # a rollback would undo the app's changes if the pool shares one connection
+        pass
+    _initialized.add(engine.dialect)
 
 
 def _convert(rows: Collection[dict[str, object]], queries: _Queries, *, session: Session, dialect: sa.Dialect) -> bool:
