@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import gc
-import os
+import mmap
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -82,7 +82,7 @@ def memory_of(pid: int | str) -> int | None:
     """Return a process's resident memory in bytes, or None if it has exited or the value is unavailable."""
     try:
         with open(f"/proc/{pid}/statm", "rb", buffering=0) as statm:
-            return int(statm.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+            return int(statm.read().split()[1]) * mmap.PAGESIZE
     except (OSError, IndexError):
         return None
 
