@@ -14,7 +14,7 @@ from .. import clock
 from ..driver import Inspectable, KeepsNotes, Pausable, StoresFailedJobs, validation
 from ..driver.stored import State, StoredJob
 from ..operations import documents
-from ..operations.health.availability import check_server
+from ..operations.health.availability import find_problems
 from ..operations.health.metrics import metrics_of_all_hosts
 from ..operations.health.snapshot import Snapshot
 from ..operations.health.status import STATUS_NOTES, read_queue_findings, read_status
@@ -53,7 +53,7 @@ _ACTIONS = 50
 def overview(current: DashboardRequest) -> Response:
     """Show the current alerts, followed by the queues."""
     driver = current.bound.require(Inspectable)
-    store_findings = check_server(current.connection, driver)
+    store_findings = find_problems(current.connection, driver)
     notes = NoteAccess(driver, {**STATUS_NOTES, DEPLOYS: READ_DEPLOYS})
     status = read_status(current.bound, store_findings, notes=notes)
     current.last_known.keep(status.queues)
