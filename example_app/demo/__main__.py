@@ -119,7 +119,7 @@ def pay_by_transfer(stage: Stage, shopper: Shopper, workers: Process) -> None:
     shopper.place_order("Dag Lund", "SE", {"tea": 1}, method="transfer")
     log_line = r"job:(\S+)\] billing\.await-transfer"
     job_id = workers.wait_for_output(log_line, what="the job starts to wait")[1]
-    explain(stage, workers, job_id=job_id, expected="waiting for 'paid' until")
+    explain(stage, workers, job_id=job_id, expected="It is waiting for 'paid' until")
 
     say("The bank's webhook records the payment and wakes the job.")
     shopper.report_transfer(3, token=stage.bank_token)
