@@ -2,12 +2,14 @@
 
 import json
 import time
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta, timezone
 
+import httpx
 import pytest
 from werkzeug.http import http_date
 
-from flask_jobs import ReleaseJob, ThrottlesExceptions, WithoutOverlapping, current_job
+from flask_jobs import FailOnException, ReleaseJob, ThrottlesExceptions, WithoutOverlapping, current_job
+from tests.docs.pages import ROOT, python_blocks
 from tests.support.apps import note
 from tests.support.stores import DAY, QUEUED, SQL, add, command, committed, drain, on
 
@@ -138,7 +140,12 @@ def test_raising_release_job_in_the_body_still_uses_an_attempt(jobs):
         ("Wed, 21 Oct 2015 07:28:00 GMT", 1),
         ("Fri, 31 Dec 9999 23:59:59 GMT", DAY),
         ("9" * 30, DAY),
-        *((unreadable, 7) for unreadable in (None, "", "soon", "nan", "inf", -1, [30])),
+        (30 * DAY, DAY),
+        ("120, 120", 120),
+        ("5,120", 120),
+        (1_445_412_480, 1),
+        *((unreadable, 7) for unreadable in (None, "", "soon", "nan", "inf", -1, [30], "30, soon")),
+        (datetime.fromisoformat("2100-01-01 12:00"), 7),
     ],
 )
 def test_retry_after_is_bounded_and_an_unreadable_value_is_an_ordinary_error(jobs, value, delay):
@@ -148,6 +155,44 @@ def test_retry_after_is_bounded_and_an_unreadable_value_is_an_ordinary_error(job
 
     result.assert_released(delay, delta=0.1)
     assert isinstance(result.error, Busy) == (delay == 7)
+
+
+@pytest.mark.parametrize(
+    "spell",
+    [
+        int,
+        float,
+        str,
+        lambda end: datetime.fromtimestamp(end, UTC),
+        lambda end: datetime.fromtimestamp(end, timezone(timedelta(hours=-5))),
+        lambda end: f"{end}, {end}",
+        lambda end: f"{http_date(end - 100)}, {http_date(end)}",
+        lambda end: f"30, {http_date(end)}",
+    ],
+)
+def test_retry_after_can_name_the_moment_at_which_the_pause_ends(jobs, spell):
+    value = spell(int(time.time()) + 300)
+
+    result = jobs.run(jobs.task("call", backoff=7, middleware=[circuit()])(lambda: refuse(value))())
+
+    result.assert_released(300, delta=1)
+
+
+def test_the_recipe_of_the_guide_stops_calling_an_api_that_hangs(shop, jobs, travel):
+    (recipe,) = (block for block in python_blocks(ROOT / "docs/guides/calling-apis.md") if "guards = " in block)
+    names = {"httpx": httpx, "ThrottlesExceptions": ThrottlesExceptions, "FailOnException": FailOnException}
+    exec(recipe, names)
+
+    @jobs.task("translate", middleware=names["guards"], backoff=DAY)
+    def translate():
+        note("call")
+        travel(10)
+        raise httpx.ReadTimeout("timed out")
+
+    jobs.dispatch_many([translate() for _ in range(20)])
+    drain(jobs)
+
+    assert len(shop.noted) == 3
 
 
 @on(*QUEUED)
