@@ -29,6 +29,7 @@ from ..scheduling.state import due_ticks
 from ..serializer.codec import Reference
 from ..serializer.index_keys import row_key
 from ..serializer.metadata import JobTick
+from .row_dispatches import RowDispatch, resume_dispatch, write_dispatch
 from .row_problems import MAX_PROBLEMS, read_problems, write_problems
 from .row_queries import RowQuery, Values
 from .state import AppState
@@ -102,7 +103,7 @@ class RowSchedule:
 
         def dispatch_rows(since: int | None, until: int) -> None:
             window = _Window(self._find_state(), self, since=since, until=until, policy=declared)
-            window.dispatch(lambda: current_job.cursor("rows", start=None))
+            window.dispatch(lambda: current_job.cursor("rows", start=None), job_id=current_job.id)
 
         queue = declared.queue or read_or_default(declared.kind, "queue")
         options: dict[str, Any] = {"connection": declared.connection, "queue": queue, "max_attempts": 10}
@@ -144,17 +145,28 @@ class _Window:
         self._stored_problems = read_problems(self._connection.driver, policy.name)
         self._problems: dict[Reference, str] = {}
 
-    def dispatch(self, open_cursor: Callable[[], Cursor[Any]]) -> None:
-        """Dispatch the jobs page by page, and update the rows that `status` reports."""
+    def dispatch(self, open_cursor: Callable[[], Cursor[Any]], *, job_id: str | None = None) -> None:
+        """Dispatch the jobs page by page, and update the rows that `status` reports.
+
+        If the job `job_id` is doing this, the number of dispatched jobs is recorded as a run of the schedule.
+        """
         self._recheck_problems()
         timings = self._query.read_timings(self._session) if self._query.columns else [()]
         invalid = [values for values in timings if isinstance(self._find_ticks(values), InvalidArgument)]
         due = [values for values in timings if isinstance(ticks := self._find_ticks(values), list) and ticks]
         if wanted := due + ([] if self._problems else invalid[:1]):
             cursor = open_cursor()
+            driver, name = self._connection.driver, self._schedule.name
+            run = None if job_id is None else RowDispatch(self._since, self._until, job_id)
+            if run is not None and cursor.value is not None:
+                run = resume_dispatch(driver, name, run)
             while page := self._query.read_page(self._session, wanted, after=cursor.value):
                 built = (self._build(row, self._find_ticks(tuple(values))) for row, *values in page)
-                self._store({push.result.id: push for pushes in built for push in pushes})
+                pushes = {push.result.id: push for of_row in built for push in of_row}
+                self._store(pushes)
+                if run is not None and pushes:
+                    run = run.with_page([push.result for push in pushes.values()])
+                    write_dispatch(driver, name, run)
                 cursor.commit(page[-1][0])
         self._store({})
 

@@ -11,8 +11,8 @@ from ..operations import documents
 from ..operations import schedules as operations
 from ..operations.checks.jobs import check_declared_schedules
 from ..operations.health.availability import check_store
-from ..operations.jobs.scheduled_runs import RunOutcome, read_outcomes, summarize_row_jobs
-from ..operations.schedules import ScheduleStatus, check_schedules, read_schedules
+from ..operations.jobs.scheduled_runs import RunOutcome, list_open_checks, read_outcomes, summarize_row_jobs
+from ..operations.schedules import ScheduleStatus, add_dispatches, check_schedules, read_schedules
 from ..scheduling.state import KEPT_TICKS, Tick
 from .group import jobs_cli, without_command
 from .output import say, show_json, show_lines, why_option
@@ -30,7 +30,7 @@ def schedules(*, target: CommandTarget, as_json: bool) -> None:
 
     Use the subcommands to run, pause or resume a schedule.
     """
-    found = read_schedules(target)
+    found = add_dispatches(target.driver, read_schedules(target))
     outcomes = read_outcomes(target, found, last=_LAST)
     findings = [
         *check_schedules(found),
@@ -98,13 +98,14 @@ def explain_schedule(target: CommandTarget, name: str, *, as_json: bool) -> bool
     found = next((each for each in read_schedules(target) if each.name == name), None)
     if found is None:
         return False
+    (found,) = add_dispatches(target.driver, [found])
     outcomes = read_outcomes(target, [found], last=KEPT_TICKS)
     if as_json:
         show_json({"connection": target.name, **documents.schedule(found, outcomes, last=KEPT_TICKS)})
         return True
     show_lines(f"! {finding}" for finding in check_schedules([found]))
     show_lines(_lines(found, outcomes, last=0))
-    for tick in found.last:
+    for tick in found.runs[:KEPT_TICKS]:
         show_lines([f"- {found.local(tick.at)}: {outcomes[tick]} {tick.job_id or ''}".rstrip()])
     return True
 
@@ -121,5 +122,9 @@ def _lines(status: ScheduleStatus, outcomes: Mapping[Tick, RunOutcome], *, last:
             yield f"  due since {status.local(status.due_since)}"
         upcoming = "as each row says" if status.follows_rows else ", ".join(map(status.local, status.upcoming))
         yield f"  next: {upcoming}"
-    if ticks := [f"{status.local(tick.at)} {outcomes[tick]}" for tick in status.last[:last]]:
-        yield f"  {'last checks' if status.follows_rows else 'last'}: {', '.join(ticks)}"
+    if ticks := [f"{status.local(tick.at)} {outcomes[tick]}" for tick in status.runs[:last]]:
+        yield f"  last: {', '.join(ticks)}"
+    for tick in list_open_checks(status, outcomes, last=_LAST):
+        yield f"  check for due rows: {status.local(tick.at)} {outcomes[tick]}"
+    for row, reason in status.row_problems.items():
+        yield f"  invalid row {str(row)[:200]!r}: {reason}"

@@ -19,7 +19,7 @@ from ..operations.health.metrics import metrics_of_all_hosts
 from ..operations.health.snapshot import Snapshot
 from ..operations.health.status import STATUS_NOTES, read_queue_findings, read_status
 from ..operations.jobs.browsing import listed_jobs
-from ..operations.jobs.scheduled_runs import read_outcomes, summarize_row_jobs
+from ..operations.jobs.scheduled_runs import list_open_checks, read_outcomes, summarize_row_jobs
 from ..operations.jobs.selection import Selection
 from ..operations.locks import read_lock_overview
 from ..operations.notes.audit_log import read_actions
@@ -29,7 +29,7 @@ from ..operations.notes.kinds import DEPLOYS, NoteAccess, store_time
 from ..operations.notes.queue_sizes import last_counted, read_rates
 from ..operations.notes.stats import HOUR, read_stats, sum_stats
 from ..operations.queues import QueueStatus, active_queues, read_queue, read_queues
-from ..operations.schedules import read_schedules
+from ..operations.schedules import add_dispatches, read_schedules
 from ..serializer.index_keys import DISCARDED_TAG
 from .charts import Hour
 from .job_views import describe_state
@@ -166,10 +166,17 @@ def workers(current: DashboardRequest) -> Response:
 def schedules(current: DashboardRequest) -> Response:
     """List the schedules, with their upcoming runs and recent outcomes."""
     driver = current.driver
-    found = read_schedules(current.bound, now=store_time(driver))
+    found = add_dispatches(driver, read_schedules(current.bound, now=store_time(driver)))
     outcomes = read_outcomes(current.bound, found, last=_TICKS)
     document = {"schedules": [documents.schedule(status, outcomes) for status in found]}
-    rows = [(status, [(tick, outcomes[tick]) for tick in status.last[:_TICKS]]) for status in found]
+    rows = [
+        (
+            status,
+            [(tick, outcomes[tick]) for tick in status.runs[:_TICKS]],
+            [(tick, outcomes[tick]) for tick in list_open_checks(status, outcomes, last=_TICKS)],
+        )
+        for status in found
+    ]
     return current.show("schedules.html", document, schedules=rows, row_jobs=summarize_row_jobs(current.bound, found))
 
 
