@@ -105,6 +105,13 @@ class FindsStoppedPartitions(Driver):
     def waiting_behind(self, envelope: Envelope) -> int:
         """Count the jobs waiting behind this stored or failed job, or return 0 if it is not first in a partition."""
 
+    def oldest_in_partitions(self, queue: str) -> StoredJob | None:
+        """Return the queue's job that has waited longest in a partition, or None if there is none or it is unknown.
+
+        To bound the cost, a driver may examine only some hundreds of the partitions.
+        """
+        return None
+
 
 class Promotable(Driver):
     """Promotes delayed jobs, so that they are due immediately."""

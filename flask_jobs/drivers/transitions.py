@@ -73,9 +73,9 @@ def taken_in(counters: Counters, *, alone: bool, now: float) -> tuple[Counters, 
     return given_back, Entry(Event.INTERRUPTED, now, attempt, "the lease expired; fetched together with other jobs")
 
 
-def retried(job_id: str, counters: Counters, now: float) -> Entry:
-    """Return the history entry for a retry of the failed job with this id."""
-    return Entry(Event.RETRIED, now, counters.attempts, f"repeats {job_id}")
+def retried(job_id: str, counters: Counters, now: float, due: float | None = None) -> Entry:
+    """Return the history entry for a retry of the failed job with this id. `due` is given if the retry is delayed."""
+    return Entry(Event.RETRIED, now, counters.attempts, f"repeats {job_id}", due)
 
 
 def key_held(job: Envelope, holder: str) -> KeyHeld:

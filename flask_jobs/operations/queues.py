@@ -11,6 +11,7 @@ from types import MappingProxyType
 
 from ..driver import Driver, Inspectable, KeepsLocks, Pausable, RunsLines
 from ..driver.envelope import queued_since
+from ..driver.operator_capabilities import FindsStoppedPartitions
 from ..driver.stored import Sizes, State, StoredJob, StoredLine
 from .findings import Finding
 from .formatting import duration
@@ -53,7 +54,8 @@ class Pause:
 class QueueStatus:
     """The state of one queue.
 
-    `waiting` is the latency: the seconds since the oldest job became due, or 0. `is_served` indicates whether a live
+    `waiting` is the seconds since the oldest job became due, or 0. It decides whether the queue is late, so it leaves
+    out `partition_waiting`, the longest current wait in a partition. `is_served` indicates whether a live
     worker serves the queue, and is None if the driver cannot tell. `paused_until` is None for an indefinite pause.
     `paused_by` says who paused the queue and why, if known. `has_paused_workers` is true if all of the queue's workers
     are paused, and `has_draining_workers` if some are finishing their last jobs. If the queue has no workers, `similar`
@@ -84,15 +86,21 @@ class QueueStatus:
     load_error: LoadError | None = None
     busiest: tuple[str, str] | None = None
     lock_wait: str = ""
+    partition_waiting: float | None = None
 
     def is_overdue(self, late_after: float) -> bool:
         """Whether the oldest job is late, or has waited for longer than workers take to restart."""
         return self.waiting >= UNSERVED_AFTER or self.waiting > late_after
 
     @property
+    def latency(self) -> float:
+        """The seconds for which the oldest job has been due, whether in the queue, a line or a partition."""
+        return max(self.waiting, self.partition_waiting or 0.0)
+
+    @property
     def has_latency(self) -> bool:
-        """Whether any job is due, either in the queue or in a line."""
-        return bool(self.size.ready) or self.line is not None
+        """Whether any job is due, in the queue, a line or a partition."""
+        return bool(self.size.ready) or self.line is not None or self.partition_waiting is not None
 
 
 def read_queues(
@@ -153,11 +161,31 @@ def _read(
         )
         for queue in queues
     ]
-    if not isinstance(driver, RunsLines) or not any(status.size.waiting for status in statuses):
-        return statuses
-    lines = {stored.line.queue: stored for stored in driver.lines(limit=1)}
-    now = store_time(driver) if lines else 0.0
-    return [_with_line(status, lines.get(status.name), now) for status in statuses]
+    return _add_waiting_jobs(driver, statuses) if any(status.size.waiting for status in statuses) else statuses
+
+
+def _add_waiting_jobs(driver: Driver, statuses: Sequence[QueueStatus]) -> list[QueueStatus]:
+    """Add the time that jobs have spent in lines and partitions."""
+    lines = {stored.line.queue: stored for stored in driver.lines(limit=1)} if isinstance(driver, RunsLines) else {}
+    in_partitions = {status.name: _find_oldest_in_partitions(driver, status, lines) for status in statuses}
+    now = store_time(driver) if lines or any(in_partitions.values()) else 0.0
+    with_lines = (_with_line(status, lines.get(status.name), now) for status in statuses)
+    return [_with_partition(status, in_partitions[status.name], now) for status in with_lines]
+
+
+def _find_oldest_in_partitions(
+    driver: Driver, status: QueueStatus, lines: Mapping[str, StoredLine]
+) -> StoredJob | None:
+    in_line = lines[status.name].waiting if status.name in lines else 0
+    if status.size.waiting <= in_line or not isinstance(driver, FindsStoppedPartitions):
+        return None
+    return driver.oldest_in_partitions(status.name)
+
+
+def _with_partition(status: QueueStatus, job: StoredJob | None, now: float) -> QueueStatus:
+    if job is None:
+        return status
+    return replace(status, partition_waiting=max(0.0, now - queued_since(job.pushed_at, job.history)))
 
 
 def _with_line(status: QueueStatus, line: StoredLine | None, now: float) -> QueueStatus:

@@ -10,7 +10,7 @@ import sqlalchemy as sa
 
 from ...driver.envelope import Envelope
 from ...driver.operator_capabilities import FindsStoppedPartitions, JobState, ReportsJobStates
-from ...driver.stored import StoppedPartition
+from ...driver.stored import StoppedPartition, StoredJob
 from .base import DatabaseBase
 from .compiler import Compiler, constant, in_chunks, parameter, placeholders
 from .schema import RESERVED, WAITING, failed, jobs, partitions
@@ -45,6 +45,11 @@ class Diagnostics(DatabaseBase, FindsStoppedPartitions, ReportsJobStates):
             return 0
         params = {"job_id": envelope.id, "queue": partition.queue, "partition": float(partition.number)}
         return int(self.read_autocommit(self._diagnostic_statements.behind, params)[0][0])
+
+    def oldest_in_partitions(self, queue: str) -> StoredJob | None:
+        """Return the queue's job that has waited longest in a partition."""
+        with self.reading() as transaction:
+            return self.partitions.groups.oldest_in_partitions(transaction, queue)
 
     def is_in_read_only_mode(self) -> bool:
         """Whether the server is in a read-only mode that still lets administrators write."""

@@ -231,10 +231,11 @@ class FailedJobs(Records, Diagnostics, GroupsFailedJobs, RetriesInPlace, Spreads
         if not found:
             return [], None
         now = self.current_time(transaction)
-        rows = [job.as_parameters(new_id(), now) for job in found]
-        if spread is not None:
+        if spread is None:
+            rows = [job.as_parameters(new_id(), now) for job in found]
+        else:
             delay, every = spread
-            rows = [{**row, "due": now + delay + every * index} for index, row in enumerate(rows)]
+            rows = [job.as_parameters(new_id(), now, now + delay + every * index) for index, job in enumerate(found)]
         holders = self._insert_again(transaction, found, rows, is_delayed=spread is not None)
         retried_ = [(job, row) for job, row, holder in zip(found, rows, holders, strict=True) if holder is None]
         if retried_:
@@ -310,9 +311,10 @@ class _Retried(NamedTuple):
         """Return the retry as the history needs it, with only the part of the body that holds the digests."""
         return Envelope(new_id, self.name, self.queue, str(self.body_start), self.id)
 
-    def as_parameters(self, new_id: str, now: float) -> dict[str, object]:
-        entry = retried(self.id, Counters(self.attempts), now)
+    def as_parameters(self, new_id: str, now: float, due: float | None = None) -> dict[str, object]:
+        entry = retried(self.id, Counters(self.attempts), now, due)
         return {
+            **({} if due is None else {"due": due}),
             "row_seq": self.seq,
             "new_id": new_id,
             "pushed_at": now,

@@ -8,7 +8,7 @@ from typing import Any
 import sqlalchemy as sa
 
 from ...driver.envelope import LINE_NUMBERS
-from ...driver.stored import StoredLine
+from ...driver.stored import StoredJob, StoredLine
 from .compiler import Compiler, constant, in_chunks, lowest, parameter, placeholders
 from .rows import JOB_COLUMNS, job_row
 from .schema import WAITING, jobs
@@ -21,6 +21,9 @@ _MAX_GROUPS, _MAX_JOBS = 500, 5_000
 _MAX_COUNT = 10_000
 
 _LINES_PER_COUNT = 64
+
+# The queries that one search for the oldest job in a partition may use.
+_MAX_CHUNKS = 5
 
 _AFTER = parameter("number_after", sa.Double)
 _WAITS_IN_QUEUE = (jobs.c.state == constant(WAITING), jobs.c.queue == parameter("queue", sa.String))
@@ -61,6 +64,19 @@ class WaitingGroups:
             for job, size in found
             if job.envelope.line
         ]
+
+    def oldest_in_partitions(self, transaction: Transaction, queue: str) -> StoredJob | None:
+        """Return the oldest waiting job of the queue's first few hundred partitions."""
+        after = float(LINE_NUMBERS.stop - 1)
+        firsts: list[int] = []
+        for _ in range(_MAX_CHUNKS):
+            rows = transaction.rows(self._next_groups, {"queue": queue, "number_after": after})
+            firsts += [first for _, first, _ in rows]
+            if len(firsts) >= _MAX_GROUPS or not is_full([jobs_read for *_, jobs_read in rows]):
+                break
+            after = rows[-1][0]
+        found = rows_in_chunks(transaction, self._read_jobs, "seq", sorted(firsts)[:1])
+        return next((job_row(row).stored_job(now) for _, now, *row in found), None)
 
     def _find_lines(self, transaction: Transaction, queue: str) -> Iterator[tuple[int, float]]:
         """Yield the `seq` of each line's next job, and the line's number."""

@@ -10,7 +10,7 @@ from ...driver import PORTION, history, validation
 from ...driver.causes import cause_of
 from ...driver.envelope import Envelope, Hook
 from ...driver.operator_capabilities import FindsStoppedPartitions, GroupsFailedJobs, RetriesInPlace, SpreadsRetries
-from ...driver.stored import FailedJob, FailureCause, State, StoppedPartition
+from ...driver.stored import FailedJob, FailureCause, State, StoppedPartition, StoredJob
 from ...driver.validation import queue_name
 from ..transitions import key_held, moved_deadline, retried
 from .records import Records
@@ -162,6 +162,13 @@ class FailedJobs(Records, GroupsFailedJobs, RetriesInPlace, SpreadsRetries, Find
                 return 0
             return sum(job.at == partition.number for job in self.table.in_state(partition.queue, State.WAITING))
 
+    def oldest_in_partitions(self, queue: str) -> StoredJob | None:
+        """Return the queue's job that has waited longest in a partition."""
+        with self.lock:
+            waiting = (job for job in self.table.in_state(queue, State.WAITING) if job.envelope.partition)
+            oldest = min(waiting, key=lambda job: job.seq, default=None)
+            return None if oldest is None else oldest.to_stored(self.now())
+
     def _matching(self, queue: str | None, name: str | None, cause: str | None) -> Iterator[FailedRecord]:
         if queue is not None:
             queue_name(queue)
@@ -184,7 +191,7 @@ class FailedJobs(Records, GroupsFailedJobs, RetriesInPlace, SpreadsRetries, Find
             return holder
         job = JobRecord(envelope, next(self.serial), pushed_at=now)
         job.retry_until = moved_deadline(old.retry_until, pushed_at=old.pushed_at, now=now)
-        job.history = history.extended(old.history, retried(old.envelope.id, old.counters, now))
+        job.history = history.extended(old.history, retried(old.envelope.id, old.counters, now, due))
         del self.failures[old.envelope.id]
         self.record_outcome(old.envelope, "retried", old.counters.attempts, retried_as=new_id)
         self.move_record(old.envelope.id, new_id)

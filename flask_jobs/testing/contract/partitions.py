@@ -70,6 +70,27 @@ class RunsPartitionsContract(LinesContract):
         assert while_it_runs == ()
         assert run_all(second) == ids[1:]
 
+    def test_the_time_in_a_partition_counts_as_being_due(self, driver: Driver, advance: Advance) -> None:
+        _push_partition(driver, 2)
+        first = pop_one(driver)
+        advance(self.delay)
+        driver.settle([Ack(first)])
+
+        second = pop_one(driver)
+
+        assert second.due_since == pytest.approx(second.pushed_at, abs=self.delay / 2)
+
+    def test_the_oldest_job_that_waits_in_any_partition_is_found(self, driver: _Capable) -> None:
+        skip_unless(driver, FindsStoppedPartitions)
+        if type(driver).oldest_in_partitions is FindsStoppedPartitions.oldest_in_partitions:
+            pytest.skip("The driver does not implement oldest_in_partitions().")
+        pushes = [partitioned(customer) for customer in (1, 2, 3, 2, 3, 1, 2)]
+        for one in (partitioned(4, queue="other"), partitioned(4, queue="other"), *pushes):
+            driver.push([one])
+
+        assert existing(driver.oldest_in_partitions("default")).envelope.id == pushes[3].envelope.id
+        assert driver.oldest_in_partitions("empty") is None
+
     def test_a_blocked_partition_is_reported_until_its_failed_job_is_retried(self, driver: _Capable) -> None:
         skip_unless(driver, FindsStoppedPartitions, StoresFailedJobs)
         blocked = [partitioned(1, stops=True) for _ in range(4)]

@@ -22,8 +22,8 @@ local function transfer_ties(id, digest, bound, chain, link, callback)
   end
 end
 
-local function reset(fields, old)
-  add_history_entry(fields, 'retried', fields[ATTEMPTS], 'repeats ' .. old)
+local function reset(fields, old, due)
+  add_history_entry(fields, 'retried', fields[ATTEMPTS], 'repeats ' .. old, due and to_text(due))
   if fields[DEADLINE] ~= '' then
     fields[DEADLINE] = to_text(now + fields[DEADLINE] - fields[PUSHED])
   end
@@ -46,12 +46,12 @@ local function retry(old, new, fields)
   delete_failed(old, fields)
   history().record_job(old, 'retried', value_of(fields), new)
   move_record(old, new)
-  reset(fields, old)
+  local due = delay and now + delay + every * #done
+  reset(fields, old, due)
   local value, queue = value_of(fields), fields[QUEUE]
   call('HSET', JOBS, new, value)
   history().index(history().entry(new, value))
   local partition, stops = string.match(fields[TIES], PARTITION_PATTERN)
-  local due = delay and now + delay + every * #done
   if partition and not is_line(partition) and not partitions().replace_head(partition, old, new) then
     partitions().join(new, queue, partition, stops, due)
   elseif due then

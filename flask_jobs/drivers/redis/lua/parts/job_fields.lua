@@ -52,8 +52,8 @@ local function delete_progress(ids)
 end
 
 -- Appends an entry to a job's history (one JSON array per line), and drops the oldest beyond MAX_HISTORY.
-local function add_history_entry(fields, event, attempt, reason)
-  local entry = string.format('["%s", %s, %d, "%s", null]', event, NOW, attempt, reason)
+local function add_history_entry(fields, event, attempt, reason, due)
+  local entry = string.format('["%s", %s, %d, "%s", %s]', event, NOW, attempt, reason, due or 'null')
   local history = fields[HISTORY]
   if history == '' then
     fields[HISTORY] = entry
