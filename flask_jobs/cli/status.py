@@ -224,7 +224,7 @@ def _watch(state: AppState, names: Sequence[str]) -> None:
 
 def _row(queue: QueueStatus) -> tuple[str, ...]:
     ready, delayed, running = (f"{count:,}" for count in (queue.size.ready, queue.size.delayed, queue.size.reserved))
-    oldest = duration(queue.waiting) if queue.has_latency else "-"
+    oldest = duration(queue.latency) if queue.has_latency else "-"
     return queue.name, ready, oldest, delayed, running, _pause(queue), _WORKERS[queue.is_served]
 
 
