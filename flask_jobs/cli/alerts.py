@@ -16,5 +16,6 @@ def send_test_alert(*, target: CommandTarget, as_json: bool) -> None:
     app, url = target.state.app, target.state.config.alert_url
     if url is None:
         raise ConfigurationError(f"JOBS_ALERT_URL is missing or invalid. Set it to {WEBHOOK_URL}.")
-    post_message(url, f"Test ({app.name}, {target.name}): Alerts about background jobs will appear here.")
+    text = f"Test ({app.name}, {target.name}): Alerts about background jobs will appear here."
+    post_message(url, text, quote_refusal=True)
     target.report({"posted": True}, "Posted a test message to JOBS_ALERT_URL.", as_json=as_json)

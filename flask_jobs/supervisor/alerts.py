@@ -28,9 +28,20 @@ _MAX_NOTE = LONGEST_NOTE - 20 * _MAX_FINDINGS
 
 
 class FindingWatch:
-    """Sends a signal when an alert fires or resolves. Alerts are stored so that a new leader does not resend them."""
+    """Sends a signal when an alert fires or resolves. Alerts are stored so that a new leader does not resend them.
 
-    def __init__(self, driver: KeepsNotes, events: ConnectionEvents, read: Callable[[], Sequence[Finding]]) -> None:
+    While `is_catching_up` after an outage of the store, new findings wait, because most of them end by themselves.
+    """
+
+    def __init__(
+        self,
+        driver: KeepsNotes,
+        events: ConnectionEvents,
+        read: Callable[[], Sequence[Finding]],
+        *,
+        is_catching_up: Callable[[], bool] = lambda: False,
+    ) -> None:
+        self._is_catching_up = is_catching_up
         self._driver = driver
         self._events = events
         self._read = read
@@ -43,7 +54,12 @@ class FindingWatch:
         self._due = began + _BACKOFF_FACTOR * (clock.monotonic() - began)
         before = self._load_open(found)
         alerts = _keep_unresolved(before, found, now=clock.now())
-        opened = _add_alerts(alerts, found)
+        if found.keys() - alerts.keys() and self._is_catching_up():
+            # Missed runs stay a finding long after the outage that caused them, so waiting would only delay the alert.
+            missed = {name: finding for name, finding in found.items() if finding.kind == "missed-runs"}
+            opened = _add_alerts(alerts, missed, follows_outage=True)
+        else:
+            opened = _add_alerts(alerts, found)
         if alerts == before:
             return
         self._driver.write_notes([OPEN_FINDINGS.note(_KEY, json.dumps(alerts))])
@@ -120,7 +136,9 @@ def _keep_unresolved(
     return kept
 
 
-def _add_alerts(alerts: dict[str, _OpenAlert], found: Mapping[str, Finding]) -> list[str]:
+def _add_alerts(
+    alerts: dict[str, _OpenAlert], found: Mapping[str, Finding], *, follows_outage: bool = False
+) -> list[str]:
     """Add the new findings for which there is room, and return their names. None displaces an open alert."""
     opened = []
     for name, finding in found.items():
@@ -134,7 +152,7 @@ def _add_alerts(alerts: dict[str, _OpenAlert], found: Mapping[str, Finding]) -> 
             finding.subject,
             problem,
             finding.job_name,
-            is_follow_up=bool(leading),
+            is_follow_up=follows_outage or bool(leading),
             error_key=finding.error_key,
         )
         if len(alerts) >= _MAX_FINDINGS or len(json.dumps({**alerts, name: alert})) > _MAX_NOTE:

@@ -14,7 +14,7 @@ from flask import Flask
 from sentry_sdk.integrations.stdlib import StdlibIntegration
 from sentry_sdk.transport import Transport
 
-from flask_jobs import Jobs
+from flask_jobs import Jobs, finding_opened
 from flask_jobs.app_state import BoundConnection, current_state
 from flask_jobs.cli import jobs_cli
 from flask_jobs.supervisor.leader import LeaderTasks
@@ -31,6 +31,7 @@ class Handler(BaseHTTPRequestHandler):
         self.send_response(status, self.path)
         self.send_header("Location", self.path)
         self.end_headers()
+        self.wfile.write(self.server.body)
 
     def log_message(self, *args):
         pass
@@ -41,6 +42,7 @@ def endpoint(monkeypatch):
     monkeypatch.setenv("no_proxy", "*")
     with HTTPServer(("127.0.0.1", 0), Handler) as server:
         server.posts, server.statuses, server.may_respond = SimpleQueue(), [], threading.Event()
+        server.body = b""
         server.may_respond.set()
         threading.Thread(target=server.serve_forever, args=(0.01,)).start()
         yield server
@@ -129,6 +131,51 @@ def test_the_command_reports_the_response_without_the_url(bound, endpoint, statu
 
     assert (result.exit_code, said in result.output, "s3cret" in result.output) == (status != 200, True, False)
     assert next_text(endpoint).startswith("Test (shop, database)")
+
+
+@pytest.mark.parametrize(
+    ("body", "said"),
+    [
+        (b'{"message":\n  "Unknown channel"}', 'HTTP 400 ({"message": "Unknown channel"})'),
+        (b"Cannot POST /hooks/s3cret", "Cannot POST /***/***"),
+        (b"No %2Fhooks%2FS3CRET or \\/hooks\\/s3cret", "No %***%*** or"),
+        (b"\x1b[2Jgone\x07\xff\xe2\x80\xae", "gone"),
+        (b"long " * 2_000, "long ...)"),
+        (b"cut" + b" " * 4_088 + b"s3cret", "(cut)"),
+    ],
+    ids=["json", "path", "encoded", "controls", "long", "cut"],
+)
+def test_the_command_quotes_the_start_of_a_refusal(bound, endpoint, body, said):
+    endpoint.statuses.append(400)
+    endpoint.body = body
+
+    output = bound.state.app.test_cli_runner().invoke(jobs_cli, ["test-alert"], color=True).output
+
+    assert said in output
+    assert output.strip().isprintable()
+    assert "s3c" not in output.lower()
+    assert len(output) < 400
+
+
+def test_neither_a_blocked_log_nor_a_blocked_receiver_holds_back_a_post(bound, endpoint, monkeypatch):
+    unblocked = threading.Event()
+    for name in ("flask_jobs.events.lifecycle", "flask_jobs.supervisor.webhook.logger"):
+        monkeypatch.setattr(f"{name}.handle", lambda record: unblocked.wait(60))
+    endpoint.statuses.append(404)
+
+    def receive(sender, problem, **facts):
+        if problem == "Two":
+            unblocked.wait(60)
+
+    sender = threading.Thread(target=lambda: [alert(bound, problem) for problem in ("One", "Two")])
+    with finding_opened.connected_to(receive), LeaderTasks(bound).join_election():
+        sender.start()
+        try:
+            assert "One" in next_text(endpoint)
+            assert "Two" in next_text(endpoint)
+        finally:
+            unblocked.set()
+            sender.join()
 
 
 @pytest.fixture

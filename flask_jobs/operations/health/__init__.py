@@ -19,4 +19,6 @@ missing   two minutes have passed                          absent    ``finding_c
 
 Findings are related if they have the same job name or the same innermost error. One that opens while a related one is
 open is a follow-up. A finding whose job has recovered is no longer related to any other.
+
+An outage of the store stops these checks. `supervisor.outages` reports it, and has new findings wait after it.
 """
