@@ -40,7 +40,7 @@ class RowDispatch:
         return tick == self.until if self.since is None else self.since < tick <= self.until
 
     def with_page(self, results: Sequence[Dispatched]) -> RowDispatch:
-        """Return a copy that counts these jobs, except duplicates. A page that is repeated after a crash counts once."""
+        """Return a copy that counts these jobs, except duplicates. A page repeated after a crash counts once."""
         page = results[0].id
         earlier = self.jobs - self.page_jobs if page == self.page else self.jobs
         count = sum(map(bool, results))

@@ -166,6 +166,7 @@ def test_a_repeated_page_dispatches_nothing_twice(office, monkeypatch):
 
     assert [result.name for result in drain(office.jobs)].count("schedule:send") == 2
     assert sorted(number for number, _ in office.runs) == list(range(7))
+    assert "08:00 dispatched 7 jobs\n" in command(office.shop, "schedules")
 
 
 @on(*STORES)
@@ -408,3 +409,25 @@ def test_a_function_builds_the_query_for_each_run(office):
     office.declare(for_each=lambda: sa.select(Report).filter_by(number=dt.datetime.now(dt.UTC).minute))
 
     assert [office.run(), office.run(), office.run()] == [["0 08:00"], ["1 08:01"], []]
+
+
+def test_a_run_after_downtime_is_listed_with_its_jobs_and_their_failures(office):
+    office.declare({"max_attempts": 1})
+    office.add(1, "30 8 * * *")
+    office.add(2, "40 8 * * *")
+    office.runs = None  # makes the job raise
+    office.fire(HOUR)
+    assert "check for due rows: Mon 7 Jan 08:59 " in command(office.shop, "schedules")
+
+    drain(office.jobs)
+
+    assert "last: Mon 7 Jan 08:59 failed for 2 rows (2 jobs dispatched)\n" in command(office.shop, "schedules")
+
+
+def test_a_run_does_not_count_the_jobs_that_were_dropped_as_duplicates(office):
+    office.declare({"unique": True, "unique_id": lambda report: report.number}, cron="0 8 * * *", timezone=None)
+    office.jobs.dispatch(office.send(office.add(1)), delay=HOUR)
+    office.add(2)
+
+    assert office.run() == ["2 08:00"]
+    assert "08:00 dispatched 1 job\n" in command(office.shop, "schedules")
