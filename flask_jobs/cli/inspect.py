@@ -20,7 +20,7 @@ from ..operations.formatting import relative, short
 from ..operations.jobs.browsing import AnyJob, chain_of, find_stored_job, find_workflow, stored_jobs
 from ..operations.jobs.checkpoints import summarize_record
 from ..operations.jobs.explain import explain
-from ..operations.jobs.lookup.infos import name_status
+from ..operations.jobs.labels import label_status
 from ..operations.jobs.reports import UnstoredJob, find_stop_request, report_on
 from ..operations.notes.audit_log import Action
 from ..operations.notes.control_commands import Commands, read_commands
@@ -52,7 +52,12 @@ _HOOKS = {Hook.PENDING: "has not run yet", Hook.RAN: "has run", Hook.RAISED: "ra
 
 @jobs_cli.command("list")
 @queue_filter("List only jobs of these queues.")
-@click.option("--state", type=_STATES, help="List only jobs in this state.")
+@click.option(
+    "--state",
+    type=_STATES,
+    help="List only jobs in this state. 'waiting' selects the jobs shown as in line. 'delayed' includes those shown as "
+    "retrying, held back or waiting. 'finished' selects succeeded, skipped and expired jobs.",
+)
 @click.option("--limit", type=parameters.LIMIT, default=50, show_default=True, help="List at most this many jobs.")
 @click.option("--after", type=parameters.job_id, metavar="ID", help="List the jobs after this one.")
 @click.option("--row", metavar="MODEL:KEY", help="List the jobs that were given this row, such as order:1234.")
@@ -314,7 +319,7 @@ def _show_unstored(target: CommandTarget, job: UnstoredJob, *, as_json: bool) ->
             document |= documents.chain(chain, find_stored_job(target.require(Inspectable), chain.job_id))
         show_json({"connection": target.name, **document})
         return
-    status = "outcome" if info.has_ended else "state", name_status(info)
+    status = "outcome" if info.has_ended else "state", label_status(info)
     keys = ("queue", "attempts", "ended_at", "chain", "batch", "blocked_by")
     known = [(key, document[key]) for key in keys if document[key]]
     say(job.sentence)

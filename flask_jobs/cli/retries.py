@@ -45,7 +45,7 @@ def retries(
     connection: str | None,
     as_json: bool,
 ) -> None:
-    """List jobs that are waiting to retry after a failed attempt, or run them now."""
+    """List jobs that are retrying after a failed attempt or are held back, or run them now."""
     if run_now and (by_cause or parameters.is_given("limit")):
         raise click.UsageError("--run-now runs all matching jobs. It cannot be combined with --by-cause or --limit.")
     target = CommandTarget.of(connection)
@@ -66,7 +66,7 @@ def retries(
         show_json({"connection": target.name, "causes" if by_cause else "retries": [one.document() for one in found]})
         return
     first = ("Cause", "Job", "Jobs") if by_cause else ("ID", "Job", "Attempts")
-    show_page((*first, "Next run", "Error"), [*map(_row, found)], empty="No matching jobs are waiting to retry.")
+    show_page((*first, "Next run", "Error"), [*map(_row, found)], empty="No matching jobs are retrying.")
 
 
 def _row(one: Retry | RetryCause) -> tuple[str, ...]:

@@ -155,7 +155,7 @@ def stop(*, ids: Sequence[str], why: str, target: CommandTarget, as_json: bool) 
     for job_id in by_outcome["ended"]:
         print_error(f"{job_id} ended on its own: nothing was stopped.")
     for job_id in by_outcome["running"]:
-        print_error(f"{job_id} is still running or waiting for a worker. It fails unless its current attempt succeeds.")
+        print_error(f"{job_id} is still running or queued. It fails unless its current attempt succeeds.")
     for job_id in requested.kept:
         advice = f"{job_id} is not running. Delete it with `flask jobs cancel {job_id}`."
         print_error(target.qualify(advice))

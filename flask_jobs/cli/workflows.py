@@ -14,6 +14,7 @@ from ..operations.formatting import format_job_count, relative
 from ..operations.jobs.actions import cancel_batch
 from ..operations.jobs.batches import BatchReport, report_on_batch, report_on_batches
 from ..operations.jobs.browsing import AnyJob, find_stored_job
+from ..operations.jobs.labels import NOT_QUEUED
 from ..operations.jobs.reports import report_on
 from ..operations.jobs.selection import select_failed, select_failed_of_batch
 from ..operations.notes.audit_log import Action, record_action
@@ -188,10 +189,9 @@ def _link_rows(
     yield chain.link, *_job_cells(job, chain.job_id, now)
     has_stopped = isinstance(job, FailedJob)
     for number, envelope in enumerate(chain.waiting, start=chain.link + 1):
-        state = f"if link {chain.link} is retried" if has_stopped else f"waits for link {number - 1}"
-        yield number, envelope.name, envelope.id, state
+        yield number, envelope.name, envelope.id, f"{NOT_QUEUED}, blocked" if has_stopped else NOT_QUEUED
     if chain.catch is not None:
-        yield "catch", chain.catch.name, chain.catch.id, "waits for a failure"
+        yield "catch", chain.catch.name, chain.catch.id, NOT_QUEUED
     elif has_stopped:
         catch = catch_of(target, chain)
         yield "catch", *(("", "", "has ended, if any") if catch is None else _job_cells(catch, "", now))

@@ -72,7 +72,7 @@ def test_a_blocked_partition_is_reported_and_resolved_in_four_clicks(site: Site,
     expect(page.get_by_role("heading", name="partition")).to_be_visible(timeout=A_MINUTE)
 
     page.get_by_role("link", name="View job").click()
-    expect(page.get_by_role("main")).to_contain_text("2 jobs waiting behind this one")
+    expect(page.get_by_role("main")).to_contain_text("2 jobs in line behind this one")
     page.get_by_text("Retry with changes").click()
     page.get_by_label("amount").fill("1")
     page.get_by_role("button", name="Save and retry").click()

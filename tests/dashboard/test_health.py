@@ -254,7 +254,7 @@ def test_the_counts_on_the_overview_lead_to_their_jobs(shop, jobs, travel) -> No
         "Succeeded": jobs.dispatch(Note("fine")).id,
         "Expired": jobs.dispatch(Note("late"), expires=1).id,
         "Skipped": jobs.dispatch(jobs.task("skip")(lambda: current_job.delete())()).id,
-        "due later": jobs.dispatch(Note("later"), delay=600).id,
+        "delayed": jobs.dispatch(Note("later"), delay=600).id,
     }
     travel(5)
     command(shop, "work", "--in-process", "--stop-when-empty")

@@ -174,7 +174,7 @@ def test_job_cancelled_by_the_app_is_shown_as_cancelled(ops: InProcessShop, brow
 def test_overview_shows_findings_with_advice(
     ops: InProcessShop, browser: Browser, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    assert "All queues are healthy 2 failed jobs are waiting" in browser.open().text
+    assert "All queues are healthy 2 failed jobs can be retried" in browser.open().text
     monkeypatch.setattr("flask_jobs.operations.queues.UNSERVED_AFTER", 0.0)
 
     page = browser.open()
@@ -314,7 +314,7 @@ def test_job_page_names_the_blocking_job_in_its_partition(ops: InProcessShop, br
 
     assert second.id in listed
     assert first.id not in listed
-    assert f"it is waiting behind job {first.id} of customer:7, second in line" in page
+    assert f"it is second in line behind job {first.id} of customer:7" in page
     assert "Partition customer:7" in page
 
 

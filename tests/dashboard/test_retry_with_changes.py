@@ -113,6 +113,6 @@ def test_edited_job_stays_first_in_its_blocked_partition(ops: InProcessShop, bro
     browser.open(address, method="POST", data={**dict(fields), "edited.amount": "1"})
     ops.work()
 
-    assert "2 jobs waiting behind this one" in page.text
+    assert "2 jobs in line behind this one" in page.text
     assert "a different partition key" in moved.text
     assert posted == [1, 2, 3]

@@ -40,18 +40,18 @@ def test_waiting_jobs_have_their_own_tab_and_say_what_they_wait_for(browser: Bro
     page = browser.open("jobs?state=waiting")
     rest = browser.open(next(link for link in page.links if "after=" in link))
 
-    assert "Delayed 1 Waiting 54" in page.text
+    assert "Delayed 3 Waiting 2 In line 52" in page.text
     assert "Waiting for '<cool-off>' until" in page.text
-    assert "Waiting for its turn in partition account:7" in page.text
+    assert "In line for its turn in partition account:7" in page.text
     assert len({*page.checkboxes, *rest.checkboxes}) == len(page.checkboxes + rest.checkboxes) == 54
-    assert "remind" not in browser.open("jobs?state=delayed").text
+    assert "remind" in browser.open("jobs?state=delayed").text
     assert "remind" in browser.open("jobs?state=delayed&json").html
 
 
-def test_counts_from_an_incomplete_scan_are_bounds(ops: InProcessShop, browser: Browser) -> None:
+def test_a_count_from_an_incomplete_scan_is_a_bound(ops: InProcessShop, browser: Browser) -> None:
     ops.jobs.dispatch_many([Note("later") for _ in range(1_000)], delay=500)
 
-    assert "Delayed at most 1,001 Waiting at least 0" in browser.open("jobs").text
+    assert "Delayed 1,001 Waiting at least 0" in browser.open("jobs").text
 
 
 def test_a_finding_offers_buttons_instead_of_commands(browser: Browser, blocker: str) -> None:
@@ -71,7 +71,7 @@ def test_a_viewer_gets_no_button_and_no_partition_key(ops: InProcessShop, blocke
 
     assert "Retry it, or delete it." in overview.text
     assert list(overview.buttons) == ["Search"]
-    assert "Waiting for its turn" in waiting.text
+    assert "In line for its turn" in waiting.text
     assert "account:7" not in waiting.html
 
 

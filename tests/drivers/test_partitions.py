@@ -114,7 +114,7 @@ def test_blocked_partition_resumes_with_the_retried_job(shop: InProcessShop) -> 
     shop.work()
 
     assert before == ["another customer"]
-    assert f"behind the failed job {failed.id} of 7, second in line, until that one is retried" in explained
+    assert f"second in line behind the failed job {failed.id} of 7, until that one is retried" in explained
     assert shop.noted == ["another customer", "refund", "later"]
 
 

@@ -106,7 +106,7 @@ def test_status_and_explain_report_whether_a_live_worker_serves_a_queue(shop: An
     assert [row.split()[-1] for row in rows(output)[:2]] == ["yes", "none"]
     assert document["served"] is False
     assert document["explanation"].endswith(
-        "it is due and waiting for a free worker on queue 'mail'; no live worker serves this queue."
+        "it is ready for a free worker on queue 'mail'; no live worker serves this queue."
     )
 
 
@@ -406,7 +406,7 @@ def test_explain_says_why_a_job_waits(shop: Any) -> None:
 
     assert document["state"] == "delayed"
     assert document["explanation"] == (
-        "Attempt 1 raised an error (ValueError: no card); it is waiting for its next attempt and is due in 5 min, "
+        "Attempt 1 raised an error (ValueError: no card); it is retrying and is due in 5 min, "
         f"and queue 'default' is paused by {ME} until it is resumed; no live worker serves this queue."
     )
     assert [entry["event"] for entry in document["history"]] == ["error"]

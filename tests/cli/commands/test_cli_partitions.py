@@ -14,7 +14,7 @@ def waiting(shop: Any) -> list[str]:
 def test_explain_shows_the_blocking_job_and_the_position_in_the_partition(shop: Any, waiting: list[str]) -> None:
     explained = shop.invoke("explain", waiting[2]).output
 
-    assert f"it is waiting behind job {waiting[0]} of customer:7, third in line" in explained
+    assert f"it is third in line behind job {waiting[0]} of customer:7" in explained
     assert "partition" in shop.invoke("show", waiting[0]).output
 
 
@@ -49,5 +49,5 @@ def test_run_now_cannot_reorder_a_partition(shop: Any, waiting: list[str]) -> No
     result = shop.invoke("run-now", waiting[1])
 
     assert result.exit_code == 1
-    assert f"{waiting[1]} is waiting for other jobs in its partition or line" in result.stderr
+    assert f"{waiting[1]} is in line behind other jobs" in result.stderr
     assert shop.json("run-now", waiting[1], exit_code=1)["waiting"] == waiting[1:2]

@@ -130,7 +130,7 @@ def test_status_reports_jobs_that_are_waiting_to_retry(shop: Any) -> None:
     shop.work("--tries", "2", "--backoff", "60")
 
     assert "Last hour: 0 succeeded, 0 failed, 1 retried, " in shop.invoke("status").stdout
-    assert "next attempt in " in shop.invoke("list").stdout
+    assert "retrying, next attempt in " in shop.invoke("list").stdout
 
 
 def test_failed_jobs_are_grouped_retried_and_flushed_by_cause(shop: Any) -> None:

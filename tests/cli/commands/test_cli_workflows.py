@@ -48,7 +48,7 @@ def test_show_reports_where_a_chain_stopped_and_the_state_of_its_catch_job(
 
     assert stopped[1].split() == ["state", "stopped", "at", "link", "1", "of", "2"]
     assert stopped[-2].split()[:2] == ["2", "shop.note"]
-    assert stopped[-2].rstrip().endswith(" if link 1 is retried")
+    assert stopped[-2].rstrip().endswith(" not queued, blocked")
     assert stopped[-1].split()[:4] == ["catch", "shop.note", sorry["id"], "ready"]
     assert (shop.notes, later[-1].split()) == (["boom", "sorry"], ["catch", "has", "ended,", "if", "any"])
 

@@ -486,7 +486,7 @@ def test_operators_see_the_line_and_its_latency(shop, travel):
     assert (queue["ready"], queue["waiting"], round(queue["oldest_seconds"])) == (0, 4, 3_600)
     assert check.exit_code != 0
     assert "4 jobs are in line for a lock with a limit of 2" in " ".join(check.output.split())
-    assert "waiting in line for the lock concurrency/export/big, which allows 2 jobs at a time" in explanation
+    assert "it is in line for the lock concurrency/export/big, which allows 2 jobs at a time" in explanation
 
 
 @on(*STORES)

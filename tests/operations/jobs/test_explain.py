@@ -35,62 +35,56 @@ def entry(event: Event, reason: str = "because") -> Entry:
         (
             stored(State.READY),
             None,
-            "Dispatched 5 min ago; it is due and waiting for a free worker on queue 'mail'.",
+            "Dispatched 5 min ago; it is ready for a free worker on queue 'mail'.",
         ),
         (
             stored(State.READY),
             Pause(),
-            "Dispatched 5 min ago; it is waiting because queue 'mail' is paused until it is resumed.",
+            "Dispatched 5 min ago; it is ready, but queue 'mail' is paused until it is resumed.",
         ),
         (
             stored(State.READY),
             Pause(NOW + 60),
-            "Dispatched 5 min ago; it is waiting because queue 'mail' is paused for another 60 s.",
+            "Dispatched 5 min ago; it is ready, but queue 'mail' is paused for another 60 s.",
         ),
         (
             stored(State.READY, envelope=Envelope("2", "shop.note", "mail", "{}.x", retried_from="1")),
             None,
-            "Retried 5 min ago from failed job 1; it is due and waiting for a free worker on queue 'mail'.",
+            "Retried 5 min ago from failed job 1; it is ready for a free worker on queue 'mail'.",
         ),
         (
             stored(State.READY, history=(entry(Event.INTERRUPTED, "the worker had to go"),)),
             None,
-            (
-                "Attempt 2 was interrupted (the worker had to go); "
-                "it is due and waiting for a free worker on queue 'mail'."
-            ),
+            ("Attempt 2 was interrupted (the worker had to go); it is ready for a free worker on queue 'mail'."),
         ),
         (
             stored(State.DELAYED, due=NOW + 300),
             None,
-            "Dispatched 5 min ago; it was delayed and is due in 5 min.",
+            "Dispatched 5 min ago; it is delayed and is due in 5 min.",
         ),
         (
             stored(State.DELAYED, due=NOW + 300),
             Pause(),
             (
-                "Dispatched 5 min ago; it was delayed and is due in 5 min, and queue 'mail' is paused until it is "
+                "Dispatched 5 min ago; it is delayed and is due in 5 min, and queue 'mail' is paused until it is "
                 "resumed."
             ),
         ),
         (
             stored(State.DELAYED, due=NOW + 40, history=(entry(Event.ERROR, "ValueError: no\n such card."),)),
             None,
-            (
-                "Attempt 2 raised an error (ValueError: no such card); "
-                "it is waiting for its next attempt and is due in 40 s."
-            ),
+            ("Attempt 2 raised an error (ValueError: no such card); it is retrying and is due in 40 s."),
         ),
         (
             stored(State.DELAYED, due=NOW - 1),
             None,
-            "Dispatched 5 min ago; its delay has passed and it is waiting for a free worker on queue 'mail'.",
+            "Dispatched 5 min ago; its delay has passed and it is ready for a free worker on queue 'mail'.",
         ),
         (
             stored(State.READY, retry_until=NOW - 60, counters=Counters(attempts=1), history=(entry(Event.ERROR),)),
             None,
             (
-                "Attempt 2 raised an error (because); it is due and waiting for a free worker on queue 'mail'; "
+                "Attempt 2 raised an error (because); it is ready for a free worker on queue 'mail'; "
                 "its deadline passed 60 s ago, so it fails instead of running again."
             ),
         ),
