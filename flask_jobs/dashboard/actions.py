@@ -12,7 +12,9 @@ from flask import Response, request
 from .._internal import log
 from ..driver import Inspectable, KeepsNotes, RunsBatches, StoresFailedJobs, validation
 from ..errors import InvalidArgument
+from ..middleware.throttles_exceptions import CIRCUIT_PREFIX
 from ..operations import schedules
+from ..operations.circuits import close_circuits, find_circuits
 from ..operations.formatting import duration, format_job_count, plain
 from ..operations.jobs import actions
 from ..operations.jobs.actions import (
@@ -206,9 +208,11 @@ def resume(current: DashboardRequest) -> Response:
 
 
 def free_lock(current: DashboardRequest) -> Response:
-    """Forcibly release a lock. Asks for confirmation."""
+    """Forcibly release a lock, or close a circuit. Asks for confirmation."""
     key = request.form.get("key", "")
     found = find_locks(current.bound, key)
+    if not found and key.startswith(CIRCUIT_PREFIX):
+        return _close_circuit(current, key)
     if found and _needs_confirmation():
         return page("free.html", {"key": key, "locks": found}, current=current)
     if holders := _ids():  # another job may have taken the lock since the confirmation page was shown
@@ -223,6 +227,18 @@ def free_lock(current: DashboardRequest) -> Response:
         _log(current, f"freed lock {key}")
     document = {"key": key, "freed": [lock.slot.job_id for lock in freed]}
     return current.finish(document, f"Lock {key} {'released' if freed else 'is no longer held'}.", "locks")
+
+
+def _close_circuit(current: DashboardRequest, key: str) -> Response:
+    circuits = find_circuits(current.bound, key)
+    if circuits and _needs_confirmation():
+        return page("free.html", {"key": key, "circuits": circuits}, current=current)
+    promoted = close_circuits(current.bound, circuits, by=current.access.who)
+    document = {"key": key, "freed": [], "closed": bool(circuits), "promoted": promoted}
+    if not circuits:
+        return current.finish(document, f"Circuit {key} is no longer open.", "locks")
+    _log(current, f"closed circuit {circuits[0].key}")
+    return current.finish(document, f"Circuit {key} closed: {format_job_count(promoted)} made due.", "locks")
 
 
 def pause_workers(current: DashboardRequest) -> Response:

@@ -14,6 +14,7 @@ from .. import clock
 from ..driver import Inspectable, KeepsNotes, Pausable, StoresFailedJobs, validation
 from ..driver.stored import State, StoredJob
 from ..operations import documents
+from ..operations.circuits import read_circuits
 from ..operations.health.availability import find_problems
 from ..operations.health.metrics import metrics_of_all_hosts
 from ..operations.health.snapshot import Snapshot
@@ -181,17 +182,27 @@ def schedules(current: DashboardRequest) -> Response:
 
 
 def locks(current: DashboardRequest) -> Response:
-    """Show the locks and rate limits that block jobs."""
+    """Show the locks, rate limits and open circuits that block jobs."""
     found = read_lock_overview(current.bound, limit=_LOCKS)
+    circuits, are_circuits_partial = read_circuits(current.bound, limit=_LOCKS)
     document = {
         "lines": [current.redact(documents.line(line)) for line in found.lines],
         "locks": [current.redact(documents.slot(lock)) for lock in found.locks],
         "waiting": [current.redact(documents.slot(turn)) for turn in found.waiting],
         "limiters": [backlog.document() for backlog in found.limiters],
         "truncated": found.truncated,
+        "circuits": [current.redact(circuit.document()) for circuit in circuits],
+        "circuits_partial": are_circuits_partial,
     }
     return current.show(
-        "locks.html", document, locks=found.locks, lines=found.lines, limiters=found.limiters, truncated=found.truncated
+        "locks.html",
+        document,
+        locks=found.locks,
+        lines=found.lines,
+        limiters=found.limiters,
+        truncated=found.truncated,
+        circuits=circuits,
+        are_circuits_partial=are_circuits_partial,
     )
 
 

@@ -1,0 +1,185 @@
+"""Listing open circuits and closing them, with the CLI and the dashboard."""
+
+from __future__ import annotations
+
+import json
+from datetime import datetime
+
+import pytest
+
+from flask_jobs import Access, ThrottlesExceptions, clock
+from flask_jobs.cli import jobs_cli
+from tests.dashboard.conftest import Browser
+from tests.support.apps import note
+from tests.support.stores import STORES
+from tests.support.tiers import first_then
+
+on_each_store = pytest.mark.parametrize("store", first_then(pytest.mark.ci, STORES))
+on_one_store = pytest.mark.parametrize("store", STORES[:1])
+
+
+def call_api(shop, middleware, *, accounts=("a", "a", "a", "a"), connection=None, **options):
+    """Run one job for each account against a service that fails. Clearing the returned list repairs the service."""
+    outage = [ConnectionError("refused")]
+
+    @shop.jobs.task("api.call", middleware=middleware, backoff=9_000, max_attempts=5, **options)
+    def call(account):
+        if outage:
+            raise outage[0]
+        note(account)
+
+    for account in accounts:
+        shop.jobs.dispatch(call(account), connection=connection)
+    while shop.jobs.work_one(connection=connection):
+        pass
+    return outage
+
+
+def breaker(key="api", **options):
+    return ThrottlesExceptions(key, **{"max_exceptions": 1, "decay": 3_600, **options})
+
+
+def command(shop, *words):
+    return shop.app.test_cli_runner().invoke(jobs_cli, words)
+
+
+def document(shop, *words):
+    result = command(shop, *words, "--json")
+    assert result.exit_code == 0, result.output
+    return json.loads(result.stdout)
+
+
+def circuits(shop, *words):
+    return document(shop, "locks", *words)["circuits"]
+
+
+@pytest.mark.parametrize(
+    ("config", "options", "kept_in"),
+    [({}, {}, "main"), ({"JOBS_STORE": "other"}, {}, "other"), ({}, {"store": "other"}, "other")],
+)
+@on_each_store
+def test_an_open_circuit_is_listed_and_closing_it_runs_only_its_jobs(open_store, config, options, kept_in):
+    shop = open_store(**config)
+    outage = call_api(shop, lambda account: [breaker(f"api {account}", **options)], accounts="aaabb")
+    listed = document(shop, "locks")
+    text = command(shop, "locks").stdout
+    unconfirmed = command(shop, "locks", "free", "errors/api a")
+    outage.clear()
+    closed = document(shop, "locks", "free", "errors/api a", "--force", "--why", "it is back")
+    shop.work()
+
+    found = {circuit["key"]: circuit for circuit in listed["circuits"]}
+    first = found["errors/api a"]
+    assert (len(found), first["delayed"], first["errors"], first["store"]) == (2, 2, 1, kept_in)
+    assert datetime.fromisoformat(first["until"]).timestamp() == pytest.approx(clock.now() + 3_600, abs=600)
+    assert (listed["locks"], listed["waiting"], listed["truncated"], listed["circuits_partial"]) == ([], [], [], False)
+    assert "open after 1 error, ends in" in text
+    assert "This would close the circuit 'errors/api a' and make 2 jobs due now." in unconfirmed.stderr
+    assert (closed["freed"], closed["closed"], closed["promoted"]) == ([], True, 2)
+    assert shop.noted == ["a", "a"]
+    assert [circuit["key"] for circuit in circuits(shop)] == ["errors/api b"]
+    (entry,) = document(shop, "log", "--connection", closed["connection"])["actions"]
+    assert (entry["action"], entry["subject"], entry["why"]) == ("free", "lock errors/api a (circuit)", "it is back")
+
+
+@on_each_store
+def test_a_pause_that_has_failed_all_its_jobs_is_listed_and_can_be_closed(shop):
+    call_api(shop, [breaker(retry_after=lambda error: 7_200)], retry_until=3_600)
+    (circuit,) = circuits(shop)
+    closed = document(shop, "locks", "free", "errors/api", "--force")
+
+    assert (circuit["errors"], circuit["delayed"], closed["promoted"]) == (None, 0, 0)
+    assert circuits(shop) == []
+    assert shop.driver().count_failed() == 4
+
+
+@on_one_store
+def test_a_pause_without_any_job_can_be_closed_by_its_key(shop):
+    call_api(shop, [breaker(retry_after=lambda error: 7_200)], retry_until=3_600)
+    command(shop, "flush", "--force")
+
+    assert document(shop, "locks", "free", "errors/api", "--force")["closed"]
+    assert command(shop, "locks", "free", "errors/api", "--force").exit_code == 1
+
+
+@on_each_store
+def test_a_count_below_the_threshold_is_not_an_open_circuit(shop):
+    call_api(shop, [breaker(max_exceptions=2)])
+    backend = shop.driver().store
+    backend.clear("errors/api")
+    backend.tally("errors/api", seconds=3_600)
+
+    result = command(shop, "locks", "free", "errors/api", "--force")
+
+    assert circuits(shop) == []
+    assert (result.exit_code, backend.counts(["errors/api"])) == (1, {"errors/api": 1})
+    assert "No open circuit 'errors/api'" in result.stderr
+
+
+@on_one_store
+def test_a_shared_store_wakes_the_jobs_of_another_connection(open_store):
+    shop = open_store(JOBS_STORE="main")
+    call_api(shop, [breaker()], connection="other")
+
+    assert [circuit["delayed"] for circuit in circuits(shop)] == [3]
+    assert document(shop, "locks", "free", "errors/api", "--force")["promoted"] == 3
+
+
+class Wrapper:
+    def handle(self, job, call_next):
+        breaker().handle(job, call_next)
+
+
+@pytest.mark.parametrize(
+    "middleware",
+    [breaker(None), breaker('it\'s "ü" <b>\n is open until 1, after 9 errors'), breaker("x" * 9_000), Wrapper()],
+    ids=["no key", "odd key", "long key", "wrapped"],
+)
+@on_one_store
+def test_the_listed_key_closes_the_circuit(shop, middleware):
+    call_api(shop, [middleware])
+    (circuit,) = circuits(shop)
+
+    assert document(shop, "locks", "free", circuit["key"], "--force")["promoted"] == 3
+
+
+@on_one_store
+def test_circuits_with_sensitive_keys_are_redacted_and_closed_separately(shop):
+    accounts = ["secret-one", "secret-two"] * 3
+    call_api(shop, lambda account: [breaker(account)], accounts=accounts, sensitive=["account"])
+    first, second = circuits(shop)
+
+    assert document(shop, "locks", "free", first["key"], "--force")["promoted"] == 2
+    assert circuits(shop) == [second]
+    assert "secret" not in json.dumps([first, second, document(shop, "log")])
+
+
+@on_one_store
+def test_a_list_that_omits_a_circuit_says_so(shop):
+    call_api(shop, lambda account: [breaker(account)], accounts="aabb")
+
+    listed = document(shop, "locks", "--limit", "1")
+
+    assert (len(listed["circuits"]), listed["circuits_partial"], listed["truncated"]) == (1, True, [])
+
+
+@on_one_store
+def test_the_dashboard_closes_a_circuit_after_a_confirmation_and_hides_its_key_from_viewers(shop):
+    for role in ("act", "view"):
+        dashboard = shop.jobs.dashboard(authorize=lambda role=role: Access("ada", role))
+        shop.app.register_blueprint(dashboard, url_prefix=f"/{role}", name=role)
+    call_api(shop, [breaker("<acme>")])
+    operator, viewer = Browser(shop.app, "/act/"), Browser(shop.app, "/view/")
+
+    seen = [viewer.open("locks").html, viewer.open("locks?json").html]
+    question = operator.press(operator.open("locks"), "Close")
+    ready_before = shop.driver().size("default").ready
+    after = operator.press(question, "Close circuit")
+    again = operator.press(question, "Close circuit")
+
+    assert "after 1 error" in seen[0]
+    assert "acme" not in "".join([*seen, viewer.open("log").html])
+    assert "Close circuit errors/<acme>? This makes 3 jobs due now" in question.text
+    assert (ready_before, shop.driver().size("default").ready) == (0, 3)
+    assert "closed: 3 jobs made due" in after.text
+    assert "is no longer open" in again.text
