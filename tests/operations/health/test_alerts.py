@@ -488,7 +488,7 @@ def test_a_row_is_named_while_it_has_failed_three_times_in_a_row(simulation) -> 
 
     assert named == [False, False, False, False, False, True, False]
     assert "for order#2 have failed, most recently with PermissionError" in simulation.problems[0]
-    assert "failed for 1 row\n  jobs: 1 succeeded and 1 failed" in listings[0]
+    assert "failed for 1 row (2 jobs dispatched)\n  jobs: 1 succeeded and 1 failed" in listings[0]
 
 
 @pytest.mark.parametrize(
