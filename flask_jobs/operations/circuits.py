@@ -106,7 +106,7 @@ def read_circuits(bound: BoundConnection, *, limit: int) -> tuple[list[OpenCircu
     The second value tells whether there may be more circuits, or more delayed jobs than were counted.
     """
     scan = _JobScan(bound, max_jobs=max(_DELAYED_JOBS, limit), max_circuits=max(_CIRCUITS, limit))
-    circuits = []
+    circuits: list[OpenCircuit] = []
     for counter, jobs in scan.group_by_counter().items():
         with scan.tolerating_errors_of(counter.store):
             circuits += filter(None, [_read_circuit(bound, counter, jobs)])

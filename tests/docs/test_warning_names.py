@@ -36,6 +36,7 @@ UNNAMED = {
     "execution/failed_hooks.py": 1,
     "execution/attempt.py": 1,
     "middleware_services.py": 1,
+    "operations/circuits.py": 1,
     "operations/jobs/queries.py": 1,
     "operations/notes/audit_log.py": 1,
     "records/batches.py": 1,
