@@ -1,7 +1,8 @@
 """Finds the errno, HTTP status or SQLSTATE of an error. Unlike its message, these contain no user data.
 
 An errno is part of the message. The other two are attributes, so they are stored as the last line of the traceback,
-which every store and every version of the library keeps.
+which every store and every version of the library keeps. The server of a failed database connection is stored on the
+line before it.
 """
 
 from __future__ import annotations
@@ -17,6 +18,8 @@ from .envelope import ErrorRecord
 _CODE = re.compile(r"HTTP [3-5][0-9]{2}|SQLSTATE [0-9A-Z]{5}")
 _ERRNO = re.compile(r"\[Errno (-?[0-9]{1,5})\]")
 _PREFIX = "Error code: "
+
+_SERVER = re.compile(rf"\nNo connection to the database at (?P<server>.+)\n(?:{_PREFIX}.*\n)?\Z")
 
 _ATTRIBUTES = {
     "response.status_code": "HTTP",  # requests, httpx
@@ -46,6 +49,21 @@ def code_of(error: ErrorRecord) -> str:
         return ""
     number = int(found[1])
     return f"{errno.errorcode[number]}: {os.strerror(number)}" if number in errno.errorcode else f"errno {number}"
+
+
+def add_database_server(traceback: str, server: str) -> str:
+    """Return the traceback with the line that names the server of a failed connection, unless that is empty."""
+    if not server:
+        return traceback
+    rest, _, last = traceback.rstrip("\n").rpartition("\n")
+    line = f"No connection to the database at {server}"
+    return f"{rest}\n{line}\n{last}\n" if last.startswith(_PREFIX) else f"{rest}\n{last}\n{line}\n"
+
+
+def database_server_of(error: ErrorRecord) -> str:
+    """Return the server to which a connection failed, or an empty string for any other error."""
+    found = _SERVER.search(error.traceback)
+    return "" if found is None else found["server"]
 
 
 def _read(value: object, path: str) -> object:

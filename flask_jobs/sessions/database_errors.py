@@ -51,6 +51,25 @@ def find_code(error: BaseException | None) -> Code | None:
     return None
 
 
+def find_server(error: BaseException) -> str:
+    """Return the host and port, or the file, of the engine that raised the error. It is empty if no engine did.
+
+    The databases of one server share an address, because they also share its outages.
+    """
+    from sqlalchemy import Connection, Engine
+
+    for frame, _ in reversed(list(walk_tb(error.__traceback__))):
+        if isinstance(owner := frame.f_locals.get("self"), Connection | Engine):
+            url = owner.engine.url
+            if url.get_backend_name() == "sqlite":
+                return url.database or ":memory:"
+            query = url.normalized_query
+            host = url.host or ",".join(query.get("host") or query.get("unix_socket") or ["localhost"])
+            port = url.port or ",".join(query.get("port", ()))
+            return f"{host}:{port}" if port else host
+    return ""
+
+
 def _was_connecting(error: DBAPIError) -> bool:
     """Whether the engine raised the error while it took a connection from its pool, which opens one if necessary."""
     return any(

@@ -14,7 +14,7 @@ from ..findings import Finding
 from ..formatting import duration
 from ..notes.heartbeats import DATABASE_LOCK_ADVICE, LONG_RUN, SupervisorReport
 from ..notes.stats import HOUR, MINUTE, Stats, sum_stats
-from .failures import IN_A_ROW, is_deliberate, key_of_error, name_error
+from .failures import IN_A_ROW, advise_on_circuit, is_deliberate, key_of_error, name_error
 from .snapshot import RECENT, Snapshot
 
 MANY_FAILURES, TIMES_USUAL = 10, 5
@@ -141,7 +141,7 @@ def _failure(kind: str, cause: FailureCause, frequency: str) -> Finding:
     return Finding(
         kind,
         problem,
-        advice,
+        advise_on_circuit(cause.error, advice),
         cause.key,
         title=title,
         affected=cause.count,

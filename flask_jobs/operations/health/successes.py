@@ -10,14 +10,14 @@ from typing import NamedTuple
 
 from ...driver import history
 from ...driver.envelope import Event
-from ...driver.holds import OUTAGES, hold_of
+from ...driver.holds import OUTAGES, hold_of, pause_of_release
 from ...driver.stop_requests import was_stopped
 from ...driver.stored import State, StoredJob
 from ..findings import UNSUCCESSFUL, Finding
 from ..formatting import duration
 from ..notes.last_outcomes import NameOutcomes
 from ..notes.stats import HOUR
-from .failures import IN_A_ROW, is_deliberate, key_of_error, latest_error, name_error
+from .failures import IN_A_ROW, advise_on_circuit, is_deliberate, key_of_circuit, key_of_error, latest_error, name_error
 from .snapshot import Snapshot
 
 GRACE = HOUR
@@ -100,7 +100,7 @@ def _find_failed(snapshot: Snapshot, name: str, after: float) -> Iterator[_Setba
         # A scheduled job has no user who could see its failure.
         if not may_be_intended or name in snapshot.scheduled_names:
             cause = f"it failed permanently with {name_error(job.error)}"
-            setback = _Setback(job.failed_at, job.envelope.queue, cause, advice, lost=1)
+            setback = _Setback(job.failed_at, job.envelope.queue, cause, advise_on_circuit(job.error, advice), lost=1)
             yield setback._replace(may_be_intended=may_be_intended, error_key=key_of_error(job.error))
 
 
@@ -138,7 +138,8 @@ def _find_setback(job: StoredJob, last: NameOutcomes) -> _Setback | None:
     if latest.event is Event.RELEASED and latest.seconds is None and hold is None:
         return setback("it is waiting for a rate limit", grace=_QUOTA_GRACE, may_be_intended=True)
     if len(entries) >= IN_A_ROW:  # fewer releases are a deliberate delay
-        return setback("its attempts keep being released" if hold is None else hold.value)
+        cause = "its attempts keep being released" if hold is None else hold.value
+        return setback(cause, error_key=key_of_circuit(pause_of_release(latest.reason)))
     return None
 
 
