@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import ast
 import logging
-import re
 import sys
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
@@ -21,7 +20,7 @@ from ..app_state import AppState, BoundConnection
 from ..config import MEMORY
 from ..driver import Driver, Inspectable, KeepsLocks, StoresFailedJobs
 from ..driver.envelope import Event
-from ..driver.holds import OPENED_ON_REQUEST, circuit_closes_at
+from ..driver.holds import OPENED_ON_REQUEST, circuit_closes_at, pause_of_release
 from ..driver.operator_capabilities import Promotable
 from ..driver.stored import FailedJob, State, StoredJob
 from ..errors import JobsError
@@ -37,7 +36,6 @@ logger = logging.getLogger(__name__)
 _DELAYED_JOBS, _FAILED_JOBS, _CIRCUITS = 2_000, 100, 100
 
 _REASON_BEGINS = "the circuit "
-_REASON = re.compile(rf"{_REASON_BEGINS}(?P<name>.*) is open until \S+, (?:after (?P<errors>\d+) errors|as the .*)")
 
 # A long reason is truncated, so only this many characters of it are compared.
 _COMPARED = 200
@@ -274,10 +272,10 @@ class _JobScan:
 
 def _parse_reason(reason: str) -> tuple[str, int] | None:
     """Return the circuit's key and the count at which it was open, or None if the reason is redacted or truncated."""
-    if HIDDEN in reason or (found := _REASON.fullmatch(reason)) is None:
+    if HIDDEN in reason or (circuit := pause_of_release(reason)) is None:
         return None
     with suppress(ValueError, SyntaxError):  # the app may release a job with any reason
-        return f"{CIRCUIT_PREFIX}{ast.literal_eval(found['name'])}", int(found["errors"] or OPENED_ON_REQUEST)
+        return f"{CIRCUIT_PREFIX}{ast.literal_eval(circuit.quoted_key)}", circuit.count
     return None
 
 

@@ -133,7 +133,7 @@ def _find_setback(job: StoredJob, last: NameOutcomes) -> _Setback | None:
     if hold in OUTAGES:  # one alert covers all names
         return None
     if history.failing_since(job.history) and (error := latest_error(job)) is not None:
-        cause = f"its attempts fail with {name_error(error)}, and it is waiting to retry"
+        cause = f"its attempts fail with {name_error(error)}, and it is retrying"
         return setback(cause, error_key=key_of_error(error))
     if latest.event is Event.RELEASED and latest.seconds is None and hold is None:
         return setback("it is waiting for a rate limit", grace=_QUOTA_GRACE, may_be_intended=True)

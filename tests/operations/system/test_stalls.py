@@ -110,7 +110,7 @@ WAYS = {
     "polled lock": (stalling("lock"), "holds its lock"),
     "line": (stalling("line"), "held by job"),
     "unforeseen": (stalling("middleware"), "middleware keeps releasing it"),
-    "retrying partition": (stalling("retrying partition", then=("retries", "--run-now")), "is waiting to retry"),
+    "retrying partition": (stalling("retrying partition", then=("retries", "--run-now")), "is retrying"),
     "running partition": (stalling("running partition"), "which is running"),
     "stopped partition": (stalling("stopped partition", then=("retry", "--all")), "stopped"),
     "busy worker": (stalling("hang", threads=1), "backed up"),
