@@ -288,8 +288,7 @@ def _find_counter(
     """
     store, found = None, recorded
     redact = state.serializer.redactor(job.envelope) or str
-    for breaker in _load_breakers(state, job):
-        key, threshold, its_store = breaker.describe_circuit(job.name)
+    for key, threshold, its_store in _describe_circuits(state, job):
         reason = redact(f"{_REASON_BEGINS}{key.removeprefix(CIRCUIT_PREFIX)!r} is open")
         if job.history[-1].reason.startswith(reason[:_COMPARED]):
             store, found = its_store, (key, threshold)
@@ -300,9 +299,14 @@ def _find_counter(
     return ErrorCounter(store, found[0]), found[1]
 
 
-def _load_breakers(state: AppState, job: AnyJob) -> list[ThrottlesExceptions]:
+def _describe_circuits(state: AppState, job: AnyJob) -> list[tuple[str, int, str | None]]:
     layers = [*state.config.middleware]
     # Application code: the job's rows may have been deleted, and `middleware()` may raise anything.
     with suppress(Exception), state.isolated_context():
         layers += state.serializer.decode(job.envelope, restores=True).middleware()
-    return [layer for layer in layers if isinstance(layer, ThrottlesExceptions)]
+    circuits = []
+    for layer in layers:
+        if isinstance(layer, ThrottlesExceptions):
+            with suppress(AttributeError):  # a subclass may delegate to another breaker, and never set up its own
+                circuits.append(layer.describe_circuit(job.name))
+    return circuits

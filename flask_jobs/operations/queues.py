@@ -98,9 +98,14 @@ class QueueStatus:
         return max(self.waiting, self.partition_waiting or 0.0)
 
     @property
+    def has_due_jobs(self) -> bool:
+        """Whether any job is due, either in the queue or in a line."""
+        return bool(self.size.ready) or self.line is not None
+
+    @property
     def has_latency(self) -> bool:
-        """Whether any job is due, in the queue, a line or a partition."""
-        return bool(self.size.ready) or self.line is not None or self.partition_waiting is not None
+        """Whether any job is due, or in a partition."""
+        return self.has_due_jobs or self.partition_waiting is not None
 
 
 def read_queues(

@@ -101,7 +101,7 @@ def test_counts_and_waits_agree_with_the_ledger(shop, clock, browser, kind):
     page = browser.open("queues/default")
 
     assert halfway["ready"] + halfway["waiting"] == 8 - started
-    assert halfway["oldest_seconds"] == pytest.approx(ledger[started].waited, abs=1)
+    assert halfway["latency_seconds"] == pytest.approx(ledger[started].waited, abs=1)
     assert read_figure(halfway_page, "Latency") == pytest.approx(ledger[started].waited, abs=1)
     assert reported == pytest.approx([line.waited for line in ledger], abs=1)
     assert read_figure(page, "Wait p95") == pytest.approx(ledger[-1].waited, rel=0.15)
@@ -119,7 +119,8 @@ def test_an_advancing_partition_has_latency_but_is_not_late(shop, clock):
     status = json.loads(command(shop, "status", "--json", "--check"))
 
     assert status["findings"] == []
-    assert [queue["oldest_seconds"] for queue in status["queues"]] == [pytest.approx(3_600, abs=1)]
+    assert [queue["latency_seconds"] for queue in status["queues"]] == [pytest.approx(3_600, abs=1)]
+    assert status["queues"][0]["oldest_seconds"] < 60  # monitors have thresholds on it
 
 
 @on(*STORES)

@@ -135,7 +135,7 @@ def test_json_pages_include_everything_in_the_cli_output(ops: InProcessShop, bro
         printed = json.loads(ops.app.test_cli_runner().invoke(jobs_cli, [*command, "--json"]).stdout)
         shown = json.loads(browser.open(page, headers={"Accept": "application/json"}).html)
         for queue in [*printed.get("queues", ()), *shown.get("queues", ())]:
-            queue["oldest_seconds"] = 0  # changes between the two reads
+            queue["oldest_seconds"] = queue["latency_seconds"] = 0  # changes between the two reads
 
         printed.pop("findings" if page == "schedules" else "", None)
 

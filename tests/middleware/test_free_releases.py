@@ -141,6 +141,8 @@ def test_raising_release_job_in_the_body_still_uses_an_attempt(jobs):
         ("Fri, 31 Dec 9999 23:59:59 GMT", DAY),
         ("9" * 30, DAY),
         (30 * DAY, DAY),
+        (1e9, DAY),
+        ("Dec 31, 2999 11:00:00 GMT", DAY),
         ("120, 120", 120),
         ("5,120", 120),
         (1_445_412_480, 1),

@@ -40,6 +40,7 @@ def test_status_shows_each_queue_and_the_failed_count(shop: Any) -> None:
     until = dt.datetime.fromisoformat(document["queues"][2].pop("paused_until"))
     assert [queue.pop("served") for queue in document["queues"]] == [False, False, False]
     empty, mail, reports = (queue.pop("oldest_seconds") for queue in document["queues"])
+    assert [queue.pop("latency_seconds") for queue in document["queues"]] == [empty, mail, reports]
     assert (empty, reports) == (None, None)
     assert 0 <= mail < 60
     assert 80 < (until - dt.datetime.now(dt.UTC)).total_seconds() <= 90

@@ -183,3 +183,18 @@ def test_the_dashboard_closes_a_circuit_after_a_confirmation_and_hides_its_key_f
     assert (ready_before, shop.driver().size("default").ready) == (0, 3)
     assert "closed: 3 jobs made due" in after.text
     assert "is no longer open" in again.text
+
+
+@on_one_store
+def test_the_circuit_of_a_subclass_that_delegates_is_listed(open_store):
+    class Delegating(ThrottlesExceptions):
+        def __init__(self):
+            pass
+
+        def handle(self, job, call_next):
+            breaker().handle(job, call_next)
+
+    shop = open_store()
+    call_api(shop, [Delegating()])
+
+    assert [circuit["key"] for circuit in circuits(shop)] == ["errors/api"]
