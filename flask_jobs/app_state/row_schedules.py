@@ -36,6 +36,9 @@ from .state import AppState
 
 logger = logging.getLogger(__name__)
 
+# The characters that are kept of a row's problem.
+_MAX_PROBLEM = 300
+
 
 class RowSchedule:
     """A schedule with `for_each`. `declared` describes the job of each row, and the constant parts of its timing."""
@@ -154,7 +157,7 @@ class _Window:
         timings = self._query.read_timings(self._session) if self._query.columns else [()]
         invalid = [values for values in timings if isinstance(self._find_ticks(values), InvalidArgument)]
         due = [values for values in timings if isinstance(ticks := self._find_ticks(values), list) and ticks]
-        if wanted := due + ([] if self._problems else invalid[:1]):
+        if wanted := due + self._select_unreported(invalid):
             cursor = open_cursor()
             driver, name = self._connection.driver, self._schedule.name
             run = None if job_id is None else RowDispatch(self._since, self._until, job_id)
@@ -177,6 +180,12 @@ class _Window:
         if self._problems != self._stored_problems:
             write_problems(self._connection.driver, self._schedule.name, self._problems)
             self._stored_problems = dict(self._problems)
+
+    def _select_unreported(self, invalid: Sequence[Values]) -> list[Values]:
+        """Return the invalid timings whose error no reported row has, as far as there is room for more rows."""
+        reported = set(self._problems.values())
+        unreported = [values for values in invalid if str(self._find_ticks(values))[:_MAX_PROBLEM] not in reported]
+        return unreported[: MAX_PROBLEMS - len(self._problems)]
 
     def _recheck_problems(self) -> None:
         """Build the jobs of the reported rows without dispatching them, to see which have been corrected."""
@@ -242,4 +251,4 @@ class _Window:
 
     def _report(self, row: Reference, problem: str) -> None:
         if len(self._problems) < MAX_PROBLEMS:
-            self._problems[row] = problem[:300]
+            self._problems[row] = problem[:_MAX_PROBLEM]

@@ -84,6 +84,7 @@ def free(*, key: str, why: str, force: bool, connection: str | None, as_json: bo
         return
     if not found:
         print_error(f"No job holds the lock {key!r} on connection {target.name!r}.")
+        output.say(f"To close a circuit with this key, pass {CIRCUIT_PREFIX + key!r}.", err=True)
         exit_with(output.ERROR)
     holders = ", ".join(f"{lock.slot.job_id} ({_name(lock.job) or 'ended'})" for lock in found)
     if not confirm(f"release the lock {key!r} of {holders}", force=force):

@@ -44,7 +44,10 @@ class AlertNotPosted(JobsError):
     """The webhook did not accept a message. The error never contains the URL."""
 
     def __init__(self, cause: str, *, is_transient: bool) -> None:
-        super().__init__(f"Could not post to JOBS_ALERT_URL: {cause}. Check the URL, and that the webhook is enabled.")
+        advice = "Check the URL, and that the webhook is enabled."
+        if is_transient:
+            advice = "Check the URL, and that the service is available."
+        super().__init__(f"Could not post to JOBS_ALERT_URL: {cause}. {advice}")
         self.is_transient = is_transient
 
 

@@ -226,3 +226,10 @@ def test_a_job_that_was_already_running_can_only_extend_a_pause(jobs, own_pause,
     jobs.dispatch_many([call(None), slow(), call(600), call(1)])
 
     drain(jobs)[-1].assert_released(delay)
+
+
+def test_a_job_that_cannot_outwait_its_own_refusal_is_not_said_to_have_never_run(shop, jobs):
+    sent = jobs.dispatch(jobs.task("call", retry_until=60, middleware=[circuit()])(lambda: refuse(7_200))())
+    drain(jobs)
+
+    assert "without using an attempt" in command(shop, "explain", sent.id)

@@ -201,6 +201,17 @@ def test_a_bad_row_delays_no_other_and_is_reported_until_it_is_corrected(office,
     assert "skips rows" not in command(office.shop, "status")
 
 
+def test_each_kind_of_invalid_row_is_listed(office):
+    office.declare()
+    office.add(1, "0 25 * * *")
+    office.run()
+    office.add(2, "@hourly", "Tokio")
+    office.add(3, "never")
+    office.run()
+
+    assert command(office.shop, "schedules").count("invalid row") == 3
+
+
 def test_a_column_type_may_convert_its_values(office):
     class Macro(sa.TypeDecorator):
         impl, cache_ok = sa.String, True
