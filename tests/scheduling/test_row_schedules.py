@@ -209,7 +209,7 @@ def test_each_kind_of_invalid_row_is_listed(office):
     office.add(3, "never")
     office.run()
 
-    assert command(office.shop, "schedules").count("invalid row") == 3
+    assert command(office.shop, "schedules").count("  invalid row ") == 3
 
 
 def test_a_column_type_may_convert_its_values(office):
