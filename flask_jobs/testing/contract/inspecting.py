@@ -15,7 +15,7 @@ from ...driver.stored import Levels, Sizes, State
 from ...errors import InvalidArgument
 from .arranging import existing, reserve
 from .outcomes import HistoryContract
-from .support import Advance, Contract, envelope, fail, id_list, pop, pop_one, push, release, room_for
+from .support import Advance, Contract, envelope, fail, id_list, pop, pop_ids, pop_one, push, release, room_for
 
 
 class _Tracked(TracksProgress, Inspectable):
@@ -148,6 +148,26 @@ class InspectableContract(Contract):
         assert [job.envelope.id for job in driver.jobs("default", limit=1_000)] == sorted([running, *waiting[1::2]])
         assert driver.size("default") == Sizes(delayed=125, reserved=1)
         assert driver.cancel_many([]) == []
+
+    @pytest.mark.parametrize("step", [1, -1], ids=["oldest first", "newest first"])
+    def test_cancel_many_keeps_the_other_jobs_in_order(self, driver: Inspectable, step: int) -> None:
+        # Named jobs bypass any broker.
+        sent = [Push(envelope(), is_named=True) for _ in range(600)]
+        ids = [pushed.id for pushed in driver.push(sent)]
+        kept = ids[1::100]
+        cancelled = [job_id for job_id in ids if job_id not in kept]
+
+        assert driver.cancel_many(cancelled[::step]) == [True] * len(cancelled)
+        assert driver.size("default") == Sizes(ready=len(kept))
+        assert pop_ids(driver, amount=len(kept)) == kept
+        assert self.refuses(driver, sent[0])
+
+    def test_cancel_many_removes_a_job_whose_lease_has_expired(self, driver: Inspectable, advance: Advance) -> None:
+        expired = reserve(driver)
+        advance(self.lease * 1.5)
+
+        assert driver.cancel_many([expired.envelope.id, "unknown"]) == [True, False]
+        assert driver.size("default") == Sizes()
 
     def test_a_reserved_job_cannot_be_cancelled(self, driver: Inspectable) -> None:
         reservation = reserve(driver)

@@ -68,6 +68,16 @@ class LinesContract(Contract):
 
         assert pop_ids(lines, amount=len(ids)) == ids
 
+    @pytest.mark.parametrize("step", [1, -1], ids=["oldest first", "newest first"])
+    def test_cancel_many_fills_the_line_up_to_its_limit(self, lines: RunsLines, step: int) -> None:
+        skip_unless(lines, Inspectable)
+        assert isinstance(lines, Inspectable)
+        ids = push_in(lines, line(2), 9)
+
+        assert lines.cancel_many(ids[:5][::step]) == [True] * 5
+        assert id_list(pop_all(lines)) == ids[5:7]
+        assert lines.size("default") == Sizes(reserved=2, waiting=2)
+
     @each_kind
     def test_settling_a_head_enqueues_the_next_job_once(self, lines: RunsLines, kind: str) -> None:
         ids = push_in(lines, line(2), 5)

@@ -12,9 +12,10 @@ from ... import driver as port
 from ..._internal.ids import new_id
 from ...driver import Clearable, Driver, HoldsKeys, Inspectable, RunsPartitions, StoresFailedJobs
 from ...driver.envelope import Ack, After, Key, Partition, Reservation, Ties
+from ...driver.lookups import look_up_jobs
 from ...driver.operator_capabilities import FindsStoppedPartitions, MeasuresQueues, RetriesInPlace, SpreadsRetries
 from ...driver.pushes import BatchPush, ChainPush, Push, Role
-from ...driver.stored import PlaceInLine, Sizes, State
+from ...driver.stored import PlaceInLine, Sizes, State, StoredJob
 from .arranging import existing, push_and_fail, skip_unless, without_now
 from .lines import LinesContract
 from .support import Advance, envelope, fail, id_list, pop, pop_ids, pop_one, push, release, room_for
@@ -303,6 +304,51 @@ class RunsPartitionsContract(LinesContract):
         assert pop(driver).reservations == ()
         assert driver.settle([Ack(running)]).stale == ()
         assert run_all(driver) == later
+
+    @pytest.mark.parametrize("step", [1, -1], ids=["oldest first", "newest first"])
+    @pytest.mark.parametrize("has_sorted_ids", [True, False])
+    def test_cancel_many_advances_each_partition_to_its_first_remaining_job(
+        self, driver: Inspectable, step: int, has_sorted_ids: bool
+    ) -> None:
+        skip_unless(driver, Inspectable)
+        long = [partitioned() for _ in range(200)]
+        if not has_sorted_ids:
+            long = long[::-2] + long[::2]
+        short = [partitioned(8) for _ in range(3)]
+        emptied = [partitioned(9) for _ in range(2)]
+        driver.push([*long, *short, *emptied])
+        kept = ids_of(long[70::50])
+        cancelled = [job_id for job_id in ids_of([*long, short[0], *emptied]) if job_id not in kept]
+
+        results = driver.cancel_many(cancelled[::step])
+
+        assert results == [True] * len(cancelled)
+        assert driver.size("default") == Sizes(ready=2, waiting=3)
+        ran = run_all(driver)
+        assert [job_id for job_id in ran if job_id in kept] == kept
+        assert [job_id for job_id in ran if job_id not in kept] == ids_of(short[1:])
+
+    def test_cancel_many_does_not_advance_a_partition_past_its_running_job(self, driver: Inspectable) -> None:
+        skip_unless(driver, Inspectable)
+        ids = _push_partition(driver, 4)
+        running = pop_one(driver)
+
+        assert driver.cancel_many(ids[:3]) == [False, True, True]
+        assert pop(driver).reservations == ()
+        driver.settle([Ack(running)])
+        assert run_all(driver) == ids[3:]
+
+    @pytest.mark.parametrize("amount", [1, 3])
+    def test_a_lookup_names_the_failed_job_that_blocks_each_job(self, driver: Inspectable, amount: int) -> None:
+        skip_unless(driver, Inspectable, StoresFailedJobs)
+        head, *blocked = _push_partition(driver, amount + 1, stops=True)
+        driver.settle([fail(pop_one(driver))])
+
+        found = look_up_jobs(driver, blocked).jobs.values()
+
+        places = [existing(job.line) for job in found if isinstance(job, StoredJob)]
+        assert [(place.first, place.has_failed) for place in places] == [(head, True)] * amount
+        assert existing(driver.find(blocked[-1])).line == PlaceInLine(head, amount + 1, has_failed=True)
 
     def test_inspection_shows_which_job_blocks_a_waiting_job(self, driver: Inspectable) -> None:
         skip_unless(driver, Inspectable)

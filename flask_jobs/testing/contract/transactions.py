@@ -25,7 +25,7 @@ from ...driver.pushes import BatchPush, ChainPush, Push, Pushed
 from ...driver.stored import Sizes
 from ...errors import InvalidArgument
 from . import batches, chains, lines, partitions, unique_keys
-from .arranging import outcomes, reserve, skip_unless
+from .arranging import existing, outcomes, reserve, skip_unless
 from .support import Contract, envelope, pop, pop_ids, pop_one, push, settle, until
 
 NOTES = sa.Table(
@@ -301,6 +301,21 @@ class CancelsWithinContract(TransactionalContract):
         assert before == Sizes(ready=1, delayed=1)
         assert driver.size("default") == Sizes(delayed=1)
         assert not driver.push([gone])[0].stored
+
+    def test_partitions_advance_after_many_jobs_are_cancelled_in_a_transaction(
+        self, driver: CancelsWithin, app_engine: sa.Engine
+    ) -> None:
+        skip_unless(driver, RunsPartitions)
+        ids = [pushed.id for pushed in driver.push([partitions.partitioned(customer) for customer in (7, 8) * 3])]
+        removed = [existing(driver.find(job_id)) for job_id in ids[:4]]
+        with app_engine.begin() as connection:
+            results = driver.cancel_within(connection, [*ids[:4], ids[0]])
+
+        driver.cancellations_committed(removed)
+
+        assert results == [True] * 4 + [False]
+        until(lambda: driver.size("default") == Sizes(ready=2))
+        assert sorted(pop_ids(driver, amount=2)) == ids[4:]
 
     def test_a_rollback_undoes_the_cancellation(self, driver: CancelsWithin, app_engine: sa.Engine) -> None:
         first, second = Push(envelope()), Push(envelope())

@@ -55,6 +55,14 @@ def test_a_message_that_is_delivered_twice_runs_once(open_driver, queues):
     assert len(pop_ids(driver, amount=3)) == 1
 
 
+def test_cancel_many_reaches_jobs_at_the_front_of_the_queue(open_driver, queues):
+    driver = open_driver(queues.transport())
+    *cancelled, kept = push(driver, 35)
+
+    assert driver.cancel_many([*cancelled, "unknown"]) == [True] * 34 + [False]
+    assert pop_ids(driver, amount=2) == [kept]
+
+
 def test_job_too_large_for_sqs_is_stored_directly(open_driver, queues):
     transport = queues.transport()
     driver, sent = open_driver(transport), envelope()

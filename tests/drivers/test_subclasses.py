@@ -1,0 +1,103 @@
+"""A subclass of a built-in driver that overrides a method for one job still sees every job."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack, closing
+from functools import partial
+
+import pytest
+
+from flask_jobs.driver.stored import Sizes
+from flask_jobs.drivers.database import DatabaseDriver, open_engine
+from flask_jobs.drivers.redis.driver import RedisDriver
+from flask_jobs.testing.contract.support import push
+from tests.support.servers import own_prefix, required_redis
+from tests.support.tiers import first_then
+
+
+@pytest.fixture(params=first_then(pytest.mark.ci, ["sqlite", "redis"]))
+def kind(request):
+    return request.param
+
+
+@pytest.fixture
+def open_with(kind, tmp_path):
+    """Opens a driver whose class puts a mixin before the built-in driver."""
+
+    def open_with(mixin):
+        if kind == "redis":
+            url = required_redis()
+            prefix = stack.enter_context(own_prefix(url))
+            create = partial(type("Custom", (mixin, RedisDriver), {}), url, prefix=prefix, connection="redis")
+        else:
+            create = partial(type("Custom", (mixin, DatabaseDriver), {}), open_engine(f"sqlite:///{tmp_path}/jobs.db"))
+        driver = stack.enter_context(closing(create(retry_after=60.0)))
+        driver.prepare()
+        return driver
+
+    with ExitStack() as stack:
+        yield open_with
+
+
+def test_cancel_many_calls_an_overridden_cancel(open_with):
+    seen = []
+
+    class Audited:
+        def cancel(self, job_id):
+            seen.append(job_id)
+            return super().cancel(job_id)
+
+    driver = open_with(Audited)
+    job_ids = push(driver, 3)
+
+    assert driver.cancel_many(job_ids[:2]) == [True, True]
+    assert driver.cancel(job_ids[2])
+    assert seen == job_ids
+    assert driver.size("default") == Sizes()
+
+
+def test_a_subclass_that_overrides_both_methods_keeps_the_bulk_removal(open_with):
+    seen = []
+
+    class Audited:
+        def cancel(self, job_id):
+            return self.cancel_many([job_id])[0]
+
+        def cancel_many(self, job_ids):
+            seen.append(job_ids)
+            return super().cancel_many(job_ids)
+
+    driver = open_with(Audited)
+    job_ids = push(driver, 3)
+
+    assert driver.cancel_many(job_ids) == [True] * 3
+    assert seen == [job_ids]
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("kind", ["redis"])
+def test_an_overridden_cancel_may_call_cancel_many(open_with):
+    class Delegating:
+        def cancel(self, job_id):
+            return self.cancel_many([job_id])[0]
+
+    driver = open_with(Delegating)
+
+    assert driver.cancel_many(push(driver, 2)) == [True, True]
+
+
+@pytest.mark.parametrize("kind", ["sqlite"])
+def test_an_overridden_cancellation_committed_is_called_for_each_job(open_with):
+    seen = []
+
+    class Audited:
+        def cancellation_committed(self, job):
+            seen.append(job)
+            super().cancellation_committed(job)
+
+    driver = open_with(Audited)
+    removed = [driver.find(job_id) for job_id in push(driver, 2)]
+
+    driver.cancellations_committed(removed)
+
+    assert seen == removed
