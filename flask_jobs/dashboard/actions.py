@@ -18,6 +18,10 @@ from ..operations.circuits import close_circuits, find_circuits
 from ..operations.formatting import duration, format_job_count, plain
 from ..operations.jobs import actions
 from ..operations.jobs.actions import (
+    ALREADY_DUE,
+    FRONT_ADVICE,
+    IN_PARTITION,
+    RUNS,
     ActionResult,
     cancel_jobs,
     forget_jobs,
@@ -27,7 +31,14 @@ from ..operations.jobs.actions import (
     retry_jobs,
     stop_jobs,
 )
-from ..operations.jobs.bulk import cancel_selected, forget_selected, promote_delayed, promote_selected, retry_selected
+from ..operations.jobs.bulk import (
+    cancel_indexed,
+    cancel_selected,
+    forget_selected,
+    promote_delayed,
+    promote_selected,
+    retry_selected,
+)
 from ..operations.jobs.edit import EditedText, retry_edited
 from ..operations.jobs.fields import FieldText, load_model
 from ..operations.jobs.selection import Selection
@@ -118,6 +129,8 @@ def cancel(current: DashboardRequest) -> Response:
     selection = _selection()
     if selection is None and not _ids():
         return _nothing_selected(current, _origin())
+    if selection is not None and selection.digests:
+        return _cancel_timeline(current, selection)
     if _needs_confirmation():
         return _confirmation_page(current, selection, what="queued", action="cancel", verb="Cancel", back=_origin())
     if selection is not None:
@@ -127,6 +140,13 @@ def cancel(current: DashboardRequest) -> Response:
     document = {"cancelled": result.done, "unknown": result.unknown, "running": result.kept}
     message = _report(current, "cancelled", result, kept="not cancelled: already running")
     return current.finish(document, message, _origin(), q=_submitted_query())
+
+
+def _cancel_timeline(current: DashboardRequest, selection: Selection) -> Response:
+    if _needs_confirmation():
+        return _confirmation_page(current, selection, what="queued", action="cancel", verb="Cancel", back="search")
+    rest, _ = cancel_indexed(current.bound, selection, by=current.access.who)
+    return _chunk_response(current, rest, "cancelled", "cancel", "search")
 
 
 def cancel_batch(current: DashboardRequest) -> Response:
@@ -170,8 +190,12 @@ def promote(current: DashboardRequest) -> Response:
     if not (ids := _ids()):
         return _nothing_selected(current, _origin())
     result = promote_jobs(current.bound, ids, by=current.access.who)
-    document = {"due": result.done, "unknown": result.unknown, "running": result.kept}
-    message = _report(current, "queued to run now", result, kept="already running or in line")
+    already_due = result.list_kept(ALREADY_DUE)
+    blocked = result.list_kept(RUNS, IN_PARTITION)
+    document = {"due": result.due, "already_due": already_due, "unknown": result.unknown, "running": blocked}
+    message = _report(current, "queued to run now", replace(result, kept=blocked), kept="already running or in line")
+    if already_due:
+        message = f"{message} {format_job_count(len(already_due))} not moved: already due. {FRONT_ADVICE}".strip()
     return _redirect_after_action(current, document, message, ids)
 
 

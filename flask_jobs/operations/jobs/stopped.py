@@ -9,12 +9,6 @@ from .browsing import read_causes, with_cause
 from .selection import Selection
 
 
-def is_stopped_job(driver: StoresFailedJobs, job_id: str) -> bool:
-    """Whether the job has failed because it was stopped."""
-    job = driver.find_failed(job_id)
-    return job is not None and was_stopped(job.error)
-
-
 def count_stopped(driver: StoresFailedJobs, selection: Selection) -> int:
     """Count the stopped jobs with the selection's queue, name and cause. Only jobs grouped by cause are seen."""
     return sum(
