@@ -24,6 +24,10 @@ ANSWERS = {
     "cancel button": "guides/calling-apis.html#a-cancel-button",
     "database restart": "guides/store-outages.html#database-restarts",
     "silence a warning": "reference/warnings.html#how-to-silence-a-warning",
+    "fair": "guides/multi-tenant.html#fairness",
+    "multi-tenant": "guides/multi-tenant.html",
+    "webhook": "guides/multi-tenant.html#webhooks",
+    "staging": "guides/deploying.html#staging",
 }
 
 
