@@ -95,3 +95,16 @@ def test_driver_operations_do_not_wait_for_an_open_app_transaction(
             app_driver.push_within(request, [job()] if uncommitted == "job" else [keyed(new_id()), chain(2), batch(1)])
 
         operation(driver, pushes)
+
+
+def test_cancelling_several_jobs_does_not_wait_for_a_locked_row(app_engine, driver):
+    """Waiting while holding the other rows could deadlock with a worker."""
+    free, locked = [pushed.id for pushed in driver.push([job(), job()])]
+    app_driver = DatabaseDriver(app_engine, app_engine=app_engine, owns_engine=False)
+    with closing(app_driver), app_engine.connect() as other, app_engine.begin() as request:
+        assert app_driver.cancel_within(other, [locked]) == [True]
+
+        results = app_driver.cancel_within(request, [free, locked])
+
+    assert results == [True, False]
+    assert driver.cancel(locked)
