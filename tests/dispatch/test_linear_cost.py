@@ -11,7 +11,6 @@ import pytest
 
 from flask_jobs import ConcurrencyLimit, Job
 from tests.support.apps import Order
-from tests.support.tiers import first_then
 
 FEW = 20
 MANY = 200
@@ -179,6 +178,15 @@ def find_stored_jobs(shop, jobs):
     assert all(shop.jobs.find_job(job) for job in sent)
 
 
+def find_new_jobs(shop, jobs):
+    write(shop)
+    yield
+    for job in jobs:
+        sent = shop.jobs.dispatch(job)
+        assert shop.jobs.find_job(sent.id)
+        assert [found.id for found in shop.jobs.find_jobs(tag=job.tags()[1])] == [sent.id]
+
+
 CASES = [
     *((case, cls) for case in (dispatch_many, dispatch_loop) for cls in (Plain, Unique, Ordered, Limited)),
     *((cancel_many, cls) for cls in (Plain, Unique, Ordered, Partitioned, Limited)),
@@ -195,6 +203,9 @@ CASES = [
     (find_stored_jobs, Ordered),
 ]
 
+# The fake has no index of tags, so each search reads all of its jobs.
+STORE_CASES = [(find_new_jobs, Plain)]
+
 
 def measure(shop, case, cls, size):
     """Run a case twice, and count the second run. The first compiles the statements for this size."""
@@ -208,8 +219,14 @@ def measure(shop, case, cls, size):
     return counts
 
 
-@pytest.mark.parametrize("store", first_then(pytest.mark.ci, ("sqlite", "redis", "fake")))
-@pytest.mark.parametrize(("case", "cls"), CASES)
+@pytest.mark.parametrize(
+    ("store", "case", "cls"),
+    [
+        *(("sqlite", *each) for each in CASES + STORE_CASES),
+        *(pytest.param("redis", *each, marks=pytest.mark.ci) for each in CASES + STORE_CASES),
+        *(pytest.param("fake", *each, marks=pytest.mark.ci) for each in CASES),
+    ],
+)
 def test_ten_times_the_jobs_cost_ten_times_as_much(open_store, store, case, cls):
     shop = open_store(store=store)
     shop.jobs.register("measured")(cls)
