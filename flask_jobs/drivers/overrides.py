@@ -4,5 +4,6 @@ from __future__ import annotations
 
 
 def overrides_only(driver: object, method: str, *, without: str) -> bool:
-    """Whether one of the driver's classes defines `method`, but not its bulk version, which `without` names."""
-    return any(method in vars(cls) and without not in vars(cls) for cls in type(driver).__mro__)
+    """Whether the driver or one of its classes defines `method`, but not its bulk version, which `without` names."""
+    owners = (driver, *type(driver).__mro__)
+    return any(method in vars(owner) and without not in vars(owner) for owner in owners)

@@ -56,6 +56,13 @@ def test_cancel_many_calls_an_overridden_cancel(open_with):
     assert driver.size("default") == Sizes()
 
 
+def test_cancel_many_calls_a_patched_cancel(open_with, monkeypatch):
+    driver = open_with(type("Plain", (), {}))
+    monkeypatch.setattr(driver, "cancel", lambda job_id: False)
+
+    assert driver.cancel_many(push(driver, 2)) == [False, False]
+
+
 def test_a_subclass_that_overrides_both_methods_keeps_the_bulk_removal(open_with):
     seen = []
 
