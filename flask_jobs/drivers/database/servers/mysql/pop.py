@@ -12,7 +12,7 @@ from .....driver.envelope import Room
 from ...compiler import Compiler, constant, padded, parameter, placeholders
 from ...pop import LEASE_STEP, QUEUE, JobReserver, QueueState, paused_until, reserve_jobs
 from ...rows import JobRow
-from ...schema import COUNTERS, DELAYED, RESERVED, jobs
+from ...schema import COUNTERS, DELAYED, READY, RESERVED, jobs
 from ...statements import OwnTransaction, Row
 
 _NUMBERS = ("seq", "state", "alone", *COUNTERS, "at", "pushed_at")
@@ -40,15 +40,20 @@ class MysqlJobReserver(JobReserver):
 
     def __init__(self, compile_: Compiler, *, retry_after: float) -> None:
         super().__init__(compile_, retry_after=retry_after)
-        self._due_by_now = compile_(_due_by_now(compile_))
+        self._due_by_now = compile_(_due_by_now(compile_, DELAYED, RESERVED))
+        self._due_or_ready = compile_(_due_by_now(compile_, DELAYED, RESERVED, READY))
         # Reading rows briefly locks them, so limit the read-ahead based on the previous pop.
         self._read_ahead = 1
         self._reserve_all = compile_.for_each_size(_reserve)
 
     def queue_states(self, transaction: OwnTransaction, queues: Sequence[str], room: Room) -> Sequence[QueueState]:
-        """Read the state of the queues, together with the next jobs of the first queue."""
+        """Read the state of the queues, together with the next jobs of the first queue.
+
+        The state of each other queue tells whether it has ready jobs, so that an empty queue costs no round trip.
+        """
         queues = self._skip_empty(transaction.rows_of_each, queues)
-        state_queries = [(self._due_by_now, {"queue": queue}) for queue in queues]
+        state_queries = [(self._due_by_now, {"queue": queue}) for queue in queues[:1]]
+        state_queries += [(self._due_or_ready, {"queue": queue}) for queue in queues[1:]]
         limit = min(room.limit, self._read_ahead)
         job_queries = [(self._ready, {"queue": queue, "limit": limit}) for queue in queues[:1]]
         results = transaction.rows_of_each([*state_queries, *job_queries])
@@ -76,20 +81,20 @@ class MysqlJobReserver(JobReserver):
         self._read_ahead = 2 * len(taken)
 
 
-def _due_by_now(compile_: Compiler) -> sa.Select[Any]:
+def _due_by_now(compile_: Compiler, *states: int) -> sa.Select[Any]:
     def is_any(state: int) -> sa.ColumnElement[bool]:
         # MAX rather than MIN, because entries for just-reserved rows linger at the start of the index.
         of_state = (jobs.c.state == constant(state), jobs.c.queue == QUEUE, jobs.c.at <= compile_.now)
         return sa.select(sa.func.max(jobs.c.at)).where(*of_state).scalar_subquery().is_not(None)
 
-    return sa.select(_concatenated(compile_.now, paused_until(), is_any(DELAYED), is_any(RESERVED)))
+    return sa.select(_concatenated(compile_.now, paused_until(), *map(is_any, states)))
 
 
 def _load_state(queue: str, words: str) -> QueueState:
-    now, until, due, expired = words.split()
+    now, until, due, expired, *ready = words.split()
     if float(until) > float(now):
         return QueueState(queue, float(now))
-    return QueueState(queue, float(now), has_ready=True, has_due=due == "1", has_expired=expired == "1")
+    return QueueState(queue, float(now), has_ready=ready == ["1"], has_due=due == "1", has_expired=expired == "1")
 
 
 def _reserve(size: int) -> sa.Update:
