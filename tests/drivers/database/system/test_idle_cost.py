@@ -1,7 +1,5 @@
 """Empty queues cost a worker no round trips, and neither do jobs in queues that it does not serve."""
 
-from itertools import count
-
 import pytest
 
 from flask_jobs import clock
@@ -93,14 +91,14 @@ class TestNotifications:
         wait_until(lambda: listener.count([queue]) > before)
 
     def test_jobs_in_another_queue_cause_no_round_trips(self, driver, worker, proxy):
-        iterations = count()
         round_trips = []
 
         def dispatch_elsewhere():
             round_trips.append(proxy.round_trips)
-            push(driver, queue="other")
+            if len(round_trips) % 3 == 0:  # a recheck falls due only in a gap between notifications
+                push(driver, queue="other")
             self.now += 0.01
-            return next(iterations) == 20
+            return len(round_trips) == 12
 
         worker.wait(["default"], timeout=60, stopping=dispatch_elsewhere)
 
