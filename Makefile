@@ -73,7 +73,7 @@ bench: $(INSTALLED)/test  ## Compare with peers on the shop workload, RUNS times
 bench-quick: $(INSTALLED)/test  ## Compare with the same work without a queue
 	$(BIN)/python -m benchmarks.shop --runs 1 --section throughput --only flask_jobs --only "no queue"
 
-bench-count: $(INSTALLED)/test  ## Count instructions and round trips, and fail on a rise above 1 %; OPTIONS=--help lists the options
+bench-count: $(INSTALLED)/test  ## Count instructions and traffic with the store, and fail on a rise; OPTIONS=--help lists the options
 	$(BIN)/python -m benchmarks.count --install $(OPTIONS)
 
 install: $(EXTRAS)  ## Install the packages of every target

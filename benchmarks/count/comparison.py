@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from dataclasses import asdict, astuple
 
 from ..report import format_table
-from .readings import REQUESTS, STORE_NAMES, Reading, Row
+from .readings import REQUESTS, SETUPS, STORE_NAMES, Reading, Row, Traffic
 
 MAX_RISE = 0.01
+
+TRAFFIC_MARGIN = 0.25
+"""The round trips or statements per job by which any count of traffic may rise, because of polls and heartbeats."""
 
 MAX_RATIO_TO_HUEY = {
     "default": ("huey", {"Redis": 1.02, "PostgreSQL": 1.02}),
@@ -28,6 +32,15 @@ MAX_INSTRUCTIONS = {
     Row("Redis", "all"): 3_900_000,
     Row("PostgreSQL", "all"): 4_420_000,
 }
+
+MAX_ROUND_TRIPS = {
+    Row("PostgreSQL", "five-queues"): {"worker": 6.5},
+    Row("PostgreSQL", "other-queue"): {"worker": 0.2},
+    Row("PostgreSQL", "free-limit"): {"worker": 10, "request": 10.5},
+}
+
+_TRAFFIC_LINE = "{:<28}{:>22}{:>22}{:>22}"
+TRAFFIC_HEADER = _TRAFFIC_LINE.format("per job (change)", "request round trips", "worker round trips", "statements")
 
 _LINE = "{:<32}{:>14}{:>10}{:>14}{:>10}"
 HEADER = _LINE.format("per job or request", "instructions", "change", "round trips", "change")
@@ -92,6 +105,35 @@ def compare_with_targets(measured: Mapping[Row, Reading], references: Mapping[Ro
                 f"{row}: {ratio:.3f} × Huey's instructions ({_judge(ratio, maximums[row.store])}), "
                 f"{reading.round_trips / huey.round_trips:.2f} × its round trips"
             )
+
+
+def format_traffic(row: Row, traffic: Traffic, accepted: Traffic | None) -> str:
+    """Return the row's line of the table of traffic, with the changes since the accepted reading."""
+    if accepted is None:
+        return _TRAFFIC_LINE.format(str(row), *(f"{count:.2f} (new)" for count in astuple(traffic)))
+    pairs = zip(astuple(accepted), astuple(traffic), strict=True)
+    return _TRAFFIC_LINE.format(str(row), *(f"{after:.2f} ({after - before:+.2f})" for before, after in pairs))
+
+
+def find_traffic_regressions(measured: Mapping[Row, Traffic], accepted: Mapping[Row, Traffic]) -> Iterator[str]:
+    """Yield a line for each count that rose by more than its noise, or has no accepted reading."""
+    for row, traffic in measured.items():
+        if row not in accepted:
+            yield f"{row}: no accepted reading"
+            continue
+        for name, after in asdict(traffic).items():
+            before = getattr(accepted[row], name)
+            tolerance = 0 if name == "request_round_trips" else SETUPS[row.name].tolerance
+            if round(after - before, 2) > max(TRAFFIC_MARGIN, before * tolerance):
+                yield f"{row}: {name.replace('_', ' ')} rose from {before:.2f} to {after:.2f}"
+
+
+def compare_traffic_with_targets(measured: Mapping[Row, Traffic]) -> Iterator[str]:
+    """Yield a line for each measured count of round trips that has a target."""
+    for row, traffic in measured.items():
+        counts = {"request": traffic.request_round_trips, "worker": traffic.worker_round_trips}
+        for side, maximum in MAX_ROUND_TRIPS.get(row, {}).items():
+            yield f"{row}: {counts[side]:.2f} round trips in the {side} ({_judge(counts[side], maximum)})"
 
 
 def _compute_change(before: float, after: float) -> float:

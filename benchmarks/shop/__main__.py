@@ -35,6 +35,10 @@ TINY = Size(
     dead_rows=500,
     ramp_up=0,
     window=0.1,
+    server_workers=2,
+    server_rounds=1,
+    server_backlog=5,
+    server_trickle=3,
 )
 
 SLOW_RECOVERY = 15.0

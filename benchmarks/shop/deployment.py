@@ -33,14 +33,17 @@ class Shop:
     """A running web process. `worker` is a context manager that runs one worker process."""
 
     def __init__(
-        self, library: Contender, database: Place, *, web: Mapping[str, str], worker: Mapping[str, str]
+        self, library: Contender, database: Place, *, store_url: str, web: Mapping[str, str], worker: Mapping[str, str]
     ) -> None:
         self.database = database
+        self.store_url = store_url
         self._folder = Path(web["BENCH_FOLDER"])
         self._log = self._folder / "producer.log"
         module = f"benchmarks.shop.with_{library.peer}"
         arguments = _WORKERS.get(library.peer, "{module}").format(module=module, threads=library.threads)
-        self.worker = Workers([library.python, "-m", *arguments.split(), *library.arguments.split()], worker)
+        self._worker_command = [library.python, "-m", *arguments.split(), *library.arguments.split()]
+        self._worker_environment = worker
+        self.worker = self.create_worker()
         with self._log.open("w") as log:
             self._producer = subprocess.Popen(
                 [library.python, "-m", "benchmarks.shop.producer", library.peer],
@@ -51,6 +54,10 @@ class Shop:
                 stderr=log,
                 bufsize=0,
             )
+
+    def create_worker(self) -> Workers:
+        """Return another worker like `worker`. They share their records, which each one clears when it starts."""
+        return Workers(self._worker_command, self._worker_environment)
 
     def request(self, amount: int, variant: str = "plain", *, timeout: float = TIMEOUT) -> float:
         """Serve `amount` requests, and return the seconds that they took."""
@@ -92,17 +99,26 @@ def database_for(store: Store) -> Store:
 
 @contextmanager
 def deploy(
-    library: Contender, store: Store, *, hang: float = 0, web: Network | None = None, worker: Network | None = None
+    library: Contender,
+    store: Store,
+    *,
+    hang: float = 0,
+    web: Network | None = None,
+    worker: Network | None = None,
+    environment: Mapping[str, str] | None = None,
 ) -> Iterator[Shop]:
     """Run the shop in empty databases. Each job blocks for `hang` seconds.
 
-    The web process and the worker connect through the given networks, or else directly.
+    The web process and the worker connect through the given networks, or else directly. Both get the
+    additional variables in `environment`.
     """
     inherited = {name: value for name, value in os.environ.items() if not name.startswith(("FLASK_", "PYTHON"))}
+    inherited.update(environment or {})
     with open_databases(library, store, hang=hang) as (database, settings):
         shop = Shop(
             library,
             database,
+            store_url=settings["BENCH_URL"],
             web=inherited | (web.reroute(settings) if web else settings),
             worker=inherited | (worker.reroute(settings) if worker else settings),
         )

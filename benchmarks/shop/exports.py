@@ -6,6 +6,9 @@ JOB_SECONDS = 0.1
 WAIT_SECONDS = 0.05
 """The duration of an I/O-bound job."""
 
+SHORT_SECONDS = 0.03
+"""The duration of a job whose traffic is counted. It is just too long to be prefetched."""
+
 SLOTS = {"exclusive": 1, "limited": 3}
 """The slots of `WithoutOverlapping` and of `ConcurrencyLimit`."""
 

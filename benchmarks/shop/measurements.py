@@ -69,6 +69,10 @@ class Size:
     ramp_up: float = 0.3
     window: float = 2
     recovery: float = 45
+    server_workers: int = 3
+    server_rounds: int = 3
+    server_backlog: int = 45
+    server_trickle: int = 20
 
 
 def measure_features(lineup: Lineup, size: Size) -> Iterator[Sample]:

@@ -12,7 +12,10 @@ from tempfile import TemporaryDirectory
 from urllib.parse import urlsplit
 
 from ..contenders import SideError, reason
-from ..stores import POSTGRESQL, REDIS
+from ..stores import POSTGRESQL, REDIS, Store
+
+UNENCRYPTED = {"PGSSLMODE": "disable", "PGGSSENCMODE": "disable"}
+"""The environment variables that let the proxy read PostgreSQL's replies."""
 
 
 class NoCompiler(Exception):
@@ -28,8 +31,19 @@ class Proxy:
 
     def count_round_trips(self) -> int:
         """Return the number of round trips of all clients so far."""
+        return self._ask("r")
+
+    def count_statements(self) -> int:
+        """Return the number of PostgreSQL statements so far. The clients must use the `UNENCRYPTED` settings."""
+        return self._ask("s")
+
+    def set_delay(self, delay: float) -> None:
+        """Add `delay` seconds to each round trip from now on."""
+        self._ask(f"d {delay * 1e6:.0f}")
+
+    def _ask(self, line: str) -> int:
         assert self._process.stdin
-        self._process.stdin.write(b"\n")
+        self._process.stdin.write(f"{line}\n".encode())
         return self._read_number()
 
     def _read_number(self) -> int:
@@ -45,6 +59,10 @@ class Network:
 
     postgresql: Proxy
     redis: Proxy
+
+    def get_proxy(self, store: Store) -> Proxy:
+        """Return the proxy in front of the store."""
+        return self.redis if store.name == "Redis" else self.postgresql
 
     def reroute(self, settings: Mapping[str, str]) -> dict[str, str]:
         """Return the settings with each URL of a server pointing to its proxy."""

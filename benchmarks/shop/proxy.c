@@ -1,7 +1,10 @@
 /* A TCP proxy on loopback that delays each round trip of its clients: proxy HOST PORT MICROSECONDS
 
-   It prints its own port, and then answers each input line with the number of round trips so far. It exits when its
-   input ends. A round trip begins when a client sends data for the first time, or after it has received some. */
+   It prints its own port, and then answers each input line with a number. It exits when its input ends.
+
+   r          the round trips so far. One begins when a client first sends data, or sends after receiving some.
+   s          the statements that PostgreSQL has completed so far on unencrypted connections.
+   d NUMBER   the delay, after changing it to this number of microseconds. */
 #include <netdb.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
@@ -10,6 +13,7 @@
 #include <stdatomic.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/socket.h>
 #include <unistd.h>
 #ifdef __linux__
@@ -21,9 +25,16 @@ struct link {
     atomic_bool is_answered;
 };
 
+/* A message from PostgreSQL: one byte for its type, four for the length of the rest including them, and a body. */
+struct message {
+    unsigned char start[16];
+    size_t received;
+};
+
 static struct addrinfo *upstream;
-static int listener, delay;
-static atomic_long round_trips;
+static int listener;
+static atomic_int delay;
+static atomic_long round_trips, statements;
 
 static void fail(const char *action) {
     perror(action);
@@ -36,12 +47,35 @@ static pthread_t start(void *(*function)(void *), void *argument) {
     return thread;
 }
 
+/* Whether the message is a CommandComplete, other than for transaction control or a session's set-up. */
+static int completes_statement(const struct message *message) {
+    static const char *ignored[] = {"BEGIN", "COMMIT", "ROLLBACK", "SET", "PREPARE", "DEALLOCATE", NULL};
+    for (const char **tag = ignored; *tag; tag++)
+        if (!memcmp(message->start + 5, *tag, strlen(*tag))) return 0;
+    return message->start[0] == 'C';
+}
+
+/* A message may span several calls. */
+static void count_statements(struct message *message, const char *data, size_t size) {
+    for (size_t index = 0; index < size; index++) {
+        if (message->received < sizeof message->start) message->start[message->received] = data[index];
+        uint32_t length;
+        memcpy(&length, message->start + 1, sizeof length);
+        if (++message->received >= 5 && message->received > ntohl(length)) {
+            statements += completes_statement(message);
+            *message = (struct message){0};
+        }
+    }
+}
+
 static void *forward_replies(void *argument) {
     struct link *link = argument;
+    struct message message = {0};
     char buffer[65536];
     ssize_t size;
     while ((size = recv(link->server, buffer, sizeof buffer, 0)) > 0) {
         link->is_answered = 1;
+        count_statements(&message, buffer, size);
         if (send(link->client, buffer, size, 0) != size) break;
     }
     shutdown(link->client, SHUT_RDWR);
@@ -100,6 +134,11 @@ int main(int count, char **arguments) {
     start(accept_clients, NULL);
     setvbuf(stdout, NULL, _IOLBF, 0);
     printf("%d\n", ntohs(address.sin_port));
-    while (getchar() != EOF) printf("%ld\n", (long)round_trips);
+    char line[32];
+    while (fgets(line, sizeof line, stdin)) {
+        if (line[0] == 'r') printf("%ld\n", (long)round_trips);
+        if (line[0] == 's') printf("%ld\n", (long)statements);
+        if (line[0] == 'd') printf("%d\n", delay = atoi(line + 1));
+    }
     return 0;
 }

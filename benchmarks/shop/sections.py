@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 
 from ..contenders import NO_QUEUE, OURS, Contender
 from ..report import format_cell, format_table
-from . import measurements, throughput
+from . import measurements, server_cpu, throughput
 from .measurements import OVERHEAD, Lineup, Sample, Size
 from .turns import TURN_RATES, compute_ratios, format_ratios
 
@@ -127,6 +127,17 @@ The shop's worker, without and with an open transaction such as that of `pg_dump
 removing the dead rows of {size.dead_rows:,} jobs, which were inserted, reserved and deleted in SQL after it began. The
 tables are vacuumed and analyzed before both drains. CPU time is the worker's, with the transaction."""
 
+_SERVER_CPU = """\
+The CPU time that the store's server spends on dispatching and running one job. The job waits for 50 ms and makes no
+query of its own. Each library has {size.server_workers} workers with one thread each, and dispatches one job per call.
+For a backlog, {size.server_backlog} jobs are dispatched while the workers are paused. Idle workers get
+{size.server_trickle} jobs at 25 per second, so they mostly wait for work. A proxy adds 0 or 5 ms to each round trip.
+
+Each run has {size.server_rounds} rounds, in which the libraries take turns while the others are paused. The cells cover
+all rounds. PostgreSQL's time is that of the processes that serve the library's database, which leaves out background
+work such as checkpoints. Redis's time is that of the whole server, less what it uses while all workers are paused.
+Huey removes a job before running it, so it has nothing to acknowledge."""
+
 _RABBITMQ = """\
 The shop workload with the jobs in RabbitMQ and the orders in PostgreSQL. flask_jobs uses quorum queues with Redis as
 the store behind the broker, and waits for publisher confirms. Celery and Dramatiq use classic queues, and wait only in
@@ -191,6 +202,21 @@ SECTIONS = {
     ),
     "long-transaction": Section(
         "Long transaction", _LONG_TRANSACTION, throughput.measure_long_transaction, POSTGRESQL, [DEFAULTS, PGQUEUER]
+    ),
+    "server-cpu": Section(
+        "Server CPU",
+        _SERVER_CPU,
+        server_cpu.measure_server_cpu,
+        SERVERS,
+        [
+            DEFAULTS,
+            replace(DEFAULTS, variant="free `ConcurrencyLimit`"),
+            HUEY,
+            DRAMATIQ,
+            CELERY,
+            PGQUEUER,
+            PROCRASTINATE,
+        ],
     ),
     "rabbitmq": Section(
         "RabbitMQ",

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import celery
 
-from .app import QUEUE, STORE, URL, VARIANT, Order, commit, invoice_by_id
+from .app import QUEUE, STORE, URL, VARIANT, Order, commit, invoice_by_id, wait
+from .exports import WAIT_SECONDS
 
 queue = celery.Celery("shop", broker=URL)
 queue.conf.update(task_acks_late=True, task_reject_on_worker_lost=True)
@@ -15,6 +16,7 @@ if STORE == "RabbitMQ":
         worker_enable_remote_control=False,
     )
 task = queue.task(invoice_by_id)
+waiter = queue.task(wait)
 
 
 def prepare() -> None:
@@ -26,4 +28,7 @@ def commit_and_dispatch(order: Order) -> None:
     task.delay(commit(order))
 
 
-BULK = {"invoice": lambda order_ids: [task.delay(order_id) for order_id in order_ids]}
+BULK = {
+    "invoice": lambda order_ids: [task.delay(order_id) for order_id in order_ids],
+    "wait": lambda numbers: [waiter.delay(number, WAIT_SECONDS) for number in numbers],
+}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import fcntl
+import itertools
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -22,7 +23,7 @@ from flask_jobs import (
 
 from ..record import perform
 from .app import HANG, STORE, VARIANT, Order, app, commit, db, invoice, sleep
-from .exports import JOB_SECONDS, SECOND_CUSTOMER, SLOTS, WAIT_SECONDS
+from .exports import JOB_SECONDS, SECOND_CUSTOMER, SHORT_SECONDS, SLOTS, WAIT_SECONDS
 
 PARTITIONS = 20
 
@@ -105,6 +106,11 @@ class OrderedExport(Export):
         return self.customer
 
 
+@jobs.register("unserved")
+class UnservedInvoice(Invoice):
+    queue = "unserved"
+
+
 @jobs.task("by-id")
 def invoice_by_id(order_id: int) -> None:
     """The job as it is ported from another library."""
@@ -141,6 +147,10 @@ VARIANTS: dict[str, Callable[[Order], Job]] = {
     "all": GuardedInvoice,
     "partition": PartitionedInvoice,
     "unique": UniqueInvoice,
+    "unserved": UnservedInvoice,
+    "short": lambda order: wait(order.id, SHORT_SECONDS),
+    "free-limit": lambda order: Export(order.id, customer=order.id, seconds=SHORT_SECONDS),
+    "one-lock": lambda order: ExclusiveExport(order.id, seconds=SHORT_SECONDS),
 }
 
 
@@ -164,9 +174,17 @@ def _dispatch_invoices(order_ids: range) -> None:
     jobs.dispatch_many(map(DEFAULT_JOB, orders.all()))
 
 
+def _create_waiting_job(number: int) -> Job:
+    if VARIANT == "free `ConcurrencyLimit`":
+        return Export(number, customer=next(_customers), seconds=WAIT_SECONDS)
+    return wait(number, WAIT_SECONDS)
+
+
+_customers = itertools.count()
+
 BULK: dict[str, Callable[[range], object]] = {
     "invoice": _dispatch_invoices,
-    "wait": lambda numbers: jobs.dispatch_many(wait(number, WAIT_SECONDS) for number in numbers),
+    "wait": lambda numbers: jobs.dispatch_many(map(_create_waiting_job, numbers)),
 }
 
 WITHOUT_REQUEST: dict[str, Callable[[int], None]] = {

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import huey
 
-from .app import STORE, URL, VARIANT, Order, commit, invoice_by_id
+from .app import STORE, URL, VARIANT, Order, commit, invoice_by_id, wait
+from .exports import WAIT_SECONDS
 
 match STORE:
     case "Redis":
@@ -30,6 +31,7 @@ def invoice_with_lock_and_limit(order_id: int) -> None:
 wide = queue.rate_limit("wide", 1_000_000, 60)
 bodies = {"lock": invoice_with_lock, "lock and rate limit": invoice_with_lock_and_limit}
 task = queue.task(retries=3)(bodies.get(VARIANT, invoice_by_id))
+waiter = queue.task(retries=3)(wait)
 
 
 def prepare() -> None:
@@ -41,4 +43,4 @@ def commit_and_dispatch(order: Order) -> None:
     task(commit(order))
 
 
-BULK = {"invoice": task.map}
+BULK = {"invoice": task.map, "wait": lambda numbers: [waiter(number, WAIT_SECONDS) for number in numbers]}

@@ -15,7 +15,7 @@ from pgqueuer.db import AsyncpgDriver, SyncPsycopgDriver
 from pgqueuer.models import Job
 from pgqueuer.queries import Queries, SyncQueries
 
-from .app import THREADS, URL, Order, commit, invoice_by_id
+from .app import THREADS, URL, Order, commit, invoice_by_id, wait
 from .exports import WAIT_SECONDS
 
 
@@ -58,6 +58,10 @@ async def _work() -> None:
     @queue.entrypoint("invoice")
     async def run(job: Job) -> None:
         await asyncio.to_thread(invoice_by_id, int(job.payload))
+
+    @queue.entrypoint("wait")
+    async def run_wait(job: Job) -> None:
+        await asyncio.to_thread(wait, *json.loads(job.payload))
 
     # The smallest limit for its default batch size. Without one, it reserves the whole queue.
     await queue.run(max_concurrent_tasks=20)

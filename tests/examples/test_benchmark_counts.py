@@ -9,12 +9,18 @@ import pytest
 from benchmarks.contenders import SideError
 from benchmarks.count.__main__ import READINGS
 from benchmarks.count.callgrind import count_round_trips, count_type_lookups
-from benchmarks.count.comparison import compare_with_targets, find_regressions
-from benchmarks.count.readings import ROWS, Reading, Readings, Row, load_readings, save_readings
+from benchmarks.count.comparison import (
+    compare_traffic_with_targets,
+    compare_with_targets,
+    find_regressions,
+    find_traffic_regressions,
+)
+from benchmarks.count.readings import ROWS, TRAFFIC_ROWS, Reading, Readings, Row, Traffic, load_readings, save_readings
 from benchmarks.count.versions import find_versions
 
 DEFAULT, HUEY = Row("Redis", "default"), Row("Redis", "huey")
 BEFORE, AFTER = Reading(2_000_000, 4), Reading(3_000_000, 5)
+FREE_LIMIT, TRAFFIC = Row("PostgreSQL", "free-limit"), Traffic(10, 9, 20)
 
 
 @pytest.mark.parametrize(
@@ -68,6 +74,40 @@ def test_readings_from_other_versions_are_reported_and_not_merged() -> None:
 
 def test_every_row_has_an_accepted_reading() -> None:
     assert list(load_readings(READINGS).rows) == ROWS
+    assert list(load_readings(READINGS).traffic) == TRAFFIC_ROWS
+
+
+@pytest.mark.parametrize(
+    ("traffic", "expected"),
+    [
+        (Traffic(5, 5, 5), []),
+        (Traffic(10.25, 9.9, 22), []),
+        (Traffic(10.3, 9, 20), ["PostgreSQL free-limit: request round trips rose from 10.00 to 10.30"]),
+        (Traffic(10, 10, 20), ["PostgreSQL free-limit: worker round trips rose from 9.00 to 10.00"]),
+        (Traffic(10, 9, 22.1), ["PostgreSQL free-limit: statements rose from 20.00 to 22.10"]),
+    ],
+)
+def test_only_a_rise_in_traffic_beyond_its_noise_is_a_regression(traffic: Traffic, expected: list[str]) -> None:
+    assert list(find_traffic_regressions({FREE_LIMIT: traffic}, {FREE_LIMIT: TRAFFIC})) == expected
+
+
+def test_traffic_without_an_accepted_reading_does_not_pass() -> None:
+    assert list(find_traffic_regressions({FREE_LIMIT: TRAFFIC}, {})) == ["PostgreSQL free-limit: no accepted reading"]
+
+
+def test_round_trips_are_compared_with_the_targets_of_the_worker_and_the_request() -> None:
+    assert list(compare_traffic_with_targets({FREE_LIMIT: Traffic(13, 9, 20), Row("Redis", "backlog"): TRAFFIC})) == [
+        "PostgreSQL free-limit: 9.00 round trips in the worker (target ≤ 10, met)",
+        "PostgreSQL free-limit: 13.00 round trips in the request (target ≤ 10.5, missed)",
+    ]
+
+
+def test_accepting_traffic_keeps_the_instruction_counts(tmp_path: Path) -> None:
+    path, versions = tmp_path / "readings.json", {"Python": "3.11"}
+
+    save_readings(Readings(versions, {DEFAULT: BEFORE}).merge(Readings(versions, {}, {FREE_LIMIT: TRAFFIC})), path)
+
+    assert load_readings(path) == Readings(versions, {DEFAULT: BEFORE}, {FREE_LIMIT: TRAFFIC})
 
 
 def test_only_the_messages_sent_between_the_marks_are_round_trips() -> None:

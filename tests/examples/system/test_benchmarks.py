@@ -10,11 +10,14 @@ import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import psycopg
 import pytest
 import redis
 
+from benchmarks.count.readings import Row
+from benchmarks.count.traffic import measure_traffic, watch_commands
 from benchmarks.shop.dead_rows import keep_dead_rows
 from benchmarks.shop.deployment import deploy
 from benchmarks.shop.network import open_proxy
@@ -107,6 +110,67 @@ def test_the_proxy_delays_and_counts_each_round_trip(redis_url: str) -> None:
         assert time.monotonic() - began >= 0.04
         assert replies == [2, 3]
         assert proxy.count_round_trips() - before == 2
+
+
+@needs_compiler
+def test_the_delay_of_the_proxy_can_be_changed_for_open_connections(redis_url: str) -> None:
+    with open_proxy(redis_url, 6379, 0) as proxy, redis.Redis("127.0.0.1", proxy.port) as client:
+        client.ping()
+        proxy.set_delay(0.1)
+        began = time.monotonic()
+        client.ping()
+
+        assert time.monotonic() - began >= 0.1
+
+
+@needs_compiler
+def test_the_proxy_counts_statements_but_not_transaction_control() -> None:
+    url = required_server(POSTGRESQL).set(drivername="postgresql").render_as_string(hide_password=False)
+    with (
+        open_proxy(url, 5432, 0) as proxy,
+        psycopg.connect(url, host="127.0.0.1", port=proxy.port, sslmode="disable", gssencmode="disable") as connection,
+    ):
+        connection.execute("SET LOCAL work_mem = '8MB'; SELECT repeat('C', 200000); SELECT 2")
+        connection.execute("SELECT %s", [3])
+        connection.commit()
+
+        assert proxy.count_statements() == 3
+
+
+def test_the_commands_of_one_redis_database_are_counted_including_those_in_scripts(redis_url: str) -> None:
+    url = urlsplit(redis_url)
+    watched, other = (url._replace(path=f"/{number}").geturl() for number in (1, 2))
+    with redis.Redis.from_url(watched) as client, redis.Redis.from_url(other) as stranger:
+        client.ping()
+        with watch_commands(watched) as count_commands:
+            client.eval("redis.call('SET', KEYS[1], ARGV[1]); redis.call('GET', KEYS[1])", 1, "key", b"\xff")
+            stranger.set("key", 1)
+
+            assert count_commands() == 3
+
+
+@pytest.mark.release
+@needs_compiler
+@pytest.mark.usefixtures("postgresql")
+def test_the_traffic_of_a_request_and_of_its_worker_are_counted_separately(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("benchmarks.shop.network.POSTGRESQL", os.environ["FLASK_JOBS_BENCH_POSTGRESQL"])
+
+    traffic = measure_traffic(Row("PostgreSQL", "backlog"))
+
+    assert 4 <= traffic.request_round_trips < 6
+    assert traffic.worker_round_trips >= 1
+    assert traffic.statements >= 3
+
+
+@pytest.mark.release
+@needs_compiler
+@pytest.mark.usefixtures("redis_url", "postgresql")
+def test_the_server_cpu_section_has_a_figure_for_each_pace_and_latency() -> None:
+    output = _run_python(*SHOP, "--section", "server-cpu", "--store", "Redis", "--only", "flask_jobs")
+
+    row = re.search(rf"^\| Redis: flask_jobs *{NUMBERS}{{4}}$", output, re.MULTILINE)
+    assert row, output
+    assert float(row[1].strip(" |").replace(",", "")) > 0
 
 
 @pytest.mark.release
