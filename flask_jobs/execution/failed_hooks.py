@@ -101,7 +101,7 @@ class FailedHooks:
         try:
             self._worker.driver.note_hook(job_id, hook)
         except (ConnectionLost, StoreRefused):
-            message = "Could not record that failed() of job %s %s."
+            message = "Could not record the outcome of the failed() hook of job %s (%s). The failure itself is stored."
             log.exception(logger, message, job_id, hook.value, fields=log_fields(reservation))
 
 
