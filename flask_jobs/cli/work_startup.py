@@ -13,6 +13,7 @@ from typing import Any
 import click
 from flask.cli import ScriptInfo
 
+from .._internal.foreign_names import ADVICE
 from .._internal.portability import can_fork_workers
 from ..supervisor.spawn.fork_safety import LoadObserver
 from ..worker.load_error import report_load_error
@@ -60,8 +61,10 @@ class WorkCommand(click.Command):
         """Parse the options. If they are invalid, first check whether the app has its own command with this name."""
         try:
             return super().parse_args(ctx, args)
-        except click.UsageError:
+        except click.UsageError as error:
             defer_to_app_command(ctx)
+            if isinstance(error, click.NoSuchOption) and (advice := ADVICE["flag"].get(error.option_name)):
+                raise click.UsageError(f"No such option: {error.option_name}. {advice}", ctx) from None
             raise
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
