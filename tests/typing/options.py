@@ -73,3 +73,9 @@ def inspect_jobs(queue: FakeQueue, job_id: str) -> tuple[Job, Driver]:
     jobs.driver().flush()
     jobs.driver().fnid(job_id)  # type: ignore[attr-defined]
     return pushed, jobs.driver()
+
+
+def use_celery_names() -> None:
+    jobs.enqueue(greet, "Ada")  # type: ignore[attr-defined]
+    greet.delay("Ada")  # type: ignore[attr-defined]
+    jobs.dispatch(greet("Ada")).ready()  # type: ignore[attr-defined]
