@@ -109,6 +109,8 @@ class RowSchedule:
             window.dispatch(lambda: current_job.cursor("rows", start=None), job_id=current_job.id)
 
         queue = declared.queue or read_or_default(declared.kind, "queue")
+        if registry.is_remote(registry.name_of(declared.kind)):  # this app reads the rows, not the other service
+            queue = None
         options: dict[str, Any] = {"connection": declared.connection, "queue": queue, "max_attempts": 10}
         task = registry.task(f"schedule:{declared.name}", **options)(dispatch_rows)
 

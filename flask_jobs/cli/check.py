@@ -57,6 +57,7 @@ def check(
     """
     stores: dict[str, str] = {}
     skipped: dict[str, list[str]] = {}
+    counts: dict[str, int] = {}
     try:
         state = _load_state(context)
         connections = state.stored_connections() if connection is None else [CommandTarget.of(connection).name]
@@ -79,10 +80,13 @@ def check(
         )
         results, skipped = run_checks(deployment)
         stores = {bound.name: bound.location for bound in deployment.configured}
+        counts["jobs"], counts["schedules"] = state.registry.count_declared()
     if as_json:
-        document = {"connections": connections, "stores": stores, **_serialize(results)}
+        document = {"connections": connections, "stores": stores, **counts, **_serialize(results)}
         show_json({**document, "skipped": skipped} if skipped else document)
     else:
+        if counts:
+            say(output.describe_declared(counts["jobs"], counts["schedules"]), err=True)
         _show(results, stores)
         for target, names in skipped.items():
             say(f"Checks that could not run on {target}: {', '.join(names)}.", err=True)

@@ -55,6 +55,13 @@ _MIN_LAST_CELL_WIDTH = 40
 """The minimum width of a table's last column. To make room for it, the job name is moved below the id."""
 
 
+def describe_declared(jobs: int, schedules: int) -> str:
+    """Return a sentence with the numbers of jobs and schedules, which shows if a module was never imported."""
+    jobs_text = "1 job" if jobs == 1 else f"{jobs} jobs"
+    schedules_text = "1 schedule" if schedules == 1 else f"{schedules} schedules"
+    return f"Found {jobs_text} and {schedules_text}."
+
+
 def say(text: str = "", *, err: bool = False) -> None:
     """Print text. On a terminal, long lines are wrapped at word boundaries."""
     # Pass the stream explicitly, or click would replace an ASCII stream with its own UTF-8 stream.

@@ -6,7 +6,7 @@ from collections.abc import Collection
 
 from ..driver import Inspectable
 from ..errors import ConfigurationError
-from ..registry.options import read_or_default
+from ..operations.queue_uses import find_remote_queues, list_queue_uses
 from ..worker.wildcard import WILDCARD, QueueWildcard
 from .target import CommandTarget
 
@@ -17,7 +17,10 @@ def can_list_queues(target: CommandTarget) -> bool:
 
 
 def create_wildcard(target: CommandTarget, queues: Collection[str], named: Collection[str]) -> QueueWildcard | None:
-    """Return the wildcard for ``*`` in `queues`, if any. It skips the queues `named` by other pools."""
+    """Return the wildcard for ``*`` in `queues`, if any.
+
+    It skips the queues `named` by other pools, and those that only remote tasks use.
+    """
     if WILDCARD not in queues:
         return None
     driver = target.driver
@@ -25,9 +28,6 @@ def create_wildcard(target: CommandTarget, queues: Collection[str], named: Colle
         raise ConfigurationError(
             f"The connection {target.name!r} cannot list its queues, so it does not support '*'. Name each queue."
         )
-    declared = {
-        read_or_default(cls, "queue") or target.settings.queue
-        for cls in target.state.registry.jobs().values()
-        if (read_or_default(cls, "connection") or target.state.config.default) == target.name
-    }
-    return QueueWildcard(driver, declared={target.settings.queue, *declared}, named={*queues, *named})
+    declared = {use.queue for use in list_queue_uses(target.state, target.settings) if not use.is_scheduled}
+    remote = find_remote_queues(target.state, target.settings)
+    return QueueWildcard(driver, declared={target.settings.queue, *declared}, named={*queues, *named, *remote})

@@ -80,6 +80,8 @@ class FailedHooks:
         failed = self._worker.driver.find_failed(job_id)
         if failed is None or failed.hook is not Hook.PENDING:
             return
+        if self._executor.resources.registry.is_remote(failed.envelope.name):  # the other service has the hook
+            return
         # Record this first, so that no other worker repeats the call if the hook kills this process.
         self._worker.driver.note_hook(job_id, Hook.RAISED)
         reservation = Reservation(

@@ -18,6 +18,7 @@ from ..errors import UnreliableTestWarning
 from ..execution import policy
 from ..execution.outcome import Released, Yielded
 from ..execution.processor import HeldJob
+from ..operations.queue_uses import find_remote_queues
 from ..worker.wildcard import WILDCARD
 from .run import Result, executor_for, run_attempt
 
@@ -46,6 +47,7 @@ class Drain:
         self._recording = recording
         self._queues = queues
         self._accepts = accepts
+        self._has_remote_tasks = any(map(state.registry.is_remote, state.registry.jobs()))
         self._travels = seconds > 0
         self._is_endless = math.isinf(seconds)
         # A bound on the offset, not on the time, so that slow jobs do not use up the duration.
@@ -109,10 +111,16 @@ class Drain:
             queues = [queue for queue in self._queues if queue in driver.queues()]
         needs_pool = pools or (self._state.config.pools and replaces_store(driver))
         if needs_pool and settings.driver != "sync" and WILDCARD not in served:
-            self._warn_of_unserved(settings.name, [queue for queue in queues if queue not in served])
-        if self._accepts is None:
+            ignored = {*served, *find_remote_queues(self._state, settings)}
+            self._warn_of_unserved(settings.name, [queue for queue in queues if queue not in ignored])
+        if self._accepts is None and not self._has_remote_tasks:
             return driver.pop(queues, token, Room())
-        return driver.pop_matching(queues, token, self._accepts)
+        return driver.pop_matching(queues, token, self._should_run)
+
+    def _should_run(self, envelope: Envelope) -> bool:
+        if self._state.registry.is_remote(envelope.name):
+            return False
+        return self._accepts is None or self._accepts(envelope)
 
     def _warn_of_unserved(self, connection: str, queues: Sequence[str]) -> None:
         for queue in queues:

@@ -10,11 +10,13 @@ from ...config import WITHOUT_STORE
 from ...config.job_defaults import find_owners
 from ...driver import Renewable
 from ...registry import options
-from ...registry.options import read_or_default
 from ...sessions.internals import count_allowed_connections
 from ...worker.settings import check_timeouts, job_timeouts
 from ..findings import Finding
+from ..queue_uses import list_queue_uses
 from .deployment import Deployment, SkippedCheck
+
+_SILENCE_ADVICE = "If the app always chooses the queue at dispatch, add 'unserved-queue' to JOBS_SILENCED_CHECKS."
 
 
 def check_time_limits(deployment: Deployment) -> Iterator[Finding]:
@@ -99,7 +101,8 @@ def check_served_queues(deployment: Deployment) -> Iterator[Finding]:
 def check_served_connections(deployment: Deployment) -> Iterator[Finding]:
     """Warn about the connections that jobs use, but `serve` does not serve."""
     for name in deployment.state.job_connections() if deployment.is_under_serve else ():
-        if name not in deployment.connections:
+        uses = list_queue_uses(deployment.state, deployment.state.config.connection(name))
+        if name not in deployment.connections and not all(use.is_remote for use in uses):
             problem = f"Jobs use the connection {name}, which `flask jobs serve` does not serve."
             yield Finding("connection", problem, "Run `flask jobs work` beside it.", name, name)
 
@@ -127,16 +130,17 @@ def _find_unserved_queues(bound: BoundConnection, pools: Sequence[Mapping[str, A
     registry, queues = bound.state.registry, {pool["name"]: pool["queues"] for pool in pools}
     queues = queues or {bound.name: [bound.settings.queue]}
     schedules = registry.schedules.by_name.values()
-    scheduled = {cls for schedule in schedules for cls in (schedule.kind, schedule.job_class)}
-    uses = [("scheduled job", each.job_class, each.connection, each.queue) for each in schedules]
-    # Other jobs may get a queue at dispatch, so their warnings can be false alarms.
-    unscheduled = (cls for cls in registry.jobs().values() if cls not in scheduled)
-    uses += [("job", cls, read_or_default(cls, "connection"), None) for cls in unscheduled]
+    # The job behind a `for_each` shares the queue of the rows' job, unless that one is remote.
+    scheduled = {registry.name_of(each.job_class) for each in schedules}
+    scheduled |= {registry.name_of(each.kind) for each in schedules if each.job_class in registry.local_jobs().values()}
     unserved: dict[tuple[str, str], list[str]] = {}
-    for noun, cls, connection, chosen in dict.fromkeys(uses):
-        queue = chosen or read_or_default(cls, "queue") or bound.settings.queue
-        if (connection or bound.state.config.default) == bound.name and not find_owners(queue, queues):
-            unserved.setdefault((noun, queue), []).append(registry.name_of(cls))
+    for use in dict.fromkeys(list_queue_uses(bound.state, bound.settings)):
+        if use.is_remote or find_owners(use.queue, queues):
+            continue
+        if use.is_scheduled:
+            unserved.setdefault(("scheduled job", use.queue), []).append(use.job)
+        elif use.job not in scheduled:  # it may get a queue at dispatch, so the warning can be a false alarm
+            unserved.setdefault(("job", use.queue), []).append(use.job)
     if pools:
         reason, advice = f"no pool of connection {bound.name} serves", "Add the queue to a pool in JOBS_POOLS."
     else:
@@ -147,4 +151,5 @@ def _find_unserved_queues(bound: BoundConnection, pools: Sequence[Mapping[str, A
         problem = f"The {noun} {first} uses queue {queue}, which {reason}."
         if others:
             problem += f" Other {noun}s on this queue: {', '.join(others)}."
-        yield Finding("queue", problem, advice, first, bound.name)
+        may_be_unused = noun == "job" and queue == bound.settings.queue
+        yield Finding("queue", problem, f"{advice} {_SILENCE_ADVICE}" if may_be_unused else advice, first, bound.name)

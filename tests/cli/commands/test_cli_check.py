@@ -32,7 +32,10 @@ def test_check_finds_no_problems_in_a_healthy_app(shop: Any) -> None:
 
     assert (result.exit_code, result.stdout) == (0, "No problems found.\n")
     stores = {"database": f"sqlite:///{shop.folder}/shop.sqlite"}
-    assert shop.json("check", "--grace", "30") == {"connections": ["database"], "stores": stores, "findings": []}
+    registry = shop.module.jobs.registry
+    counts = {"jobs": len(registry.jobs()), "schedules": len(registry.schedules.by_name)}
+    document = shop.json("check", "--grace", "30")
+    assert document == {"connections": ["database"], "stores": stores, **counts, "findings": []}
 
 
 def test_check_reports_a_duplicate_job_name(shop: Any) -> None:

@@ -45,7 +45,7 @@ def test_worker_runs_waiting_jobs_and_logs_to_stderr(shop: Any) -> None:
     assert (result.returncode, result.stdout, shop.notes) == (0, "", ["hello"])
     first, *lines = result.stderr.splitlines()
     assert first.startswith("Worker (pid ")
-    assert first.endswith(") on connection database, queues default.")
+    assert ") on connection database, queues default. Found " in first
     assert any(
         f"INFO    worker-1 [job:{job_id}] shop.note (queue default, attempt 1) succeeded" in line for line in lines
     )
