@@ -28,6 +28,8 @@ ANSWERS = {
     "multi-tenant": "guides/multi-tenant.html",
     "webhook": "guides/multi-tenant.html#webhooks",
     "staging": "guides/deploying.html#staging",
+    "celery": "coming-from-celery-and-rq.html",
+    "eager": "coming-from-celery-and-rq.html#eager-mode",
 }
 
 
@@ -52,3 +54,4 @@ def test_common_questions_are_answered_within_the_first_three_results(open_page,
         }
 
     assert {query: links for query, links in results.items() if ANSWERS[query] not in links} == {}
+    assert results["celery"][0] == ANSWERS["celery"]
