@@ -111,6 +111,9 @@ class RowSchedule:
         queue = declared.queue or read_or_default(declared.kind, "queue")
         if registry.is_remote(registry.name_of(declared.kind)):  # this app reads the rows, not the other service
             queue = None
+            own_queue = None
+        else:
+            own_queue = declared.queue
         options: dict[str, Any] = {"connection": declared.connection, "queue": queue, "max_attempts": 10}
         task = registry.task(f"schedule:{declared.name}", **options)(dispatch_rows)
 
@@ -122,7 +125,7 @@ class RowSchedule:
             ("declared", declared),
             *((part, getattr(column, "key", None)) for part, column in self._columns.items()),
         )
-        schedule = replace(declared, make=make, kind=task.job, fields=fields, expires=None, rows=self)
+        schedule = replace(declared, make=make, kind=task.job, queue=own_queue, fields=fields, expires=None, rows=self)
         if not self.has_columns:
             return schedule
         return replace(schedule, cron=None, every=RESOLUTION, timezone=None, missed=LATEST, grace=None)

@@ -24,7 +24,8 @@ def list_queue_uses(state: AppState, settings: ConnectionSettings) -> list[Queue
     uses = []
     for schedule in state.schedules(settings.name):
         name = registry.name_of(schedule.job_class)
-        queue = schedule.queue or read_or_default(schedule.job_class, "queue") or settings.queue
+        declared = schedule if schedule.rows is None else schedule.rows.declared
+        queue = declared.queue or read_or_default(schedule.job_class, "queue") or settings.queue
         uses.append(QueueUse(name, queue, is_scheduled=True, is_remote=registry.is_remote(name)))
     for name, cls in registry.jobs().items():
         if (read_or_default(cls, "connection") or state.config.default) == settings.name:
@@ -34,6 +35,6 @@ def list_queue_uses(state: AppState, settings: ConnectionSettings) -> list[Queue
 
 
 def find_remote_queues(state: AppState, settings: ConnectionSettings) -> set[str]:
-    """Return the connection's queues that only remote tasks use."""
+    """Return the connection's queues that only remote tasks use. Any job may be dispatched to the default queue."""
     uses = list_queue_uses(state, settings)
-    return {use.queue for use in uses} - {use.queue for use in uses if not use.is_remote}
+    return {use.queue for use in uses} - {use.queue for use in uses if not use.is_remote} - {settings.queue}

@@ -12,6 +12,7 @@ from flask import Flask
 from flask_jobs import InvalidArgument, Jobs
 from flask_jobs.cli import jobs_cli
 from tests.support.apps import Order
+from tests.support.stores import command
 
 
 class Service:
@@ -204,7 +205,7 @@ def test_the_warning_about_the_default_queue_says_how_to_silence_it(open_service
     config = {"JOBS_POOLS": {"main": {"queue": "mail"}}}
 
     assert "add 'unserved-queue' to JOBS_SILENCED_CHECKS" in open_service(config=config).invoke("check").stdout
-    silenced = open_service(config={**config, "JOBS_SILENCED_CHECKS": ["unserved-queue"]})
+    silenced = open_service(queue="antivirus", config={**config, "JOBS_SILENCED_CHECKS": ["unserved-queue"]})
     assert silenced.invoke("check").stdout == "No problems found.\n"
 
 
@@ -221,3 +222,34 @@ def test_this_app_reads_the_rows_of_a_remote_schedule(shop):
 
         fake.assert_pushed_on("auditors", audit)
     assert shop.jobs.registry.job_class("schedule:audit").queue is None
+
+
+def test_the_queue_of_a_remote_schedule_is_only_that_of_its_rows(shop):
+    @shop.jobs.schedule("@yearly", for_each=Order, queue="auditors")
+    @shop.jobs.task("audit", remote=True)
+    def audit(order: Order): ...
+
+    shop.session.add(Order())
+    shop.session.commit()
+    with shop.jobs.fake() as fake:
+        command(shop, "schedules", "run", "audit")
+        fake.drain(queue="default", raise_errors=True)
+
+        fake.assert_pushed_on("auditors", audit)
+
+
+def test_the_wildcard_serves_the_default_queue_even_if_only_a_remote_task_declares_it(open_service):
+    sender = open_service()
+    sender.note.job.queue = "mail"
+    sender.dispatch(sender.note(), queue="default")
+
+    sender.work("*")
+
+    assert sender.ran == ["note"]
+
+
+@pytest.mark.parametrize(("queue", "expected"), [(None, ["remote-queue"]), ("antivirus", [])])
+def test_check_warns_of_a_queue_that_remote_and_local_jobs_share(open_service, queue, expected):
+    document = json.loads(open_service(queue=queue).invoke("check", "--json").stdout)
+
+    assert [warning["check"] for warning in document.get("warnings", [])] == expected

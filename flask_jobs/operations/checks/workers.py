@@ -98,6 +98,20 @@ def check_served_queues(deployment: Deployment) -> Iterator[Finding]:
             yield from _find_unserved_queues(deployment.bind(name), plan.pools)
 
 
+def check_remote_queues(deployment: Deployment) -> Iterator[Finding]:
+    """Warn about the remote tasks that share a queue with this app's own jobs."""
+    for name in deployment.connections:
+        uses = list_queue_uses(deployment.state, deployment.state.config.connection(name))
+        local_queues = {use.queue for use in uses if not use.is_remote}
+        shared = {use.queue: use.job for use in uses if use.is_remote and use.queue in local_queues}
+        for queue, job in shared.items():
+            problem = (
+                f"The remote task {job} shares queue {queue} with this app's own jobs. This app's workers delay it, "
+                "and the other service's workers fail the jobs that they do not know."
+            )
+            yield Finding("queue", problem, "Give the remote task a queue of its own.", job, name)
+
+
 def check_served_connections(deployment: Deployment) -> Iterator[Finding]:
     """Warn about the connections that jobs use, but `serve` does not serve."""
     for name in deployment.state.job_connections() if deployment.is_under_serve else ():
