@@ -153,7 +153,8 @@ class LockExtender:
         lock = _ExtendedLock(what, extend, every, clock.monotonic() + every)
         with self._changed:
             if self._process != os.getpid():  # a thread does not survive a fork
-                self._process, self._locks = os.getpid(), set()
+                self._process = os.getpid()
+                self._locks = set()
                 start_with_signals_blocked(threading.Thread(target=self._run, name="locks", daemon=True))
             self._locks.add(lock)
             self._changed.notify()

@@ -23,11 +23,13 @@ from .driver.history import unwrap_group
 _SYSTEM = {"messaging.system": "flask_jobs", "messaging.system.name": "flask_jobs"}
 _DISPATCH = {**_SYSTEM, "messaging.operation.name": "dispatch", "messaging.operation.type": "create"}
 _RUN = {**_SYSTEM, "messaging.operation.name": "run", "messaging.operation.type": "process"}
-_QUEUE, _ID = "messaging.destination.name", "messaging.message.id"
+_QUEUE = "messaging.destination.name"
+_ID = "messaging.message.id"
 _ERROR = "error.type"
 
 # Attributes specific to this library.
-_JOB, _ATTEMPT = "flask_jobs.job.name", "flask_jobs.job.attempt"
+_JOB = "flask_jobs.job.name"
+_ATTEMPT = "flask_jobs.job.attempt"
 
 
 def is_set_up() -> bool:

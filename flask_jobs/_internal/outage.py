@@ -79,4 +79,5 @@ class OutageTracker:
 
     def reset(self) -> None:
         """Clear the recorded failures without logging."""
-        self._delay, self._began = _MIN_DELAY, None
+        self._delay = _MIN_DELAY
+        self._began = None

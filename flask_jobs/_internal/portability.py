@@ -33,7 +33,8 @@ def can_poll() -> bool:
 
 def find_green_thread_library() -> str | None:
     """Return "gevent" or "eventlet" if that library has replaced threads with greenlets."""
-    gevent, eventlet = sys.modules.get("gevent.monkey"), sys.modules.get("eventlet.patcher")
+    gevent = sys.modules.get("gevent.monkey")
+    eventlet = sys.modules.get("eventlet.patcher")
     if gevent is not None and gevent.is_module_patched("threading"):
         return "gevent"
     if eventlet is not None and eventlet.is_monkey_patched("thread"):

@@ -16,7 +16,8 @@ from ..serializer.codec import READ_ERRORS, Reference, read_key_part, write_key_
 MAX_PROBLEMS = 10
 """How many of a schedule's rows are remembered."""
 
-_KIND, _LIFETIME = "schedule-rows", 400 * 86_400.0
+_KIND = "schedule-rows"
+_LIFETIME = 400 * 86_400.0
 
 
 def read_problems(driver: Driver, schedule: str) -> dict[Reference, str]:

@@ -61,7 +61,8 @@ class RowSchedule:
         """Raise if the query cannot run. Without `executes`, neither the database nor the app's function is used."""
         if (query := self.build_query() if executes else self._fixed_query) is None:
             return
-        state, model = self._find_state(), query.find_model()
+        state = self._find_state()
+        model = query.find_model()
         if not any(state.registry.model_of(each.class_) for each in class_mapper(model).self_and_descendants):
             raise NotRegistered(
                 f'Its model has no stored name. Add @jobs.model("{kebab(model)}") above {model.__name__}.'
@@ -90,7 +91,8 @@ class RowSchedule:
 
     def describe(self, default_zone: str) -> str:
         """Return a phrase such as ``For each User: At 09:00 every day, User.timezone``."""
-        columns, timing = self._columns, self.declared.timing(default_zone)
+        columns = self._columns
+        timing = self.declared.timing(default_zone)
         rule = f"every {columns['every']}" if "every" in columns else columns.get("cron", timing.in_words)
         model = "row" if self._fixed_query is None else self._fixed_query.model_name
         return f"For each {model}: {rule}, {columns.get('timezone', timing.zone)}"
@@ -164,7 +166,8 @@ class _Window:
         due = [values for values in timings if isinstance(ticks := self._find_ticks(values), list) and ticks]
         if wanted := due + self._select_unreported(invalid):
             cursor = open_cursor()
-            driver, name = self._connection.driver, self._schedule.name
+            driver = self._connection.driver
+            name = self._schedule.name
             run = None if job_id is None else RowDispatch(self._since, self._until, job_id)
             if run is not None and cursor.value is not None:
                 run = resume_dispatch(driver, name, run)
@@ -210,7 +213,8 @@ class _Window:
         return self._ticks[values]
 
     def _compute_ticks(self, values: Values, since: int | None) -> Sequence[JobTick] | InvalidArgument:
-        schedule, zone = self._schedule, self._state.config.timezone
+        schedule = self._schedule
+        zone = self._state.config.timezone
         parts = {"cron": schedule.cron, "every": schedule.every, "timezone": schedule.timezone}
         parts.update(zip(self._query.columns, values, strict=True))
         try:
@@ -246,10 +250,12 @@ class _Window:
             return []
 
     def _build_push(self, row: object, reference: Reference, tick: JobTick) -> PendingPush:
-        schedule, connection = self._schedule, self._connection
+        schedule = self._schedule
+        connection = self._connection
         # The id depends only on the row and the tick, so a repeated page stores nothing.
         id_ = derived_id(f"{schedule.name}\0{row_key(reference)!a}\0{tick.at}", milliseconds=tick.at * 1_000)
-        job, builder = schedule.make(row), self._state.dispatcher.builder
+        job = schedule.make(row)
+        builder = self._state.dispatcher.builder
         push = builder.build_scheduled(job, connection, tick, id_, queue=schedule.queue, expires=schedule.expires)
         push = replace(push, is_named=True)
         return PendingPush(connection, push, new_result(connection, push), bool(job.sensitive))

@@ -13,7 +13,8 @@ from .target import CommandTarget, with_target
 @with_target
 def send_test_alert(*, target: CommandTarget, as_json: bool) -> None:
     """Post a test message to JOBS_ALERT_URL."""
-    app, url = target.state.app, target.state.config.alert_url
+    app = target.state.app
+    url = target.state.config.alert_url
     if url is None:
         raise ConfigurationError(f"JOBS_ALERT_URL is missing or invalid. Set it to {WEBHOOK_URL}.")
     text = f"Test ({app.name}, {target.name}): Alerts about background jobs will appear here."

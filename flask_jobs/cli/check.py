@@ -97,7 +97,8 @@ def _plan_workers(
     state: AppState, connections: Sequence[str], options: Mapping[str, object]
 ) -> tuple[dict[str, WorkerPlan], list[str]]:
     """Let `work` validate itself for each connection. Return its plans, and its reasons for refusing to start."""
-    plans, refusals = {}, []
+    plans = {}
+    refusals = []
 
     @contextmanager
     def noting_refusal() -> Iterator[None]:

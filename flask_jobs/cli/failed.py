@@ -92,7 +92,8 @@ def failed(
 
 
 def _show_causes(target: CommandTarget, limit: int, *, as_json: bool) -> None:
-    causes, now = read_causes(target.driver, limit=limit), clock.now()
+    causes = read_causes(target.driver, limit=limit)
+    now = clock.now()
     if as_json:
         show_json({"connection": target.name, "causes": [documents.failure_cause(cause) for cause in causes]})
         return
@@ -101,8 +102,10 @@ def _show_causes(target: CommandTarget, limit: int, *, as_json: bool) -> None:
 
 
 def _cause_row(cause: FailureCause, now: float) -> tuple[str, ...]:
-    location, error = place_of(cause.error), _error_text(cause.error)
-    since, last = relative(cause.first_at, now), relative(cause.last_at, now)
+    location = place_of(cause.error)
+    error = _error_text(cause.error)
+    since = relative(cause.first_at, now)
+    last = relative(cause.last_at, now)
     return cause.key, cause.name, f"{cause.count:,}", since, last, f"{error} ({location})" if location else error
 
 
@@ -258,7 +261,8 @@ def flush_failed(target: CommandTarget, selection: Selection, interruption: Inte
     """Delete the selected failed jobs in chunks and return the count. Jobs that fail in the meantime are kept."""
     should_continue = interruption.with_progress("deleted", "failed")
     count = forget_selected(target, selection, should_continue=should_continue, by=target.operator).done
-    driver, age = target.driver, selection.older_than
+    driver = target.driver
+    age = selection.older_than
     if age is not None and selection.cause is None and isinstance(driver, FindsStoppedPartitions):
         _report_kept(driver, selection.queue, before=selection.asked_at - age)
     return count
@@ -285,7 +289,8 @@ class RetryRun:
 
     def retry_ids(self, ids: Sequence[str]) -> Iterator[IdPair]:
         """Retry the jobs with these ids."""
-        target, result = self.target, self.result
+        target = self.target
+        result = self.result
         pending = takewhile(lambda raw_id: not self.interruption.requested, ids)
         try:
             retry_jobs(target, pending, by=target.operator, why=self.why, result=result)
@@ -294,7 +299,8 @@ class RetryRun:
 
     def retry_edited(self, raw_id: str, fields: Mapping[str, object]) -> Iterator[IdPair]:
         """Retry a job with new values for the given fields."""
-        target, job_id = self.target, normalized_id(raw_id)
+        target = self.target
+        job_id = normalized_id(raw_id)
         job = None if job_id is None else self.store.find_failed(job_id)
         if job is None:
             self.result.unknown.append(raw_id)

@@ -169,7 +169,8 @@ def _row(job: StoredJob, commands: Commands) -> dict[str, Any]:
 
 
 def _show_job(target: CommandTarget, job: AnyJob, *, as_json: bool) -> None:
-    description, record = target.state.serializer.describe(job.envelope), summarize_record(target, job)
+    description = target.state.serializer.describe(job.envelope)
+    record = summarize_record(target, job)
     if as_json:
         stopping = documents.stopping(find_stop_request(target.driver, job))
         show_json(
@@ -193,12 +194,14 @@ def _find(target: CommandTarget, raw_id: str, *, is_quiet: bool) -> lookup.Found
 
 def _action(action: Action) -> str:
     """Format an audit log entry as a list item."""
-    why, refused = f" ({action.why})" if action.why else "", "; refused" if action.refused else ""
+    why = f" ({action.why})" if action.why else ""
+    refused = "; refused" if action.refused else ""
     return f"- {relative(action.at, clock.now())}: {action.what} by {action.who}{why}{refused}"
 
 
 def _explain_job(target: CommandTarget, job: AnyJob, *, as_json: bool) -> None:
-    report, record = report_on(target, job), summarize_record(target, job)
+    report = report_on(target, job)
+    record = summarize_record(target, job)
     if as_json:
         document = documents.job_explanation(job, report.explanation.sentence)
         show_json({"connection": target.name, **document, **documents.job_report(report), **record.document()})
@@ -279,7 +282,8 @@ def _list_finished(
     if as_json:
         show_json_with({"connection": target.name}, "jobs", map(documents.finished_job, found))
         return
-    rows, now = list(found), clock.now()
+    rows = list(found)
+    now = clock.now()
     empty = "No finished jobs are kept." if target.settings.keep_finished else "keep_finished is 0: none are kept."
     more = f"--after {rows[-1].id}" if len(rows) == limit else ""
     columns = ("ID", "Job", "Queue", "Ended", "Ran", "Host")
@@ -311,7 +315,8 @@ def _explain_finished_job(target: CommandTarget, job: EndedJob, sentence: str, *
 
 def _show_unstored(target: CommandTarget, job: UnstoredJob, *, as_json: bool) -> None:
     """Print how a job has ended, with its steps and result, or what it waits for if it is not queued yet."""
-    info, record = job.info, summarize_record(target, job.info.id)
+    info = job.info
+    record = summarize_record(target, job.info.id)
     document = {**record.document(), **documents.unstored_job(job)}
     if as_json:
         chain = find_workflow(target.driver, info.chain) if info.chain and not info.has_ended else None

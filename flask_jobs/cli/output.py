@@ -138,7 +138,8 @@ def show_table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> None
     from rich.table import Table
     from rich.text import Text
 
-    console, lines = _console(), [[plain(cell) for cell in row] for row in (columns, *rows)]
+    console = _console()
+    lines = [[plain(cell) for cell in row] for row in (columns, *rows)]
     if "ID" in columns and _needed_width(lines) > console.width:
         lines = [_with_name_below_id(line, columns.index("ID")) for line in lines]
     headers, *cells = lines

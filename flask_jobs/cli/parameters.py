@@ -23,7 +23,8 @@ class Number(click.ParamType):  # type: ignore[type-arg]  # click 8.1 has no typ
     """A number within bounds. Unlike click's ranges, it keeps the bounds out of the help."""
 
     def __init__(self, least: int, most: float = math.inf, *, is_whole: bool = True) -> None:
-        self._least, self._most = least, most
+        self._least = least
+        self._most = most
         self.name = "integer" if is_whole else "number"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:

@@ -37,7 +37,8 @@ _FIXED_SIZE = dict.fromkeys(("clear_in", "jobs_each", "total"))
 
 def read_pools(work: click.Command) -> dict[str, Options]:
     """Parse `JOBS_POOLS` like the options of the `work` command. Each pool gets a name, a connection and queues."""
-    config, parameters = current_state().config, {parameter.name: parameter for parameter in work.params}
+    config = current_state().config
+    parameters = {parameter.name: parameter for parameter in work.params}
     if not isinstance(config.pools, Mapping):
         _reject_invalid_json(config.pools, "JOBS_POOLS")
         raise ConfigurationError(f"JOBS_POOLS must be a dict of pools, not {type(config.pools).__name__}.")
@@ -48,7 +49,8 @@ def read_pools(work: click.Command) -> dict[str, Options]:
             raise ConfigurationError(
                 f"JOBS_POOLS has the name {name!r}. Use up to 30 letters, digits, '_', '.' or '-', with a letter first."
             )
-        where, pool = f"JOBS_POOLS[{name!r}]", dict[str, Any](name=name, is_pool=True)
+        where = f"JOBS_POOLS[{name!r}]"
+        pool = dict[str, Any](name=name, is_pool=True)
         if not isinstance(configured, Mapping):
             _reject_invalid_json(configured, where)
             raise ConfigurationError(f"{where} must be a dict of settings, not {type(configured).__name__}.")
@@ -213,7 +215,8 @@ def _expand(pool: Options) -> list[Options]:
     """Split a balanced pool into one process for each queue, and a pool that serves all queues."""
     if not pool["balance"]:
         return [pool]
-    queues, (minimum, maximum) = pool["queues"], pool["processes"]
+    queues = pool["queues"]
+    (minimum, maximum) = pool["processes"]
     if minimum <= len(queues):
         raise click.UsageError(
             f"Balancing needs at least {len(queues) + 1} processes: one for each queue, and one that serves them all."
@@ -227,7 +230,9 @@ def _expand(pool: Options) -> list[Options]:
 def build_settings(target: CommandTarget, options: Options) -> WorkSettings:
     """Return the settings for these options. Raise if they conflict, or would let a job run twice concurrently."""
     is_renewed = target.settings.renew and isinstance(target.driver, Renewable)
-    retry_after, queues, backoff = target.settings.retry_after, options["queues"], options["backoff"]
+    retry_after = target.settings.retry_after
+    queues = options["queues"]
+    backoff = options["backoff"]
     # Without lease renewal, a job must finish shortly before its lease expires.
     lease = None if is_renewed else retry_after - safety_margin(retry_after)
     is_concurrent = options["threads"] > 1 or options.get("has_siblings", options["processes"][1] > 1)

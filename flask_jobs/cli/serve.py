@@ -33,7 +33,8 @@ from .work import UNDER_SERVE, listen, validate_options, work
 from .work_help import write_options
 
 _EXITING_OPTIONS = {"once": "--once", "stop_when_empty": "--stop-when-empty"}
-_DEBUG, _DEBUG_OPTIONS = "flask_jobs.debug", {"--debug": "1", "--no-debug": "0"}
+_DEBUG = "flask_jobs.debug"
+_DEBUG_OPTIONS = {"--debug": "1", "--no-debug": "0"}
 _EXAMPLE = "as in `flask jobs serve -- gunicorn app:app`"
 
 

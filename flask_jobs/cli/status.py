@@ -29,7 +29,8 @@ from .output import exit_with, json_option, say, show_json, show_lines, show_tab
 from .target import CommandTarget, connection_option
 
 # Seconds between `--watch` redraws, and between store checks, which inspect every table.
-_REDRAW_INTERVAL, _STORE_CHECK_INTERVAL = 2.0, 30.0
+_REDRAW_INTERVAL = 2.0
+_STORE_CHECK_INTERVAL = 30.0
 
 _WORKERS = {True: "yes", False: "none", None: "-"}
 """The text of the "Workers" column, keyed by whether live workers serve the queue."""
@@ -81,7 +82,8 @@ def _has_status(state: AppState, name: str) -> bool:
 
 def _read_all(state: AppState, names: Sequence[str]) -> tuple[dict[str, StoreStatus], set[str]]:
     """Return the statuses, and the names of the unreadable connections. A single connection's error is raised."""
-    statuses, unreadable = {}, set()
+    statuses = {}
+    unreadable = set()
     for name in names:
         try:
             target = CommandTarget.of(name)
@@ -144,7 +146,8 @@ def _limiter(status: LimiterStatus) -> str:
     jobs = f"{backlog.jobs:,} job{'s' * (backlog.jobs > 1)}"
     start = relative(status.last_start, clock.now())
     if backlog.is_partial:
-        jobs, start = f"at least {jobs}", f"{start} or later"
+        jobs = f"at least {jobs}"
+        start = f"{start} or later"
     return f"The rate limit {backlog.limiter!r}{limit} delays {jobs}. The last starts {start}."
 
 
@@ -192,7 +195,8 @@ class _WatchedConnection:
                 raise
             self._error = error
         else:
-            self._last, self._error = (clock.now(), read), None
+            self._last = (clock.now(), read)
+            self._error = None
 
     def show(self) -> None:
         """Print the result of the last refresh."""

@@ -99,7 +99,8 @@ def _watching(outputs: Sequence[int]) -> Iterator[None]:
 
 def _watch(outputs: Sequence[int], stop: int) -> None:
     """Redirect each output to the null device when its reader disconnects, until the `stop` socket is shut down."""
-    poll, left = select.poll(), {*outputs, stop}
+    poll = select.poll()
+    left = {*outputs, stop}
     for descriptor in left:
         poll.register(descriptor, select.POLLIN if descriptor == stop else 0)
     while stop in left:

@@ -100,7 +100,8 @@ def _restore_gc_threshold(threshold: int) -> None:
 
 def _may_fork_first_worker(context: click.Context) -> bool:
     """Whether this process will be a supervisor that may choose to fork, and has yet to load the application."""
-    options, info = context.params, context.find_object(ScriptInfo)
+    options = context.params
+    info = context.find_object(ScriptInfo)
     if options["preload"] is not None or options["in_process"] or VARIABLE in os.environ:
         return False
     # A custom script may already have loaded the application.

@@ -24,7 +24,8 @@ from .target import CommandTarget, with_target
 
 # The timeout and poll interval of `stop`, in seconds. A supervisor polls for commands every two seconds, and then
 # allows a job two more seconds to exit.
-_WAIT_SECONDS, _POLL_INTERVAL = 15.0, 0.25
+_WAIT_SECONDS = 15.0
+_POLL_INTERVAL = 0.25
 
 _COMMAND_EFFECTS = {
     ControlCommand.PAUSE: "will take no jobs until they are resumed",
@@ -142,7 +143,8 @@ def stop(*, ids: Sequence[str], why: str, target: CommandTarget, as_json: bool) 
     driver = target.require(Inspectable)
     whole_ids = lookup.expand_ids(target, ids, lookup.stored_ids)
     requested = stop_jobs(target, whole_ids, by=target.operator, why=why)
-    outcomes, deadline = dict.fromkeys(requested.done, StopOutcome.RUNNING), clock.monotonic() + _WAIT_SECONDS
+    outcomes = dict.fromkeys(requested.done, StopOutcome.RUNNING)
+    deadline = clock.monotonic() + _WAIT_SECONDS
     while StopOutcome.RUNNING in outcomes.values() and clock.monotonic() < deadline:
         time.sleep(_POLL_INTERVAL)
         running = [job_id for job_id, outcome in outcomes.items() if outcome is StopOutcome.RUNNING]

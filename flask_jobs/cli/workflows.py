@@ -151,7 +151,8 @@ def explain_chain(target: CommandTarget, chain: StoredChain, *, as_json: bool) -
     past: Iterator[str] = iter(())
     if job is not None:
         explanation = report_on(target, job).explanation
-        sentence, past = f"{sentence} {explanation.sentence}", explanation.past()
+        sentence = f"{sentence} {explanation.sentence}"
+        past = explanation.past()
     document = {**documents.chain(chain, job), "explanation": sentence}
     target.report(document, *map(plain, (sentence, *past)), as_json=as_json)
 

@@ -94,7 +94,8 @@ def is_forged() -> bool:
         return True
     if has_bearer_token():
         return False
-    found, browser = signer("form"), request.cookies.get(BROWSER_COOKIE)
+    found = signer("form")
+    browser = request.cookies.get(BROWSER_COOKIE)
     if found is None or not browser:
         return True
     try:

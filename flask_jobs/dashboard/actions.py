@@ -90,7 +90,8 @@ def retry(current: DashboardRequest) -> Response:
 
 def retry_with_changes(current: DashboardRequest) -> Response:
     """Retry a failed job with new values for the submitted fields. Other fields keep their values."""
-    store, job_id = current.bound.require(StoresFailedJobs), request.form.get("id", "")
+    store = current.bound.require(StoresFailedJobs)
+    job_id = request.form.get("id", "")
     job = store.find_failed(validation.job_id(job_id))
     if job is None:
         return current.finish(
@@ -151,7 +152,8 @@ def _cancel_timeline(current: DashboardRequest, selection: Selection) -> Respons
 
 def cancel_batch(current: DashboardRequest) -> Response:
     """Cancel a batch, skipping its jobs that have not started. Asks for confirmation."""
-    driver, batch_id = current.bound.require(RunsBatches), validation.job_id(request.form.get("batch", ""))
+    driver = current.bound.require(RunsBatches)
+    batch_id = validation.job_id(request.form.get("batch", ""))
     batch = driver.batch(batch_id)
     if batch is not None and _needs_confirmation():
         return page("cancel_batch.html", {"batch": batch}, current=current)
@@ -202,8 +204,10 @@ def promote(current: DashboardRequest) -> Response:
 def run_retries(current: DashboardRequest) -> Response:
     """Immediately run the pending retries that match the submitted search query and failure cause."""
     if (selection := _selection()) is None:
-        text, cause_key = _submitted_query() or "", request.form.get("cause")
-        queue, cause = current.search(text).queue, validation.cause(cause_key) if cause_key else None
+        text = _submitted_query() or ""
+        cause_key = request.form.get("cause")
+        queue = current.search(text).queue
+        cause = validation.cause(cause_key) if cause_key else None
         selection = Selection(store_time(current.driver), text, queue, cause=cause, zone=str(browser_zone()))
     rest = promote_selected(current.bound, selection, by=current.access.who)
     return _chunk_response(current, rest, "queued to run now", "run_retries", "retries")
@@ -282,7 +286,8 @@ def leave_workers(current: DashboardRequest) -> Response:
 
 def dismiss_workers(current: DashboardRequest) -> Response:
     """Remove a supervisor that has stopped reporting. It reappears if it sends another heartbeat."""
-    driver, name = current.bound.require(KeepsNotes), request.form.get("worker", "")
+    driver = current.bound.require(KeepsNotes)
+    name = request.form.get("worker", "")
     keys = [one.key for one in read_heartbeats(driver) if one.is_silent and name in (one.host, f"{one.host}:{one.pid}")]
     if keys:
         driver.delete_notes(HEARTBEATS.name, keys)

@@ -42,10 +42,12 @@ class Advice:
 
 def present_advice(finding: Finding, *, may_act: bool, connection: str | None) -> Advice:
     """Return the finding's advice for a page about `connection`. It has buttons only if the user `may_act`."""
-    advice, position = Advice([], []), 0
+    advice = Advice([], [])
+    position = 0
     for command in _COMMAND.finditer(finding.advice):
         advice.parts.append(finding.advice[position : command.start()])
-        position, lead = command.end(), command["lead"] or ""
+        position = command.end()
+        lead = command["lead"] or ""
         words, options = _parse(command["arguments"])
         target = options.pop("connection", finding.connection or connection)
         button = _find_button(words, options, finding.subject or "")
@@ -69,7 +71,8 @@ def _parse(arguments: str) -> tuple[list[str], dict[str, str]]:
         tokens = iter(shlex.split(arguments))
     except ValueError:
         return [], {}
-    words, options = [], {}
+    words = []
+    options = {}
     for token in tokens:
         if token.startswith("--") and token not in _FLAGS:
             name, _, value = token[2:].partition("=")

@@ -46,10 +46,8 @@ class Hour:
 
     def axes(self) -> dict[str, Any]:
         """Return the maximum of the vertical axis, and the labels and deploy marks of the time axis."""
-        maximum, marks = (
-            round_up(max(2, *map(sum, self.counts))),
-            place_deploys(self.deploys, PERIODS["1h"], self.begins),
-        )
+        maximum = round_up(max(2, *map(sum, self.counts)))
+        marks = place_deploys(self.deploys, PERIODS["1h"], self.begins)
         return {"maximum": maximum, "times": label_times("1h", self.begins), "marks": marks}
 
     def sparkline(self) -> Markup:

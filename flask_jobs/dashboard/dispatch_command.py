@@ -42,7 +42,8 @@ def dispatch_command(bound: BoundConnection, envelope: Envelope) -> str | None:
             job = serializer.decode(envelope, lambda references: dict.fromkeys(references, object()))
     except JobsError:
         return None
-    stored, values = serializer.open_fields(envelope), fields_of(job)
+    stored = serializer.open_fields(envelope)
+    values = fields_of(job)
     if stored.keys() != values.keys() or serializer.describe(envelope)["version"] != job.version:
         return None
     texts = {
@@ -85,7 +86,8 @@ def _to_json(value: object) -> object:
 
 def _stores_its_arguments(job: Job) -> bool:
     """Whether the constructor stores its keyword arguments unchanged, without conversions such as euros to cents."""
-    cls, fields = type(job), fields_of(job)
+    cls = type(job)
+    fields = fields_of(job)
     parameters = (job.signature if isinstance(job, TaskJob) else signature_of(cls)).parameters
     keywords = {name for name, one in parameters.items() if one.kind in (one.POSITIONAL_OR_KEYWORD, one.KEYWORD_ONLY)}
     if fields.keys() - keywords:

@@ -47,8 +47,10 @@ def _causes(current: DashboardRequest, store: StoresFailedJobs) -> Response:
     rows = [documents.failure_cause(cause) for cause in causes]
     if wants_json():
         return current.show("causes.html", {"causes": rows})
-    now, upto = store_time(store), store.newest_failed()
-    minutes, hours = read_stats(store, since=now - HOUR), read_stats(store, since=now - _DAY, span=HOUR)
+    now = store_time(store)
+    upto = store.newest_failed()
+    minutes = read_stats(store, since=now - HOUR)
+    hours = read_stats(store, since=now - _DAY, span=HOUR)
     deploys = read_deploys(store)
     return current.show(
         "causes.html",
@@ -88,8 +90,10 @@ def _trend(
 
 
 def _jobs(current: DashboardRequest, store: StoresFailedJobs) -> Response:
-    text, cause = request.args.get("q", "").strip(), request.args.get("cause") or None
-    search, before = current.search(text), request.args.get("before", type=int)
+    text = request.args.get("q", "").strip()
+    cause = request.args.get("cause") or None
+    search = current.search(text)
+    before = request.args.get("before", type=int)
     cause = resolve_cause(store, cause)
     # Positions fit into 63 bits in every store.
     before = before if before is not None and 0 < before < 2**63 else None

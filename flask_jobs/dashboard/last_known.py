@@ -48,7 +48,8 @@ class LastKnown:
     def keep(self, queues: Sequence[QueueStatus]) -> None:
         """Cache the status of the queues. If there are too many, keep the queues with the highest latency."""
         latest = sorted(queues, key=lambda queue: -queue.waiting)[:_MAX_QUEUES]
-        self.queues, self.queues_read = sorted(latest, key=lambda queue: queue.name), clock.now()
+        self.queues = sorted(latest, key=lambda queue: queue.name)
+        self.queues_read = clock.now()
 
     def fetch(self, read: Callable[[], Response]) -> Response | StoreError:
         """Call `read` and return its response or the `StoreError` it raised. Back off after a lost connection."""
@@ -62,5 +63,6 @@ class LastKnown:
             now = clock.monotonic()
             self._backoff_until = now + _BACKOFF_FACTOR * (now - began)
             return error
-        self.responded_at, self._error = clock.now(), None
+        self.responded_at = clock.now()
+        self._error = None
         return response

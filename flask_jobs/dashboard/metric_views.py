@@ -55,11 +55,15 @@ _COLUMNS = {
 
 def job_metrics(current: DashboardRequest) -> Response:
     """Show throughput, failure rate, wait time and run time, over time and by job name."""
-    key, sort = _choice("period", [*PERIODS]), _choice("sort", ["per_minute", "name", *_COLUMNS])
+    key = _choice("period", [*PERIODS])
+    sort = _choice("sort", ["per_minute", "name", *_COLUMNS])
     order = _choice("order", ["asc", "desc"] if sort == "name" else ["desc", "asc"])
-    period, name, notes = PERIODS[key], request.args.get("name") or None, NoteAccess(current.driver)
+    period = PERIODS[key]
+    name = request.args.get("name") or None
+    notes = NoteAccess(current.driver)
     totals, series = read_job_metrics(notes, period, now=store_time(current.driver), name=name)
-    jobs, start = _sort(totals, sort, reverse=order == "desc"), min(series)
+    jobs = _sort(totals, sort, reverse=order == "desc")
+    start = min(series)
     deploys = [deploy for deploy in read_deploys(notes, limit=_DEPLOYS) if deploy.at >= start]
     document = {
         "period": key,
@@ -129,7 +133,8 @@ def label_times(key: str, start: float) -> list[tuple[float, str]]:
 
 def place_deploys(deploys: Sequence[Deploy], period: Period, start: float) -> list[tuple[float, Deploy, bool]]:
     """Return a ``(position, deploy, has_label)`` tuple per deploy. If labels would overlap, the newer one is shown."""
-    marks, free_until = [], math.inf
+    marks = []
+    free_until = math.inf
     for deploy in deploys:
         x = _position(deploy.at, period, start)
         marks.append((x, deploy, x <= free_until))

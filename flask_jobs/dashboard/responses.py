@@ -303,7 +303,8 @@ def _set_cookie(response: Response, name: str, value: str, *, seconds: int | Non
 
 def _message() -> str:
     """Return the last action's flash message if its signature is valid."""
-    found, cookie = signer("message"), request.cookies.get(_MESSAGE_COOKIE)
+    found = signer("message")
+    cookie = request.cookies.get(_MESSAGE_COOKIE)
     if found is None or cookie is None:
         return ""
     try:

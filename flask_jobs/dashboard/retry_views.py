@@ -25,13 +25,16 @@ _JOBS_PER_CAUSE = 5
 
 def retries(current: DashboardRequest) -> Response:
     """Show the jobs that are waiting to be retried, either grouped by cause or listed for a single cause."""
-    driver, text = current.bound.require(Inspectable), request.args.get("q", "").strip()
+    driver = current.bound.require(Inspectable)
+    text = request.args.get("q", "").strip()
     cause = validation.cause(cause_key) if (cause_key := request.args.get("cause")) else None
-    search, after = current.search(text), request.args.get("after") or None
+    search = current.search(text)
+    after = request.args.get("after") or None
     listed: dict[str, list[tuple[Retry, str, object]]] = defaultdict(list)
 
     def summarize(row: dict[str, Any]) -> dict[str, Any]:
-        envelope, retry = row.pop("envelope"), row["retry"]
+        envelope = row.pop("envelope")
+        retry = row["retry"]
         if row["is_match"] and len(listed[retry.cause]) < (PAGE_ROWS if cause else _JOBS_PER_CAUSE):
             listed[retry.cause].append((retry, current.summary(envelope), current.max_attempts(envelope)))
         return row
@@ -62,7 +65,8 @@ def retries(current: DashboardRequest) -> Response:
 
 def counts(current: DashboardRequest) -> Response:
     """Return the navigation badges. The browser loads them separately, so that they do not delay the page."""
-    driver, now = current.driver, clock.now()
+    driver = current.driver
+    now = clock.now()
     recorded = recent_queue_sizes(driver, now=now)
     numbers = {"workers": sum(len(report.workers) for report in read_heartbeats(driver) if not report.is_silent)}
     is_capped = False

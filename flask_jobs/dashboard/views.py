@@ -58,7 +58,9 @@ def overview(current: DashboardRequest) -> Response:
     notes = NoteAccess(driver, {**STATUS_NOTES, DEPLOYS: READ_DEPLOYS})
     status = read_status(current.bound, store_findings, notes=notes)
     current.last_known.keep(status.queues)
-    now, supervisors, minutes = clock.now(), status.supervisors, status.minutes
+    now = clock.now()
+    supervisors = status.supervisors
+    minutes = status.minutes
     is_empty = not (
         minutes
         or status.findings
@@ -107,11 +109,13 @@ def queues(current: DashboardRequest) -> Response:
 
 def queue(current: DashboardRequest, queue: str) -> Response:
     """Show a queue's running jobs, upcoming jobs and workers."""
-    driver, name = current.bound.require(Inspectable), validation.queue_name(queue)
+    driver = current.bound.require(Inspectable)
+    name = validation.queue_name(queue)
     notes = NoteAccess(driver, {**STATUS_NOTES, DEPLOYS: READ_DEPLOYS})
     supervisors = read_heartbeats(notes)
     status = read_queue(driver, name, supervisors)
-    now, upto = clock.now(), store_time(driver)
+    now = clock.now()
+    upto = store_time(driver)
     minutes = read_stats(notes, since=now - HOUR)
     waiting = status.size.ready + status.size.delayed + status.size.waiting
 

@@ -34,7 +34,8 @@ def format_state_counts(driver: Inspectable, sizes: Sequence[Sizes], *, queue: s
     def row(job: StoredJob) -> dict[str, Any]:
         return {"id": job.envelope.id, "is_match": is_waiting(job)}
 
-    delayed, in_line = sum(size.delayed for size in sizes), sum(size.waiting for size in sizes)
+    delayed = sum(size.delayed for size in sizes)
+    in_line = sum(size.waiting for size in sizes)
     rows = listed_jobs(driver, queue=queue, state=State.DELAYED, after=None, limit=PORTION, convert=row)
     sleeping = first_matches(rows if delayed else (), limit=PORTION, scan=PORTION)
     at_least = "at least " if sleeping.last and sleeping.read != delayed else ""

@@ -257,7 +257,8 @@ def _chain(id_: str, pushes: Sequence[Push]) -> ChainPush:
 
 def _record(row: Mapping[str, Any]) -> Record:
     at = None if row.get("at") is None else dt.datetime.fromisoformat(row["at"]).timestamp()
-    connection, id_ = _text(row["connection"]), job_id(row["id"])
+    connection = _text(row["connection"])
+    id_ = job_id(row["id"])
     if "name" not in row:
         return Record(connection, id_, None, at, may_be_stored=False, running=row.get("running") is True)
     if row["body"] is None:
@@ -283,7 +284,8 @@ def _part(row: Mapping[str, Any]) -> Part:
 
 
 def _ties(row: Mapping[str, Any]) -> Ties:
-    key, partition = row["key"], row.get("partition")
+    key = row["key"]
+    partition = row.get("partition")
     held = {
         "key": None if key is None else Key(**known_fields(Key, key)),
         "partition": None if partition is None else Partition(**known_fields(Partition, partition)),

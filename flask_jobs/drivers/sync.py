@@ -196,7 +196,8 @@ class _InlineStore(MemoryDriver):
     def delete(self, job_id: str) -> bool:
         """Delete the job, even if it has failed. Returns true if the job was released or never ran."""
         with self.lock:
-            job, failure = self.table.jobs.get(job_id), self.failures.pop(job_id, None)
+            job = self.table.jobs.get(job_id)
+            failure = self.failures.pop(job_id, None)
             if job is not None:
                 self.remove(job, self.now())
                 self.record_outcome(job.envelope, "discarded", job.counters.attempts)

@@ -52,7 +52,8 @@ class EndedAttempt(NamedTuple):
 # Equivalent to `EndedAttempt._make`, but twice as fast.
 _as_attempt = partial(tuple.__new__, EndedAttempt)
 
-_FIELD_COUNT, _BODY = len(EndedAttempt._fields), EndedAttempt._fields.index("body")
+_FIELD_COUNT = len(EndedAttempt._fields)
+_BODY = EndedAttempt._fields.index("body")
 
 
 class SendMessage(Protocol):
@@ -109,16 +110,20 @@ def count_done(message: bytes) -> int:
 
 def _row(attempt: AttemptResult, settlement: Settlement, keep_fields: bool) -> tuple[object, ...]:
     held = settlement.reservation
-    job, cause, postponed = held.envelope, "", None
+    job = held.envelope
+    cause = ""
+    postponed = None
     has_expired = False
     match settlement:
         case Ack():
             if settlement.skipped:
-                outcome, has_expired = SKIPPED, settlement.has_expired
+                outcome = SKIPPED
+                has_expired = settlement.has_expired
             else:
                 outcome = DONE
         case Fail():
-            outcome, cause = FAILED, cause_of(job.name, settlement.error)
+            outcome = FAILED
+            cause = cause_of(job.name, settlement.error)
         case _:
             outcome = RETRIED if settlement.entry.event in _ERRORS else RELEASED
             entries = [*held.history, settlement.entry]

@@ -16,7 +16,10 @@ if TYPE_CHECKING:
 
     from ..tracing import Tracing
 
-_RELEASED, _OUTCOME, _REASON, _DELAY = "put back", "flask_jobs.outcome", "flask_jobs.reason", "flask_jobs.delay"
+_RELEASED = "put back"
+_OUTCOME = "flask_jobs.outcome"
+_REASON = "flask_jobs.reason"
+_DELAY = "flask_jobs.delay"
 
 
 def _find_outcome(run: Attempt) -> Outcome | None:

@@ -12,9 +12,11 @@ from dataclasses import replace
 
 from ..driver.locks import Holder, Taken, stored_key
 
-OVERLAP, CONCURRENCY = "overlap", "concurrency"
+OVERLAP = "overlap"
+CONCURRENCY = "concurrency"
 
-_MIRROR, _SEMAPHORE = "mirror", "semaphore"
+_MIRROR = "mirror"
+_SEMAPHORE = "semaphore"
 
 
 def holders_by_key(key: str, holder: Holder, limit: int) -> dict[str, Holder]:

@@ -33,7 +33,9 @@ from .notes.audit_log import Action, record_action
 logger = logging.getLogger(__name__)
 
 # How many delayed jobs and recent failures of each connection a list reads, and how many circuits it checks.
-_DELAYED_JOBS, _FAILED_JOBS, _CIRCUITS = 2_000, 100, 100
+_DELAYED_JOBS = 2_000
+_FAILED_JOBS = 100
+_CIRCUITS = 100
 
 _REASON_BEGINS = "the circuit "
 
@@ -286,12 +288,14 @@ def _find_counter(
 
     If the job's middleware does not reveal them, the recorded count serves as the threshold in the default store.
     """
-    store, found = None, recorded
+    store = None
+    found = recorded
     redact = state.serializer.redactor(job.envelope) or str
     for key, threshold, its_store in _describe_circuits(state, job):
         reason = redact(f"{_REASON_BEGINS}{key.removeprefix(CIRCUIT_PREFIX)!r} is open")
         if job.history[-1].reason.startswith(reason[:_COMPARED]):
-            store, found = its_store, (key, threshold)
+            store = its_store
+            found = (key, threshold)
             break
     store = store or state.config.store or connection
     if found is None or store == MEMORY:  # only the worker's own process can read that store

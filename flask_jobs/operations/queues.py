@@ -145,7 +145,8 @@ def _read(
         if worker.lock_wait
         for queue in report.queues
     }
-    measured, are_served = measure_queues(driver, queues, levels), _are_served(driver, queues, supervisors)
+    measured = measure_queues(driver, queues, levels)
+    are_served = _are_served(driver, queues, supervisors)
     statuses = [
         QueueStatus(
             queue,
@@ -230,14 +231,16 @@ def check_queues(
 
 
 def _check_queue(queue: QueueStatus, late_after: float, rates: QueueRates | None) -> Finding | None:
-    name, late = queue.name, f"Queue {queue.name} is backed up"
+    name = queue.name
+    late = f"Queue {queue.name} is backed up"
 
     def finding(kind: str, title: str, advice: str, more: str = "", affected: int = queue.size.ready) -> Finding:
         problem = f"{title}: its oldest job has been due for {duration(queue.waiting)}.{more}"
         return Finding(kind, problem, advice, name, title=title, affected=affected)
 
     if queue.is_paused:
-        by, advice = f" by {queue.paused_by}" if queue.paused_by else "", f"Resume it with `flask jobs resume {name}`."
+        by = f" by {queue.paused_by}" if queue.paused_by else ""
+        advice = f"Resume it with `flask jobs resume {name}`."
         return None if queue.waiting < PAUSED_AFTER else finding("paused-queue", f"Queue {name} is paused{by}", advice)
     unserved = partial(finding, "unserved-queue")
     is_overdue = queue.is_overdue(late_after)
@@ -272,7 +275,9 @@ def _check_queue(queue: QueueStatus, late_after: float, rates: QueueRates | None
         job = max(blocked, key=lambda job: job.seconds)
         return finding("late-queue", late, DATABASE_LOCK_ADVICE, f" {job.name} (job {job.id}) is {job.lock_wait}.")
     if queue.waiting > late_after and queue.line is not None:
-        line, count, job_name = queue.line.line, queue.line.waiting, queue.line.next_job.name
+        line = queue.line.line
+        count = queue.line.waiting
+        job_name = queue.line.next_job.name
         jobs = "1 job is" if count == 1 else f"{count:,}{'+' * queue.line.has_more} jobs are"
         held = f", held by job {queue.holders[0]}" if queue.holders else ""
         in_line = f" {jobs} in line for a lock with a limit of {line.limit}{held}. The next is {job_name}."
@@ -343,7 +348,8 @@ def _all_workers(supervisors: Sequence[SupervisorReport], queue: str, test: Call
 
 
 def _longest_wait(driver: Inspectable, queue: str) -> float:
-    now, jobs = store_time(driver), driver.jobs(queue, state=State.READY, limit=_READ_JOBS)
+    now = store_time(driver)
+    jobs = driver.jobs(queue, state=State.READY, limit=_READ_JOBS)
     return max([0.0, *(now - _due_since(job) for job in jobs)])
 
 

@@ -60,7 +60,8 @@ class BatchRecords:
         """Raise `NoResult` if results of this job have expired. Return how many results a reader must at least find."""
         if not isinstance(driver, KeepsLocks) or not isinstance(driver, RunsBatches):
             return 0
-        batch, key = driver.batch(batch_id), _key(batch_id, name)
+        batch = driver.batch(batch_id)
+        key = _key(batch_id, name)
         if batch is not None and (batch.pending or batch.failed or batch.callbacks):
             return 0  # its records do not expire yet
         if not (dispatched := driver.store.counts([key])[key]):

@@ -80,7 +80,8 @@ class Claim:
             self._claim()  # an earlier write whose reply was lost may have replaced the fencing token
             return self.driver.write_record(self._record, text, seconds)
 
-        self._record, self.data = _require_live(self._retry(write, timeout, sleep)), data
+        self._record = _require_live(self._retry(write, timeout, sleep))
+        self.data = data
 
     def commit(
         self, session: Session, connection: sa.Connection, *, data: RecordData, seconds: float, timeout: float
@@ -100,11 +101,13 @@ class Claim:
             self._retry(self._claim, timeout)
             if self._record.text != text:
                 raise
-            message, fields = "A commit of job %s raised an error but took effect.", log_fields(self._reservation)
+            message = "A commit of job %s raised an error but took effect."
+            fields = log_fields(self._reservation)
             log.exception(logger, message, self._record.job_id, fields=fields)
             self.data = data
             return False
-        self._record, self.data = written, data
+        self._record = written
+        self.data = data
         return True
 
     def confirm_finished(self) -> bool:
@@ -124,7 +127,9 @@ class Claim:
         self._record = _require_live(self.driver.claim_record(self._reservation))
 
     def _retry(self, call: Callable[[], T], timeout: float, sleep: Sleep = time.sleep) -> T:
-        deadline, pause, refusals = clock.monotonic() + timeout, 0.05, 0
+        deadline = clock.monotonic() + timeout
+        pause = 0.05
+        refusals = 0
         while True:
             try:
                 return call()

@@ -41,7 +41,8 @@ class ConnectionRecords(JobRecords):
         If `surely` is true, ignore a first step that may not have committed. This does not apply after a manual retry,
         because the operator has decided that the job should continue.
         """
-        envelope, records = reservation.envelope, self._records
+        envelope = reservation.envelope
+        records = self._records
         if not isinstance(driver, KeepsRecords):
             return False
         record = driver.find_record(envelope.id)

@@ -31,7 +31,8 @@ logger = logging.getLogger(__name__)
 
 _KIND = "ended-jobs"
 
-_MAX_STORED, _MAX_IN_MEMORY = 10_000, 1_000
+_MAX_STORED = 10_000
+_MAX_IN_MEMORY = 1_000
 
 # The characters of a progress message that are kept. Even if all need escaping, they fit into a note.
 _MAX_MESSAGE = 2_000
@@ -56,7 +57,8 @@ def remember_ending(records: AppRecords, run: Attempt) -> None:
 
 def _report_swallowed(records: AppRecords, run: Attempt) -> None:
     """Warn about a job that succeeded by swallowing its interruption, and store the warning for the job's page."""
-    job, names = run.reservation, (run.reservation.envelope.id, run.reservation.envelope.name)
+    job = run.reservation
+    names = (run.reservation.envelope.id, run.reservation.envelope.name)
     message = (
         f"It caught {type(run.swallowed).__name__} and returned, so it counts as succeeded and will not run again, "
         "although its work may be incomplete. Replace a bare `except:` with `except Exception:`, and do not `return` "
@@ -108,8 +110,10 @@ def _remember(
 ) -> None:
     if not isinstance(driver, KeepsNotes):
         return
-    envelope, options = job.envelope, records.options_for(job.envelope)
-    meta, now = records.meta_of(envelope), clock.now()
+    envelope = job.envelope
+    options = records.options_for(job.envelope)
+    meta = records.meta_of(envelope)
+    now = clock.now()
     data = RecordData(envelope.name, job.pushed_at, queue=envelope.queue, ended_at=now, meta=meta, end_reason=reason)
     if warnings:
         data = replace(data, warnings=dict(warnings))

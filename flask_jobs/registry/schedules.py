@@ -178,9 +178,11 @@ class Schedules:
             return (lambda: job), type(job), tuple(fields_of(job).items())
         kind: type[Job]
         if isinstance(job, Task):
-            kind, signature = job.job, job.job.signature
+            kind = job.job
+            signature = job.job.signature
         elif isinstance(job, type) and issubclass(job, Job):
-            kind, signature = job, signature_of(job)
+            kind = job
+            signature = signature_of(job)
         else:
             raise InvalidArgument(
                 "Only a job can be scheduled: a Job class, a task, or an instance with its fields. Put @jobs.schedule "

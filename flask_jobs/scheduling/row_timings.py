@@ -15,12 +15,15 @@ from ..errors import InvalidArgument
 RESOLUTION = 60
 """How often rows are checked, and so their shortest interval, in seconds."""
 
-_MAX_LENGTH, _MAX_INTERVAL, _MAX_RUNS = 200, 366 * 86_400, 100
+_MAX_LENGTH = 200
+_MAX_INTERVAL = 366 * 86_400
+_MAX_RUNS = 100
 
 
 def read_timing(cron: object, every: object, timezone: object, *, default_zone: str) -> Timing | None:
     """Return a row's timing, or None if it has none. Raises `InvalidArgument`."""
-    cron, every = _clean(cron, "cron expression"), _clean(every, "interval")
+    cron = _clean(cron, "cron expression")
+    every = _clean(every, "interval")
     if cron is None and every is None:
         return None
     if cron is not None and every is not None:
@@ -53,7 +56,8 @@ def _clean(value: object, what: str) -> object:
 
 def _read_interval(every: object) -> int:
     if isinstance(every, str):
-        text, every = every, validation.parse_duration(every)
+        text = every
+        every = validation.parse_duration(every)
         if every is None:
             raise InvalidArgument(f"{text!r} is not an interval. Write seconds, or a duration such as '1h30m'.")
     seconds = validation.seconds(float(every) if isinstance(every, Decimal) else every, what="The interval")

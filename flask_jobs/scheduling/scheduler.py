@@ -41,7 +41,8 @@ _HANGS_AFTER = 10.0
 _CONSTRUCTOR_POLL_INTERVAL = 0.25
 
 # How long a schedule's note is kept, in seconds. It must outlast any downtime, unless the schedule was removed.
-_LIFETIME, _LIFETIME_IF_REMOVED = 10 * 365 * 86_400.0, 7 * 86_400.0
+_LIFETIME = 10 * 365 * 86_400.0
+_LIFETIME_IF_REMOVED = 7 * 86_400.0
 
 # A supervisor may replace a stored timing once no other supervisor has confirmed it for this many seconds.
 _UNCLAIMED = 3 * POLL_INTERVAL
@@ -56,10 +57,13 @@ _ATTEMPTS = 20
 _MAX_PROBLEM_LENGTH = 500
 
 # Retry delays after a store error and after a conflict, in seconds.
-_AFTER_ERROR, _AFTER_CONFLICT = 1.0, 0.05
+_AFTER_ERROR = 1.0
+_AFTER_CONFLICT = 0.05
 
 # Timeouts in seconds for the first poll at startup, the last poll at shutdown, and signal receivers at shutdown.
-_FIRST_POLL_TIMEOUT, _LAST_POLL_TIMEOUT, _REPORTS_TIMEOUT = 5.0, 1.0, 1.0
+_FIRST_POLL_TIMEOUT = 5.0
+_LAST_POLL_TIMEOUT = 1.0
+_REPORTS_TIMEOUT = 1.0
 
 # How long to wait for a slow constructor before moving on to the other schedules, in seconds.
 _CONSTRUCTOR_WAIT = 0.25
@@ -140,7 +144,8 @@ class ScheduleKeeper:
         """Yield the updates that the schedule currently needs."""
         if clock.monotonic() < entry.retry_at:
             return
-        schedule, timing = entry.schedule, entry.timing
+        schedule = entry.schedule
+        timing = entry.timing
         stored, ticks = next_state(
             entry.stored,
             timing,
@@ -300,7 +305,8 @@ def _log_irregularities(step: _Step) -> None:
     before, after = step.entry.stored, step.stored
     if before is None:
         return
-    name, local = step.entry.schedule.name, step.entry.timing.local
+    name = step.entry.schedule.name
+    local = step.entry.timing.local
     for tick in after.ticks:
         if tick.result is TickResult.MISSED and tick not in before.ticks and not step.entry.schedule.covers_downtime:
             log.write(logger, logging.WARNING, "The schedule %s missed its tick at %s.", name, local(tick.at))
@@ -326,7 +332,8 @@ def read_notes(driver: KeepsSchedules, now: float | None = None) -> tuple[float,
     before: tuple[float, str] | None = None
     while page := driver.notes(KIND, before=before, limit=PORTION):
         notes |= {note.key: note for note in page}
-        now, before = page[-1].at + page[-1].age, (page[-1].at, page[-1].key)
+        now = page[-1].at + page[-1].age
+        before = (page[-1].at, page[-1].key)
         if len(page) < PORTION:
             break
     return driver.write_notes(()) if now is None else now, notes

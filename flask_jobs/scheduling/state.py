@@ -91,7 +91,8 @@ class StoredSchedule:
         """Parse a note's text. Return None if it is corrupt."""
         try:
             parts: dict[str, Any] = json.loads(text)
-            replaced, ticks = parts.pop("replaced", None), parts.pop("ticks", ())
+            replaced = parts.pop("replaced", None)
+            ticks = parts.pop("ticks", ())
             return cls(
                 timing=parts.pop("timing"),
                 next=int(parts.pop("next")),

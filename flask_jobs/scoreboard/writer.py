@@ -90,7 +90,8 @@ class ScoreboardWriter(NullWriter):
         text = token.encode()
         if len(text) > layout.MAX_TOKEN_LENGTH:
             raise ValueError(f"The token of a pop has {len(text)} bytes; the maximum is {layout.MAX_TOKEN_LENGTH}.")
-        at, now = self._start + layout.PENDING, clock.monotonic()
+        at = self._start + layout.PENDING
+        now = clock.monotonic()
         body = with_checksum(layout.TOKEN.pack(now, len(text)) + text)
         self._memory[at : at + len(body)] = body
 
@@ -124,7 +125,8 @@ class ScoreboardWriter(NullWriter):
         self._memory[self._start + layout.BUSY] = 1
 
     def job_entered(self, position: int) -> None:
-        memory, start = self._memory, self._start
+        memory = self._memory
+        start = self._start
         memory[start + layout.BUSY] = 1
         # Invalidate the previous job's time limit and options. A valid checksum is never 0.
         memory[start + layout.RUNNING : start + layout.RUNNING + layout.CHECKSUM.size] = _NO_CHECKSUM
@@ -166,7 +168,8 @@ class ScoreboardWriter(NullWriter):
         self._write_timestamp(layout.NOT_FETCHING, clock.monotonic())
 
     def backends_changed(self, backends: str) -> None:
-        at, body = self._backends_at, _encode_backends(backends)
+        at = self._backends_at
+        body = _encode_backends(backends)
         if at is not None and len(body) <= layout.BACKENDS_SIZE:
             self._memory[at : at + len(body)] = body
 

@@ -227,7 +227,8 @@ def _write_zone(zone: dt.tzinfo | None) -> JSON:
     if zone is None:
         return None
     if type(zone) is dt.timezone:
-        offset, name = zone.utcoffset(None) // dt.timedelta(microseconds=1), zone.tzname(None)
+        offset = zone.utcoffset(None) // dt.timedelta(microseconds=1)
+        name = zone.tzname(None)
         if not is_plain(name):
             raise InvalidValue("has a time zone whose name is not valid text.")
         return [offset] if name == _nameless(zone).tzname(None) else [offset, name]

@@ -87,7 +87,8 @@ class Decoder:
         return items
 
     def _tagged(self, tag: str, raw: dict[str, JSON], depth: int, scope: Scope) -> Any:
-        read, read_composite = SCALAR_READERS.get(tag), _COMPOSITE_READERS.get(tag)
+        read = SCALAR_READERS.get(tag)
+        read_composite = _COMPOSITE_READERS.get(tag)
         if len(raw) != 1 or (read is None and read_composite is None):
             raise InvalidValue("has a format that this release does not know.")
         try:

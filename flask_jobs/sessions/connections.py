@@ -12,7 +12,8 @@ if TYPE_CHECKING:
     from sqlalchemy.engine.interfaces import ExecutionContext
 
 # Errors on which InnoDB rolls back the transaction: a snapshot conflict, a full lock table, a deadlock.
-_MYSQL_ROLLBACKS, _MYSQL_LOCK_TIMEOUT = (1020, 1206, 1213), 1205
+_MYSQL_ROLLBACKS = (1020, 1206, 1213)
+_MYSQL_LOCK_TIMEOUT = 1205
 
 _POSTGRESQL_IN_ERROR = 3
 

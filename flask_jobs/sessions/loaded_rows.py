@@ -187,6 +187,7 @@ def _mark_of(state: InstanceState[Any]) -> _Mark | None:
 
 
 def _fingerprints(state: InstanceState[Any], names: Iterable[str]) -> dict[str, int | None]:
-    values, columns = state.dict, state.mapper.column_attrs
+    values = state.dict
+    columns = state.mapper.column_attrs
     mutable = [name for name in names if not isinstance(values.get(name), IMMUTABLE) and name in columns]
     return {name: fingerprint(values[name]) for name in mutable}

@@ -23,7 +23,8 @@ def begin_if_savepoint(cursor: object, statement: object, parameters: object, co
 
 def warn_of_lost_savepoint(queue: CommitQueue) -> None:
     """Warn if the transaction of a released savepoint has ended without a commit, a rollback or an error."""
-    state, connection = queue.state, queue.state.begun_for_savepoint
+    state = queue.state
+    connection = queue.state.begun_for_savepoint
     if state.is_committing or queue.reason_to_discard() is not Reason.CLOSED:
         return
     if connection is not None and is_in_transaction(connection):  # the owner of an outer transaction may still commit

@@ -251,7 +251,10 @@ class WriteTracker:
 
     def reset(self) -> None:
         """Clear the tracked state after a checkpoint, or after a rollback to the last checkpoint."""
-        self._losses, self._changed_rows, self._updated_tables, self.has_committed = {}, [], set(), False
+        self._losses = {}
+        self._changed_rows = []
+        self._updated_tables = set()
+        self.has_committed = False
         self.has_effects = False
         self._keep_detached(lambda state: _is_alive(state) and not _is_unsaved(state))
 
@@ -261,7 +264,8 @@ class WriteTracker:
 
     def end_transactions(self, *, has_failed: bool, is_released: bool) -> None:
         """Store or discard any jobs that are still deferred. Called before the attempt's outcome is finalized."""
-        self.is_strict, self.has_ended = False, True
+        self.is_strict = False
+        self.has_ended = True
         for session, queue in list(self.open_sessions.items()):
             if has_failed:
                 queue.record_failure()

@@ -64,7 +64,8 @@ class FindingWatch:
             return
         self._driver.write_notes([OPEN_FINDINGS.note(_KEY, json.dumps(alerts))])
         for name in opened:
-            finding, is_follow_up = found[name], alerts[name].is_follow_up
+            finding = found[name]
+            is_follow_up = alerts[name].is_follow_up
             self._events.finding_opened(
                 finding.kind, finding.subject, finding.problem, finding.advice, key=name, is_follow_up=is_follow_up
             )

@@ -34,7 +34,8 @@ _POLL_INTERVAL = 1.0
 
 # The interval between heartbeat reads, and the initial delay, in seconds. The delay applies if processes are limited
 # across hosts, and gives supervisors that started together time to send their heartbeats.
-_READ_HEARTBEATS_EVERY, _READ_HEARTBEATS_AFTER = 5.0, 3.0
+_READ_HEARTBEATS_EVERY = 5.0
+_READ_HEARTBEATS_AFTER = 3.0
 
 UNKNOWN_SECONDS = 1.0
 """The assumed run time of a job whose queue or name has no recorded runs."""
@@ -76,7 +77,8 @@ class Autoscaler:
         self._desired = rules.min_processes
         # Two limits on active slots: this supervisor's share of the total, and the capacity that its peers leave free.
         self._share = self._room = rules.max_processes if rules.total is None else 0
-        self._next_poll, self._next_heartbeats = -math.inf, math.inf
+        self._next_poll = -math.inf
+        self._next_heartbeats = math.inf
         if rules.total is not None:
             self._next_poll = self._next_heartbeats = clock.monotonic() + _READ_HEARTBEATS_AFTER
         # The number of processes needed in each recent second.
@@ -99,7 +101,8 @@ class Autoscaler:
 
     def adjust(self) -> None:
         """Scale up if the workers cannot keep up, and scale down if there are more than needed."""
-        now, active_slots = clock.monotonic(), self._active_slots()
+        now = clock.monotonic()
+        active_slots = self._active_slots()
         views = [view for slot in active_slots if slot.process and slot.process.is_ready for view in slot.views()]
         busy = [view for view in views if view.has_work]
         self._record_demand(math.ceil(len(busy) / self._settings.threads), now)
@@ -130,7 +133,8 @@ class Autoscaler:
             self._needed[-1] = max(self._needed[-1], needed)
 
     def _busy_thread(self, view: ThreadView, now: float) -> BusyThread:
-        job, running = view.current_job, view.running
+        job = view.current_job
+        running = view.running
         if job is None:
             return BusyThread(0.0)
         elapsed = 0.0 if running is None else now - running.began
@@ -155,7 +159,8 @@ class Autoscaler:
 
     def _read_peers(self) -> Peers:
         """Find peers in the heartbeats. Unnamed pools are peers if they serve the same queues."""
-        work, total = (self._settings.name, self._settings.worker.queues), self._rules.total
+        work = (self._settings.name, self._settings.worker.queues)
+        total = self._rules.total
         others = [
             report
             for report in read_heartbeats(self._driver)
@@ -190,7 +195,8 @@ class Autoscaler:
 
     def _backlogs(self, rules: PoolRules, held: Sequence[HeldEntry], busy: Sequence[BusyThread]) -> list[Backlog]:
         """Count each queue's due jobs, stopping at the number that would saturate the pool."""
-        driver, names = self._driver, defaultdict[str, list[str]](list)
+        driver = self._driver
+        names = defaultdict[str, list[str]](list)
         for job in held:
             names[job.queue].append(job.name)
         paused = driver.paused() if isinstance(driver, Pausable) else {}

@@ -22,7 +22,8 @@ FindLockWaits = Callable[[Sequence[str]], Mapping[str, int | None]]
 """Maps those of the given backends that wait for a lock to the id of the blocking session, if it is known."""
 
 # Seconds between checks, which is also how long a job runs before it is checked.
-_LOCK_INTERVAL, _PROGRESS_INTERVAL = 5.0, 20.0
+_LOCK_INTERVAL = 5.0
+_PROGRESS_INTERVAL = 20.0
 
 # Code before and after a job is checked after this many seconds, so that a check precedes the kill of its process.
 _STUCK_AFTER = 0.5
@@ -45,7 +46,8 @@ class WorkerDiagnostics:
     @contextmanager
     def running(self) -> Iterator[None]:
         """Observe the workers during the `with` block."""
-        problem, store = "Could not check on the workers", self._store_load_errors
+        problem = "Could not check on the workers"
+        store = self._store_load_errors
         loads = PeriodicThread(store, every=_LOAD_ERROR_INTERVAL, name="load-errors", problem=problem, at_end=store)
         locks = PeriodicThread(self._check_locks, every=_LOCK_INTERVAL, name="lock-waits", problem=problem)
         progress = PeriodicThread(self._check_progress, every=_PROGRESS_INTERVAL, name="job-progress", problem=problem)
@@ -61,7 +63,8 @@ class WorkerDiagnostics:
         for pool in self._pools:
             if (load := pool.last_load) is None or load == self._stored_loads.get(pool):
                 continue
-            queues, error = pool.settings.worker.queues, load[1]
+            queues = pool.settings.worker.queues
+            error = load[1]
             with suppress(ConnectionLost, StoreRefused, SchemaMissing):  # the workers log these
                 if error:
                     save_load_error(self._driver, queues, host=socket.gethostname(), error=error)
@@ -99,11 +102,13 @@ class WorkerDiagnostics:
 
     def _digest_progress(self, job_id: str) -> int | None:
         """Return a number that changes with the job's progress and checkpoints, or None if it has neither."""
-        driver, record = self._driver, None
+        driver = self._driver
+        record = None
         job = driver.find_in_store(job_id) if isinstance(driver, Inspectable) else None
         with suppress(SchemaMissing):
             record = driver.find_record(job_id) if isinstance(driver, KeepsRecords) else None
-        progress, checkpoints = job and job.progress, record and record.text
+        progress = job and job.progress
+        checkpoints = record and record.text
         return hash((repr(progress), checkpoints)) if progress or checkpoints else None
 
 

@@ -31,7 +31,8 @@ _SLOW_PROBE = 5.0
 _ALERT_KEY = "store outage"
 
 # The keys of two notes. Only the age of the second is ever read.
-_PROBE_KEY, _RECOVERY_KEY = "probe", "recovered"
+_PROBE_KEY = "probe"
+_RECOVERY_KEY = "recovered"
 
 _ADVICE = "Check the server. `flask jobs check` shows the error. Workers resume by themselves when it recovers."
 

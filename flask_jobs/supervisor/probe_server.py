@@ -21,10 +21,13 @@ from .probes import Probes
 logger = logging.getLogger(__name__)
 
 # Limits on request size in bytes, open connections, and seconds per connection.
-_MAX_REQUEST, _MAX_CONNECTIONS, _TIMEOUT = 8_192, 50, 3.0
+_MAX_REQUEST = 8_192
+_MAX_CONNECTIONS = 50
+_TIMEOUT = 3.0
 
 # Seconds between touches of the heartbeat file. The longer interval applies after an error, as each one is logged.
-_TOUCH_EVERY, _TOUCH_AGAIN_AFTER = 2.0, 30.0
+_TOUCH_EVERY = 2.0
+_TOUCH_AGAIN_AFTER = 30.0
 
 
 class ProbeServer:

@@ -96,7 +96,8 @@ class Probes:
 
     def popping(self) -> ProbeResponse:
         """Report whether every worker is fetching, paused, or running a job within its time limit."""
-        workers, now = self._workers, clock.monotonic()
+        workers = self._workers
+        now = clock.monotonic()
         if workers.is_stopping:
             return ProbeResponse("The command is stopping.")
         if self._responded_at is not None and now - self._responded_at > self._fetch_timeout:
@@ -119,7 +120,8 @@ class Probes:
 
     def _poll_workers(self, slots: Sequence[ProcessSlot], rules: HealthRules, *, is_stopping: bool) -> None:
         # A worker that has yet to start gets the same timeout as a worker that has yet to fetch.
-        before, now = self._workers.active_at, clock.monotonic()
+        before = self._workers.active_at
+        now = clock.monotonic()
         active_at: dict[tuple[int, int], float] = {}
         pausing = []
         for slot in slots:

@@ -22,7 +22,9 @@ from ..operations.schedules import record_failed_runs
 
 logger = logging.getLogger(__name__)
 
-_RECORD_EVERY, _STATS_EVERY, _COUNT_SUPERVISORS_EVERY = 1.0, 10.0, 60.0
+_RECORD_EVERY = 1.0
+_STATS_EVERY = 10.0
+_COUNT_SUPERVISORS_EVERY = 60.0
 
 # Failures are flushed sooner, so that the statistics agree with alerts and the list of failed jobs.
 _FAILURES_EVERY = 2.0

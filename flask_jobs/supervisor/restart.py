@@ -44,7 +44,8 @@ class PendingRestart:
 
     def advance(self) -> bool:
         """Check the running jobs, and return whether the shutdown should begin."""
-        now, processes = clock.monotonic(), [process for pool in self._pools for process in pool.processes]
+        now = clock.monotonic()
+        processes = [process for pool in self._pools for process in pool.processes]
         running = {(job.id, job.receipt): pool for pool in self._pools for job in running_jobs(pool.processes)}
         if self._long_jobs:
             self._long_jobs = {job: pool for job, pool in running.items() if job in self._long_jobs}

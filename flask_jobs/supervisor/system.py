@@ -56,7 +56,8 @@ SYSTEMD_VARIABLES = ("NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID")
 """systemd watches the supervisor, so workers must not send it notifications."""
 
 # During startup, ask systemd every 10 s to extend the timeout by 60 s.
-_START_EXTENSION, _EXTEND_EVERY = 60.0, 10.0
+_START_EXTENSION = 60.0
+_EXTEND_EVERY = 10.0
 
 
 class SystemdNotifier:
@@ -112,7 +113,8 @@ class OomKillCounter:
 
     def has_increased(self) -> bool:
         """Whether the kernel's out-of-memory killer has killed a process since the last call."""
-        before, self._count = self._count, self._read()
+        before = self._count
+        self._count = self._read()
         return self._count > before
 
     def _read(self) -> int:

@@ -24,7 +24,9 @@ from ..operations.formatting import plain
 logger = logging.getLogger(__name__)
 
 # In seconds. Dropping old messages bounds the backlog while the endpoint is unavailable.
-_TIMEOUT, _STOP_TIMEOUT, _MAX_AGE = 10.0, 1.0, 600.0
+_TIMEOUT = 10.0
+_STOP_TIMEOUT = 1.0
+_MAX_AGE = 600.0
 _RETRY_DELAYS = (1.0, 10.0, 60.0)
 
 # Slack rejects a section of more than 3,000 characters.
@@ -35,7 +37,8 @@ _LOOKALIKES = str.maketrans("`<>", "'\u2039\u203a")
 _LINK_START = re.compile(r"@|:(?=//)|www(?=\.)", re.IGNORECASE)
 
 # The bytes that are read of a refusal's body, and the characters that are shown.
-_MAX_BODY, _MAX_QUOTE = 4_096, 200
+_MAX_BODY = 4_096
+_MAX_QUOTE = 200
 
 _WORD = re.compile(r"[^\W_]+")
 
@@ -54,7 +57,8 @@ class AlertNotPosted(JobsError):
 @contextmanager
 def posting_alerts(bound: BoundConnection) -> Iterator[None]:
     """Post the connection's first alerts and their resolutions from a background thread, if the app has a webhook."""
-    app, url = bound.state.app, bound.state.config.alert_url
+    app = bound.state.app
+    url = bound.state.config.alert_url
     if url is None:
         yield
         return

@@ -80,7 +80,8 @@ class JobPattern:
         for name in {**self._fields, **stored}:
             if name not in self._fields and name in OPTIONS and not issubclass(self.cls, TaskJob):
                 continue  # the app has set an option on the instance, such as `job.queue`
-            expected, actual = self._read(self._fields, name), self._read(stored, name)
+            expected = self._read(self._fields, name)
+            actual = self._read(stored, name)
             if not _is_equal(expected, actual):
                 values = "differs" if name in hidden else f"is {_show(actual)}, not {_show(expected)}"
                 differences.append(f"{name} {values}")
@@ -149,7 +150,8 @@ def find_unpaired(
 
 def _is_equal(expected: JSON, actual: JSON) -> bool:
     """Compare stored values as Python compares the originals, so that `Decimal("1.50")` equals `Decimal("1.5")`."""
-    expected, actual = _read_scalar(expected), _read_scalar(actual)
+    expected = _read_scalar(expected)
+    actual = _read_scalar(actual)
     if isinstance(expected, list) and isinstance(actual, list):
         return len(expected) == len(actual) and all(map(_is_equal, expected, actual))
     if isinstance(expected, dict) and isinstance(actual, dict):

@@ -38,7 +38,8 @@ class FakeScheduler:
                 pass
 
     def _create_keepers(self) -> Iterator[ScheduleKeeper]:
-        state, recording = self._state, self._recording
+        state = self._state
+        recording = self._recording
         for name, settings in state.config.connections.items():
             driver = recording.drivers.get(name) if self._scope is None else recording.driver(settings)
             schedules = [

@@ -82,7 +82,8 @@ class LeaseRenewer:
 
     def hold(self, reservations: Sequence[Reservation], *, sent: float) -> list[HeldJob]:
         """Start renewing these reservations. `sent` is the monotonic time when they were requested from the store."""
-        ends, renewed_until = sent + self._retry_after, self._renewed_until
+        ends = sent + self._retry_after
+        renewed_until = self._renewed_until
         held = [
             HeldJob(reservation, ends, position=position, renewed_until=renewed_until)
             for position, reservation in enumerate(reservations)

@@ -130,7 +130,8 @@ class Settler:
 
     def _record_settled(self, settled: Settled, *, is_recorded: bool = False) -> None:
         """Record the confirmed settlements for the supervisor, and queue their outcomes for reporting."""
-        jobs, self._finished = self._finished, []
+        jobs = self._finished
+        self._finished = []
         if not is_recorded:
             for finished in jobs:
                 self._scoreboard.job_settled(finished.held_job.position)

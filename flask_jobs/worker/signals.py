@@ -153,7 +153,8 @@ def handle_pause_signals(on_change: Callable[[bool], None] = lambda is_paused: N
 
     def receive(number: int, frame: FrameType | None) -> None:
         nonlocal is_paused
-        before, is_paused = is_paused, number == signal.SIGUSR2
+        before = is_paused
+        is_paused = number == signal.SIGUSR2
         if is_paused is not before:
             on_change(is_paused)
 

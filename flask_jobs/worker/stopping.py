@@ -166,7 +166,8 @@ class ImportedFiles:
 
     def find_change(self) -> str | None:
         """Return a file that has changed since the last call or since it was imported, or None if none has."""
-        found, files = None, set(_module_files())
+        found = None
+        files = set(_module_files())
         if self._with_neighbours:
             files |= _neighbours(files)
         for path in files:
@@ -183,7 +184,8 @@ class ImportedFiles:
 
 def code_changed() -> Callable[[], StopReason | None]:
     """Return a function that returns `StopReason.CODE_CHANGED` once an imported file has changed."""
-    files, reason = ImportedFiles(), None
+    files = ImportedFiles()
+    reason = None
 
     def check() -> StopReason | None:
         nonlocal reason

@@ -21,7 +21,8 @@ logger = logging.getLogger(__name__)
 WILDCARD = "*"
 
 # Seconds between searches for new queues, and until a queue that has stayed empty is no longer polled.
-_SEARCH_EVERY, _FORGET_AFTER = 5.0, 600.0
+_SEARCH_EVERY = 5.0
+_FORGET_AFTER = 600.0
 
 
 class QueueWildcard:

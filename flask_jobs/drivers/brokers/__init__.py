@@ -70,7 +70,8 @@ def create(settings: ConnectionSettings, surroundings: Surroundings, transport: 
 def queue_names(settings: ConnectionSettings, *, prefix: str) -> QueueNames:
     """Read the settings `prefix` and `queues`."""
     where = f"JOBS_CONNECTIONS[{settings.name!r}]"
-    configured_prefix, names = settings.options.get("prefix", prefix), settings.options.get("queues", {})
+    configured_prefix = settings.options.get("prefix", prefix)
+    names = settings.options.get("queues", {})
     if not isinstance(configured_prefix, str):
         raise ConfigurationError(f"{where}['prefix'] must be text, not {type(configured_prefix).__name__}.")
     if not isinstance(names, Mapping) or not all(isinstance(text, str) for pair in names.items() for text in pair):

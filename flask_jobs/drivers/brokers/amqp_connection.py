@@ -25,7 +25,9 @@ DELIVERY_LIMIT = 2**31 - 1
 """The delivery limit for new quorum queues. RabbitMQ 4 treats -1 as unlimited, but 3.10 would drop messages."""
 
 # The connect, reply and graceful close timeouts, in seconds.
-_CONNECT_TIMEOUT, _REPLY_TIMEOUT, _CLOSE_TIMEOUT = 5.0, 10.0, 1.0
+_CONNECT_TIMEOUT = 5.0
+_REPLY_TIMEOUT = 10.0
+_CLOSE_TIMEOUT = 1.0
 
 # For this many seconds after its last use, a connection is assumed to be open.
 _ASSUME_OPEN_FOR = 1.0
@@ -154,7 +156,8 @@ class AmqpConnection:
         return True
 
     def _on_blocked(self, _reason: str) -> None:
-        self._is_blocked, self._used_at = True, clock.monotonic()
+        self._is_blocked = True
+        self._used_at = clock.monotonic()
         raise Blocked
 
     def _on_unblocked(self) -> None:
@@ -239,7 +242,10 @@ class AmqpConnection:
 
     def close(self) -> None:
         """Close the connection, gracefully if the broker responds. Unacknowledged messages are redelivered."""
-        connection, self.connection, self.channel, self._inspect_channel = self.connection, None, None, None
+        connection = self.connection
+        self.connection = None
+        self.channel = None
+        self._inspect_channel = None
         self._known_queues.clear()
         self._consuming.clear()
         self._is_blocked = False

@@ -25,7 +25,10 @@ from .transport import decode_losslessly
 # The maximum number of bytes per read.
 _READ = 131_072
 
-_METHOD, _HEADER, _BODY, _END = 1, 2, 3, 0xCE
+_METHOD = 1
+_HEADER = 2
+_BODY = 3
+_END = 0xCE
 
 # The class and method ids of `basic.deliver`, and the bytes that precede the routing key in `basic.publish`.
 _DELIVER = b"\x00\x3c\x00\x3c"
@@ -38,7 +41,10 @@ _PROPERTIES = 0x9080
 _PERSISTENT_JSON = b"\x10application/json\x02"
 
 # The property flags in wire order, up to the message id. The unnamed flags stand for short string properties.
-_HEADERS, _DELIVERY_MODE, _PRIORITY, _MESSAGE_ID = 0x2000, 0x1000, 0x0800, 0x0080
+_HEADERS = 0x2000
+_DELIVERY_MODE = 0x1000
+_PRIORITY = 0x0800
+_MESSAGE_ID = 0x0080
 _FLAGS = (0x8000, 0x4000, _HEADERS, _DELIVERY_MODE, _PRIORITY, 0x0400, 0x0200, 0x0100, _MESSAGE_ID)
 
 # The size in bytes of each header value type. Values of all other types are length-prefixed.
@@ -153,7 +159,8 @@ def _read_prefixed(data: bytes, offset: int, width: int) -> tuple[bytes, int]:
 
 def _read_table(table: bytes) -> dict[str, str]:
     """Return the headers as text. A value that Python cannot represent is kept as raw bytes."""
-    headers, offset = {}, 0
+    headers = {}
+    offset = 0
     while offset < len(table):
         name, start = _read_prefixed(table, offset, 1)
         kind = table[start]
@@ -176,7 +183,8 @@ class _Buffering:
 
     sock: Any
     connected: bool
-    _data, _at = b"", 0
+    _data = b""
+    _at = 0
 
     def read_frame(self) -> Frame:
         """Return the next frame. Raises `TimeoutError` if it does not arrive in time."""
@@ -188,7 +196,8 @@ class _Buffering:
             if not more:
                 self.connected = False
                 raise ConnectionResetError("the broker has closed the connection")
-            self._data, self._at = self._data[self._at :] + more, 0
+            self._data = self._data[self._at :] + more
+            self._at = 0
         return frame
 
     def buffered_frame(self) -> Frame | None:

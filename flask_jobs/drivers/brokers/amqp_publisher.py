@@ -22,7 +22,8 @@ RoutedMessage = tuple[str, BrokerMessage]
 """A RabbitMQ queue name and a message to publish to that queue."""
 
 # The number of messages per write, and how many may be unconfirmed before writing pauses.
-_CHUNK_SIZE, _WINDOW = 50, 500
+_CHUNK_SIZE = 50
+_WINDOW = 500
 
 # How long to wait for other threads to add their messages, in seconds.
 _MAX_LINGER = 0.005
@@ -58,7 +59,8 @@ class Publisher:
         self._waiting: list[_Dispatch] = []
         self._is_sending = False
         # The number of threads in the last round, and its duration in seconds.
-        self._last_size, self._last_duration = 1, 0.0
+        self._last_size = 1
+        self._last_duration = 0.0
         self._failed_at = float("-inf")
         self._tag = 0
         self._unconfirmed: set[int] = set()
@@ -103,7 +105,8 @@ class Publisher:
             except BaseException:  # the calling job can be interrupted at any point
                 self._is_sending = False
                 raise
-        dispatches, self._waiting = self._waiting, []
+        dispatches = self._waiting
+        self._waiting = []
         self._last_size = len(dispatches)
         return dispatches
 
@@ -120,7 +123,8 @@ class Publisher:
         finally:
             with self._changed:
                 for dispatch in dispatches:
-                    dispatch.error, dispatch.is_done = error, True
+                    dispatch.error = error
+                    dispatch.is_done = True
                 self._is_sending = False
                 self._changed.notify_all()
 
@@ -168,7 +172,8 @@ class Publisher:
 
     def _publish(self, messages: Sequence[RoutedMessage]) -> None:
         self._returned = set()
-        connection, channel = self._connection.connection, self._connection.channel.channel_id
+        connection = self._connection.connection
+        channel = self._connection.channel.channel_id
         for chunk in chunked(messages, _CHUNK_SIZE):
             self._wait_until_unconfirmed(_WINDOW)
             self._unconfirmed.update(range(self._tag + 1, self._tag + 1 + len(chunk)))

@@ -28,7 +28,8 @@ _NAMESPACE = uuid.UUID("5e1b6f0e-3c52-4b0f-9d0c-9f3f0f6a7c11")
 
 def pack(push: Push) -> BrokerMessage:
     """Return the message for a single job that is due now. The job's deadline is computed with this host's clock."""
-    job, now = push.envelope, clock.now()
+    job = push.envelope
+    now = clock.now()
     text: dict[str, Any] = {"v": VERSION, "id": job.id, "name": job.name, "queue": job.queue, "sent": now}
     if push.retry_until is not None:
         text["until"] = instant(push.retry_until, now)

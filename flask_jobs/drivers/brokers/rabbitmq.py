@@ -84,7 +84,8 @@ class RabbitMq(Transport):
 
     def warnings(self, queues: Collection[str]) -> list[str]:
         """Report queues that cannot be inspected, and queues that may drop messages at a delivery limit."""
-        warnings, limited = [], []
+        warnings = []
+        limited = []
         with _translating():
             self._publisher.open(())
             for name in sorted({self._names.of(queue) for queue in (*queues, *self._names.names)}):
@@ -202,7 +203,8 @@ class RabbitMq(Transport):
 
     def _subscribe(self, queue: str, limit: int) -> None:
         """Subscribe to the queue. Messages may start arriving with the reply."""
-        channel, subscription = self._receiver.channel_for(queue), f"{queue}/{next(self._numbers)}"
+        channel = self._receiver.channel_for(queue)
+        subscription = f"{queue}/{next(self._numbers)}"
         channel.send_method(spec.Basic.Qos, "lBb", (0, limit, False))  # applies to the next consumer, not the channel
         with self._isolating(queue):
             channel.basic_consume(
@@ -239,7 +241,8 @@ class RabbitMq(Transport):
 
     def _take_received(self, queues: Sequence[str]) -> list[BrokerMessage]:
         """Return the received messages in queue order. Some may be late arrivals from an earlier subscription."""
-        received, self._received = self._received, []
+        received = self._received
+        self._received = []
         messages = [_to_message(delivery) for delivery in received]
         ranks = {queue: rank for rank, queue in enumerate(queues)}
         return sorted(messages, key=lambda message: ranks.get(message.queue, len(ranks)))
@@ -258,12 +261,14 @@ class RabbitMq(Transport):
 
 
 def _to_message(delivery: Delivery) -> BrokerMessage:
-    text, local_id = decode_losslessly(b"".join(delivery.parts)), "" if delivery.message_id else new_id()
+    text = decode_losslessly(b"".join(delivery.parts))
+    local_id = "" if delivery.message_id else new_id()
     return BrokerMessage(delivery.queue, delivery.message_id, text, delivery.headers, delivery.tag, local_id)
 
 
 def _policy_advice(queues: Sequence[str], virtual_host: str) -> str:
-    pattern, definition = f"^({'|'.join(map(re.escape, queues))})$", f'{{"delivery-limit": {DELIVERY_LIMIT}}}'
+    pattern = f"^({'|'.join(map(re.escape, queues))})$"
+    definition = f'{{"delivery-limit": {DELIVERY_LIMIT}}}'
     arguments = shlex.join(["-p", virtual_host, "--apply-to", "queues", f"{queues[0]}-limit", pattern, definition])
     return (
         f"These RabbitMQ queues may drop messages at a delivery limit, 20 by default since RabbitMQ 4: "

@@ -29,7 +29,8 @@ MAX_CHUNK_SIZE = 500
 
 # Thresholds in seconds. The chunk size grows if workers consume a chunk in less than `_GROW_BELOW`, and shrinks if they
 # take longer than `_SHRINK_ABOVE`.
-_GROW_BELOW, _SHRINK_ABOVE = 0.5, 2.0
+_GROW_BELOW = 0.5
+_SHRINK_ABOVE = 2.0
 
 # From this chunk size up, workers are fast enough that the next chunk is prefetched before the store runs empty.
 _REFILL_THRESHOLD = 4 * MIN_CHUNK_SIZE
@@ -46,7 +47,8 @@ _LISTEN_DELAY = 1.0
 # How long to hold messages that cannot be stored, in seconds. A full store affects every worker, so messages are held
 # until just before RabbitMQ's acknowledgement timeout. For other errors the hold is short, because a different worker
 # may succeed.
-_HOLD_WHILE_FULL, _HOLD = 1_500.0, 30.0
+_HOLD_WHILE_FULL = 1_500.0
+_HOLD = 30.0
 
 # How long `close` waits for the thread, in seconds.
 _CLOSE_TIMEOUT = 5.0
@@ -160,7 +162,8 @@ class Receiver:
     def close(self) -> None:
         """Stop the thread. The next request restarts it."""
         with self._changed:
-            thread, self._thread = self._thread, None
+            thread = self._thread
+            self._thread = None
             self._is_closing = True
             self._transport.on_late_arrival = None
             self._changed.notify_all()

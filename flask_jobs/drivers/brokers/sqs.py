@@ -43,7 +43,8 @@ _MIN_POLL_SECONDS = 1
 
 def create(settings: ConnectionSettings, surroundings: Surroundings) -> Driver:
     """Create the driver of a connection with ``"driver": "sqs"``."""
-    region, endpoint = text_option(settings, "region"), _read_endpoint(settings)
+    region = text_option(settings, "region")
+    endpoint = _read_endpoint(settings)
     names = queue_names(settings, prefix="flask_jobs-")
     return create_through(settings, surroundings, Sqs(names, region=region, endpoint=endpoint))
 
@@ -135,7 +136,8 @@ class Sqs(SqsClient):
     def collect(self) -> list[BrokerMessage]:
         """Return the messages that long polls have received."""
         with self._changed:
-            found, self._arrived = self._arrived, []
+            found = self._arrived
+            self._arrived = []
         self._held += found
         return found
 
@@ -161,7 +163,8 @@ class Sqs(SqsClient):
 
     def requeue_held(self) -> None:
         """Make the held messages visible again."""
-        held, self._held = self._held, []
+        held = self._held
+        self._held = []
         self._set_visibility(held, 0)
 
     def close(self) -> None:

@@ -167,7 +167,8 @@ class SqsClient(Transport):
                 raise NotAccepted(f"the queue's maximum message size is {found.max_size} bytes")
             if len(entries) == BATCH_SIZE or size > left:
                 yield found.url, entries
-                entries, left = [], found.max_size
+                entries = []
+                left = found.max_size
             entry = {"Id": str(len(entries)), "MessageBody": message.text}
             if self.is_fifo(queue):
                 entry |= {"MessageGroupId": queue, "MessageDeduplicationId": message.id}

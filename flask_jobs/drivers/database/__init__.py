@@ -48,7 +48,8 @@ def create_as(driver_class: type[D], settings: ConnectionSettings, surroundings:
     """Create a `driver_class` instance for a connection with ``"driver": "database"``."""
     where = f"JOBS_CONNECTIONS[{settings.name!r}]"
     flags = {key: flag_option(settings, key, default=default) for key, default in _FLAGS.items()}
-    url, user_engine = settings.options.get("url"), settings.options.get("engine")
+    url = settings.options.get("url")
+    user_engine = settings.options.get("engine")
     sources = [key for key in ("url", "engine", "bind") if settings.options.get(key) is not None]
     if len(sources) > 1:
         raise ConfigurationError(f"{where} has {' and '.join(sources)}: give one of them.")
@@ -57,7 +58,8 @@ def create_as(driver_class: type[D], settings: ConnectionSettings, surroundings:
     app_engine = surroundings.app_engine() if url is None and user_engine is None else user_engine
     direct_url = _direct_url(settings, app_engine, where)
     if direct_url is not None and app_engine is not None:
-        context, answer_within = surroundings.context, surroundings.answer_within
+        context = surroundings.context
+        answer_within = surroundings.answer_within
         engine = engine_beside(app_engine, context=context, answer_within=answer_within, direct_url=direct_url)
     elif user_engine is not None and _is_supported(user_engine) and surroundings.answer_within is None:
         engine = user_engine

@@ -70,5 +70,6 @@ class DirectUrl:
             self._raise_error("leads to another database, so workers would miss jobs", "Point it at the same database.")
 
     def _raise_error(self, problem: str, advice: str) -> NoReturn:
-        own, app_side = mask_password(self._engine.url), mask_password(self._app_engine.url)
+        own = mask_password(self._engine.url)
+        app_side = mask_password(self._app_engine.url)
         raise ConfigurationError(f"The direct_url {own} {problem}. The app uses {app_side}. {advice}")

@@ -147,12 +147,14 @@ class FailedJobs(Records, Diagnostics, GroupsFailedJobs, RetriesInPlace, Spreads
     ) -> list[tuple[str, str]]:
         """Retry up to `limit` of the oldest failed jobs whose `position` is at most `upto`, in one transaction."""
         filters = self._filters(queue, name, cause)
-        oldest, chunk = self._failed_statements.oldest[tuple(filters)], {"upto": upto, "limit": min(limit, PORTION)}
+        oldest = self._failed_statements.oldest[tuple(filters)]
+        chunk = {"upto": upto, "limit": min(limit, PORTION)}
         has_records = self.has_records_table()
         with self.writing() as transaction:
             # If several jobs need the same unique key, the first takes it and the next query skips the others.
             while found := transaction.rows(oldest, {**filters, **chunk}):
-                jobs_found, spread = [_Retried._make(row) for row in found], (delay, every)
+                jobs_found = [_Retried._make(row) for row in found]
+                spread = (delay, every)
                 retried_ids, _ = self._put_back(transaction, jobs_found, new_id, spread if delay or every else None)
                 if has_records:
                     self.move_records(transaction, dict(retried_ids))
@@ -330,7 +332,8 @@ class _FailedStatements:
         body_start = sa.func.substr(failed.c.body, constant(1), length)
         retried_columns = [*(failed.c[name] for name in _Retried._fields[:-1]), body_start]
         of_id = failed.c.id == _ID
-        skip_locked, for_update = compile_.dialect.skip_locked, compile_.dialect.for_update
+        skip_locked = compile_.dialect.skip_locked
+        for_update = compile_.dialect.for_update
         by_id = sa.select(*retried_columns).where(of_id).order_by(failed.c.seq.desc())
         page = sa.select(*FAILED_COLUMNS).where(failed.c.seq < parameter("before", sa.BigInteger))
         is_old = failed.c.seq <= parameter("upto", sa.BigInteger)

@@ -120,8 +120,10 @@ def _cursor_of(number: int, row: JobRow) -> _Cursor:
 
 class _ListingStatements:
     def __init__(self, compile_: Compiler) -> None:
-        follows, now = compile_.dialect.follows, compile_.now
-        queue, order = parameter("queue", sa.String), (jobs.c.at, jobs.c.seq)
+        follows = compile_.dialect.follows
+        now = compile_.now
+        queue = parameter("queue", sa.String)
+        order = (jobs.c.at, jobs.c.seq)
         cursor = (parameter("at", sa.Double), parameter("seq", sa.BigInteger))
         low, high = parameter("low", sa.Double), parameter("high", sa.Double)
         in_state = sa.select(now, *JOB_COLUMNS).where(jobs.c.state == parameter("stored_state", sa.SmallInteger))
@@ -130,6 +132,7 @@ class _ListingStatements:
         self.next = compile_(limited(of_queue.where(follows(order, cursor)).order_by(*order)))
         before = of_queue.where(follows(order, cursor, backwards=True))
         self.previous = compile_(limited(before.order_by(*(column.desc() for column in order))))
-        by_queue, at = (jobs.c.queue, *order), compile_.dialect.filtered(jobs.c.at)
+        by_queue = (jobs.c.queue, *order)
+        at = compile_.dialect.filtered(jobs.c.at)
         found = of_state.where(at > now + low, at <= now + high)
         self.of_all = compile_(limited(found.where(follows(by_queue, (queue, *cursor))).order_by(*by_queue)))

@@ -48,7 +48,8 @@ class Notes(DatabaseBase, KeepsSchedules):
         now = self._write_notes(notes)
         self._unswept += len(notes)
         if self._unswept >= _SWEEP_THRESHOLD:
-            limit, self._unswept = 2 * self._unswept, 0
+            limit = 2 * self._unswept
+            self._unswept = 0
             self._delete_old({note.kind for note in notes}, keep, limit)
         return now
 
@@ -178,13 +179,17 @@ def _note_parameters(note: Note, now: float) -> dict[str, object]:
 
 class _NoteStatements:
     def __init__(self, compile_: Compiler) -> None:
-        at, text = parameter("note_at", sa.Double), parameter("note_text", sa.Text)
+        at = parameter("note_at", sa.Double)
+        text = parameter("note_text", sa.Text)
         content = {"text": text, "at": at, "until": parameter("note_until", sa.Double)}
         row = {"kind": _KIND, "key": _KEY, **content}
-        of_kind, of_key, is_live = table.c.kind == _KIND, table.c.key == _KEY, table.c.until > compile_.now
+        of_kind = table.c.kind == _KIND
+        of_key = table.c.key == _KEY
+        is_live = table.c.until > compile_.now
         newest_first = (table.c.at.desc(), table.c.key.desc())
         stored = sa.select(table.c.key, table.c.text, table.c.at, table.c.until, compile_.now - table.c.at)
-        last_at, last_key = parameter("last_at", sa.Double), parameter("last_key", sa.String)
+        last_at = parameter("last_at", sa.Double)
+        last_key = parameter("last_key", sa.String)
         is_next = (table.c.at <= last_at, sa.or_(table.c.at < last_at, table.c.key < last_key))
         page = stored.where(of_kind, table.c.at >= parameter("since", sa.Double), *is_next, is_live)
         names = sa.select(table.c.kind, table.c.key, table.c.at)

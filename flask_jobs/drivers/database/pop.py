@@ -119,7 +119,8 @@ class JobReserver:
         """
         if len(queues) < MANY_QUEUES:
             return queues
-        used, after = {queues[0]}, ""
+        used = {queues[0]}
+        after = ""
         for _ in range(min(32, len(queues) // 8)):
             [(names,)] = read_each([(self._next_queue, {"after": after})])
             after = min((name for name in names if isinstance(name, str)), default="")

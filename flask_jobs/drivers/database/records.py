@@ -42,7 +42,8 @@ class Records(DatabaseBase, WritesRecordsWithin):
             self.require_table(table)
         elif not self.has_records_table():
             return None
-        statements, envelope = self._record_statements, reservation.envelope
+        statements = self._record_statements
+        envelope = reservation.envelope
         new = StoredRecord.new(envelope, new_stamp())
         row = {"record_id": new.job_id, "new_stamp": new.stamp}
         # No flush needed: the first durable commit that depends on the claim also flushes it.
@@ -79,7 +80,8 @@ class Records(DatabaseBase, WritesRecordsWithin):
         """Return the record whose current or original job id is `job_id`."""
         if not self.has_records_table():
             return None
-        statements, row = self._record_statements, {"record_id": job_id}
+        statements = self._record_statements
+        row = {"record_id": job_id}
         found = self.read_autocommit(statements.by_id, row) or self.read_autocommit(statements.by_first_id, row)
         return StoredRecord(*max(found)) if found else None
 
@@ -132,7 +134,8 @@ class Records(DatabaseBase, WritesRecordsWithin):
         self, transaction: Transaction, record: StoredRecord, text: str, seconds: float
     ) -> StoredRecord | None:
         written = replace(record, stamp=new_stamp(), text=text)
-        statements, old = self._record_statements, {"record_id": record.job_id, "old_stamp": record.stamp}
+        statements = self._record_statements
+        old = {"record_id": record.job_id, "old_stamp": record.stamp}
         row = {**old, "new_stamp": written.stamp, "new_text": text, "seconds": seconds}
         if isinstance(transaction, OwnTransaction) or not isinstance(self.dialect, Postgresql):
             return written if transaction.run(statements.write, row) else None
@@ -158,7 +161,8 @@ class _RecordStatements:
             "until": until,
             "text": sa.literal_column("''", sa.Text),
         }
-        of_job, has_stamp = table.c.job_id == job_id, table.c.stamp == parameter("old_stamp", sa.String)
+        of_job = table.c.job_id == job_id
+        has_stamp = table.c.stamp == parameter("old_stamp", sa.String)
         select = sa.select(*RECORD_COLUMNS)
         update = sa.update(table).where(of_job)
         page = select.where(table.c.owner == owner, table.c.first_id > parameter("after", sa.String))

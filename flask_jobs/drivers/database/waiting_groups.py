@@ -15,7 +15,8 @@ from .schema import WAITING, jobs
 from .statements import Transaction, rows_in_chunks
 
 # Lines and partitions per query, and the jobs that a query reads on a server that cannot skip from one to the next.
-_MAX_GROUPS, _MAX_JOBS = 500, 5_000
+_MAX_GROUPS = 500
+_MAX_JOBS = 5_000
 
 # Lines are counted up to this size.
 _MAX_COUNT = 10_000

@@ -136,7 +136,8 @@ class MemoryAdminQueries(Workflows, ReportsJobStates, MeasuresQueues, RemembersE
     def promote(self, job_id: str) -> bool:
         """Make a delayed job due now. Returns whether it was delayed."""
         with self.lock:
-            job, now = self.table.jobs.get(job_id), self.now()
+            job = self.table.jobs.get(job_id)
+            now = self.now()
             is_delayed = job is not None and job.state is State.DELAYED and job.at > now
             if job is not None and is_delayed:
                 self.requeue(job, State.DELAYED, now)
@@ -332,7 +333,8 @@ class MemoryDriver(MemoryAdminQueries, FailedJobs, Notes, Renewable, TracksProgr
 
     def _reserve(self, job: JobRecord, token: str, now: float, *, alone: bool) -> None:
         job.counters = job.counters.plus(attempts=1)
-        job.token, job.alone = token, alone
+        job.token = token
+        job.alone = alone
         job.due = job.at if job.state is State.DELAYED else None
         self.table.put(job, State.RESERVED, now + self.retry_after)
 

@@ -184,7 +184,8 @@ class FailedJobs(Records, GroupsFailedJobs, RetriesInPlace, SpreadsRetries, Find
         self, failure: FailedRecord, new_id: str, due: float | None = None, *, body: str | None = None
     ) -> str | None:
         """Retry the job now or at `due`. If a different job holds its unique key, return the holder's id instead."""
-        old, now = failure.job, self.now()
+        old = failure.job
+        now = self.now()
         envelope = replace(old.envelope, id=new_id, body=body or old.envelope.body, retried_from=old.envelope.id)
         holder = self.take_key(envelope, now)
         if holder is not None:

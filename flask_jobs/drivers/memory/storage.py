@@ -87,7 +87,8 @@ class MemoryBase(KeepsHistory, KeepsLocks, RunsLines, RunsPartitions):
 
     def store_push(self, push: Push, front: float | None = None) -> Pushed:
         """Store the job unless its id or unique key is taken. If `push.front` is set, `front` is its sort position."""
-        envelope, now = push.envelope, self.now()
+        envelope = push.envelope
+        now = self.now()
         if self.is_known(envelope.id, now):
             return Pushed(envelope.id, stored=False)
         holder = self.take_key(envelope, now)
@@ -118,7 +119,8 @@ class MemoryBase(KeepsHistory, KeepsLocks, RunsLines, RunsPartitions):
 
     def requeue(self, job: JobRecord, state: State, at: float) -> None:
         """Put the job in its queue with this state, clear its reservation, and wake workers."""
-        job.token, job.progress = None, None
+        job.token = None
+        job.progress = None
         self.table.put(job, state, at)
         self.lock.notify_all()
 
@@ -335,7 +337,8 @@ class JobTable:
     def put(self, job: JobRecord, state: State, at: float) -> None:
         """Store the job with this state and position."""
         self.remove(job)
-        job.state, job.at = state, at
+        job.state = state
+        job.at = at
         self.jobs[job.envelope.id] = job
         insort(self._positions.setdefault((job.envelope.queue, state), []), job.position)
 

@@ -203,7 +203,8 @@ class Workflows(MemoryBase, HoldsKeys, RunsChains, RunsBatches):
             case End.REMOVED:
                 del self._chains[chain_id]
             case End.FAILED:
-                catch, chain.catch = chain.catch, None
+                catch = chain.catch
+                chain.catch = None
                 if catch is not None:
                     yield self._push_planned(catch)
             case End.DONE | End.SKIPPED if link == len(chain.plan.links):
@@ -212,7 +213,8 @@ class Workflows(MemoryBase, HoldsKeys, RunsChains, RunsBatches):
                 del self._chains[chain_id]
             case End.DONE | End.SKIPPED:
                 following = self._push_planned(chain.plan.links[link])
-                chain.link, chain.job_id = link + 1, following.envelope.id
+                chain.link = link + 1
+                chain.job_id = following.envelope.id
                 if following.holder is not None:
                     del self._chains[chain_id]
                 yield following

@@ -103,7 +103,8 @@ class RedisOutcomes(KeepsHistory):
             self._server.run("UNLINK", *map(self._keys.key, ("refs", "history", "history:tail")))
 
     def _indexed_ids(self, digest: str) -> Iterator[str]:
-        key, end = self._keys.key("refs"), f"({digest}".encode() + b"\xff"
+        key = self._keys.key("refs")
+        end = f"({digest}".encode() + b"\xff"
         while True:
             members = self._server.run("ZREVRANGEBYLEX", key, end, f"[{digest}", "LIMIT", 0, PORTION)
             yield from (decoded(member[len(digest) :]) for member in members)

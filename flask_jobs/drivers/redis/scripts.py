@@ -60,7 +60,8 @@ def load(name: str) -> Script:
 
 
 def _joined_parts(uses: str) -> str:
-    tables, texts = [""], [""]
+    tables = [""]
+    texts = [""]
     for name, opens in _PART.findall(uses):
         if opens:
             tables.append(name)

@@ -100,7 +100,8 @@ def _label_text(ties: Ties) -> str:
 
     No real label starts with that character. Earlier releases treat the whole field as the label, and so preserve it.
     """
-    key, partition = ties.key, ties.partition
+    key = ties.key
+    partition = ties.partition
     if (line := ties.line) is not None:  # stored as a partition, which earlier releases can advance
         partition = Partition(line.queue, line.number, f"{line.limit}:{line.key}")
     if partition is None:
@@ -134,7 +135,8 @@ def followed(job_id: bytes, value: bytes, holder: bytes) -> Followed:
 def stored_chain(chain_id: str, found: Mapping[bytes, bytes]) -> StoredChain | None:
     """Build a chain from its stored fields. Returns None if the chain is missing or corrupt."""
     try:
-        total, link = int(found[b"total"]), int(found[b"link"])
+        total = int(found[b"total"])
+        link = int(found[b"link"])
         planned = [found[b"%d" % number] for number in range(link + 1, total + 1)]
         return StoredChain(
             id=chain_id,
@@ -289,12 +291,14 @@ MAX_CHUNK_BYTES = 8_000_000
 
 def split_pushes(pushes: Sequence[Push]) -> Iterator[Sequence[Push]]:
     """Split the pushes into chunks of at most `PORTION` jobs. Chunks are smaller if the job bodies are large."""
-    start, size = 0, 0
+    start = 0
+    size = 0
     for end, push in enumerate(pushes):
         length = len(push.envelope.body)
         if end > start and (end - start == PORTION or size + length > MAX_CHUNK_BYTES):
             yield pushes[start:end]
-            start, size = end, 0
+            start = end
+            size = 0
         size += length
     if start < len(pushes):
         yield pushes[start:]
@@ -324,7 +328,8 @@ def planned_text(push: Push | None) -> Argument:
 
 def _shared_fields(push: Push) -> tuple[str, str, str, str, str]:
     """Return the fields that jobs may share: queue, front flag, due time, deadline and name."""
-    envelope, due = push.envelope, push.due
+    envelope = push.envelope
+    due = push.due
     if SEPARATOR in envelope.name:
         raise InvalidArgument(f"{envelope.name!r} is not a valid job name: it contains a control character.")
     is_delayed = not (isinstance(due, After) and due.seconds <= 0)

@@ -94,10 +94,12 @@ def _read_jobs(driver: Driver) -> Iterator[Envelope]:
     if not isinstance(driver, Inspectable):
         return
     for queue in driver.queues():
-        after, left = None, _SEARCHED_JOBS
+        after = None
+        left = _SEARCHED_JOBS
         while left > 0 and (page := driver.jobs(queue, after=after, limit=_PAGE)):
             yield from (job.envelope for job in page)
-            after, left = page[-1].envelope.id, left - len(page)
+            after = page[-1].envelope.id
+            left = left - len(page)
 
 
 def _group_by_alias(state: AppState, driver: Driver) -> dict[str, list[Envelope]]:

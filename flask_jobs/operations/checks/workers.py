@@ -21,7 +21,9 @@ _SILENCE_ADVICE = "If the app always chooses the queue at dispatch, add 'unserve
 
 def check_time_limits(deployment: Deployment) -> Iterator[Finding]:
     """Check that timeouts fit within the lease, and an explicit `--timeout` within the grace period."""
-    given, grace, limits = deployment.timeout, deployment.grace, job_timeouts(deployment.state.registry)
+    given = deployment.timeout
+    grace = deployment.grace
+    limits = job_timeouts(deployment.state.registry)
     for bound in (each for each in deployment.configured if not each.driver.runs_inline):
         if bound.name in deployment.plans:  # planning has applied the same rule to each pool
             continue
@@ -141,7 +143,8 @@ def _find_unserved_queues(bound: BoundConnection, pools: Sequence[Mapping[str, A
 
     Without pools, only the connection's own queue is served.
     """
-    registry, queues = bound.state.registry, {pool["name"]: pool["queues"] for pool in pools}
+    registry = bound.state.registry
+    queues = {pool["name"]: pool["queues"] for pool in pools}
     queues = queues or {bound.name: [bound.settings.queue]}
     schedules = registry.schedules.by_name.values()
     # The job behind a `for_each` shares the queue of the rows' job, unless that one is remote.
@@ -156,7 +159,8 @@ def _find_unserved_queues(bound: BoundConnection, pools: Sequence[Mapping[str, A
         elif use.job not in scheduled:  # it may get a queue at dispatch, so the warning can be a false alarm
             unserved.setdefault(("job", use.queue), []).append(use.job)
     if pools:
-        reason, advice = f"no pool of connection {bound.name} serves", "Add the queue to a pool in JOBS_POOLS."
+        reason = f"no pool of connection {bound.name} serves"
+        advice = "Add the queue to a pool in JOBS_POOLS."
     else:
         used = ",".join(dict.fromkeys([bound.settings.queue, *(queue for _, queue in unserved)]))
         reason = "this worker does not serve"

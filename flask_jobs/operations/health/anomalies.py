@@ -47,7 +47,10 @@ class Baseline:
 
 def check_anomalies(snapshot: Snapshot) -> list[Finding]:
     """Compare the `RECENT` window with the last day."""
-    now, deployed, minutes, causes = snapshot.now, snapshot.deployed_ago, snapshot.recent, snapshot.causes
+    now = snapshot.now
+    deployed = snapshot.deployed_ago
+    minutes = snapshot.recent
+    causes = snapshot.causes
     deployed_at = None if deployed is None else now - deployed
     baseline = compute_baseline(snapshot.hours, sum_stats(minutes.values()), deployed_at=deployed_at)
     recovered = {cause.key for cause in causes if _has_succeeded_since(cause, minutes)}
@@ -65,7 +68,8 @@ def _has_succeeded_since(cause: FailureCause, minutes: Mapping[float, Stats]) ->
 
 def compute_baseline(hours: Mapping[float, Stats], recent: Stats, *, deployed_at: float | None) -> Baseline:
     """Compute the baseline from hourly and recent statistics."""
-    day, before = sum_stats(hours.values()), Counter[str]()
+    day = sum_stats(hours.values())
+    before = Counter[str]()
     for begins, stats in hours.items():
         if deployed_at is not None and begins + HOUR <= deployed_at:
             before.update(stats.causes)
@@ -123,7 +127,8 @@ def check_runs(
         problem = f"{title}: it has been running for {duration(seconds)} on {host} (job {job.id}); {why}."
         advice = f"Stop it with `flask jobs stop {job.id}`."
         if job.waits_for_database_lock:
-            problem, advice = f"{problem} It is {job.lock_wait}.", DATABASE_LOCK_ADVICE
+            problem = f"{problem} It is {job.lock_wait}."
+            advice = DATABASE_LOCK_ADVICE
         elif job.progressed_ago is not None:
             problem += f" It has made no progress for {duration(job.progressed_ago)}."
         yield Finding("long-job", problem, advice, job.id, title=title)

@@ -71,7 +71,8 @@ def is_advancing(
     line: StoredLine, holders: Sequence[str], *, supervisors: Sequence[SupervisorReport], recent: Stats, within: float
 ) -> bool:
     """Whether a job of this line has started or made progress in the last `within` seconds. False if unknown."""
-    queue, name = line.line.queue, line.next_job.name
+    queue = line.line.queue
+    name = line.next_job.name
     if queue not in served_queues(supervisors):
         return False
     running = [(job, job.quiet_seconds + one.seconds_ago <= within) for one in supervisors for job in one.jobs]

@@ -55,7 +55,8 @@ def _count_waiting(snapshot: Snapshot) -> int:
 
 
 def _describe(stopped: Sequence[StoppedPartition], now: float) -> Finding:
-    first, total = stopped[0], sum(partition.waiting for partition in stopped)
+    first = stopped[0]
+    total = sum(partition.waiting for partition in stopped)
     jobs = "1 job is" if first.waiting == 1 else f"{first.waiting:,} jobs are"
     title = f"Stopped partition in queue {first.queue}"
     problem = f"{jobs} blocked by {first.name}, which failed {relative(min(first.failed_at, now - 1), now)}."

@@ -69,7 +69,8 @@ def deployed_ago(supervisors: Sequence[SupervisorReport], notes: NoteAccess, *, 
 
 
 def _read_queues(bound: BoundConnection, notes: NoteAccess, *, now: float, last_hour: bool) -> Snapshot:
-    driver, host_time = bound.require(Inspectable), clock.now()
+    driver = bound.require(Inspectable)
+    host_time = clock.now()
     supervisors = read_heartbeats(notes)
     levels = recent_queue_sizes(notes, now=now) if last_hour else None
     minutes = read_stats(notes, since=now - (HOUR if last_hour else RECENT))
@@ -90,7 +91,8 @@ def _read_queues(bound: BoundConnection, notes: NoteAccess, *, now: float, last_
 
 
 def _add_schedules(snapshot: Snapshot, bound: BoundConnection) -> Snapshot:
-    registry, declared = bound.state.registry, bound.state.schedules(bound.name)
+    registry = bound.state.registry
+    declared = bound.state.schedules(bound.name)
     schedules = read_schedules(bound, now=snapshot.now) if declared else []
     overruns = {
         registry.name_of(one.schedule.kind): snapshot.now - one.last[0].at + snapshot.late_after(bound.settings.queue)

@@ -24,7 +24,8 @@ from .successes import check_successes
 
 def assess(snapshot: Snapshot) -> tuple[list[Finding], Mapping[str, NameOutcomes]]:
     """Return the findings, worst first, and the outcomes that the leader must remember for the next check."""
-    supervisors, has_late_jobs = snapshot.supervisors, partial(has_stranded_jobs, snapshot)
+    supervisors = snapshot.supervisors
+    has_late_jobs = partial(has_stranded_jobs, snapshot)
     findings = [
         *check_progress(snapshot),
         *check_heartbeats(supervisors, retry_after=snapshot.connection.retry_after, has_late_jobs=has_late_jobs),
@@ -54,7 +55,8 @@ def check_progress(snapshot: Snapshot) -> list[Finding]:
 
 def _check_discarded(snapshot: Snapshot) -> Iterator[Finding]:
     for name, at in snapshot.discarded.items():
-        title, ago = f"{name} jobs are being lost", duration(max(snapshot.now - at, 1.0))
+        title = f"{name} jobs are being lost"
+        ago = duration(max(snapshot.now - at, 1.0))
         problem = f"{title}: the transaction that dispatched them was not committed. The latest was {ago} ago."
         advice = (
             "Add the missing commit(), or call rollback() to drop the jobs. The app's log names the endpoint or job."

@@ -21,7 +21,8 @@ from .stalls import find_dropped_ticks
 from .successes import GRACE
 
 # The maximum number of jobs that one check looks up for each rule, and the maximum number of partitions.
-_MAX_LOOKUPS, _MAX_PARTITIONS = 20, 5
+_MAX_LOOKUPS = 20
+_MAX_PARTITIONS = 5
 
 
 def add_jobs(snapshot: Snapshot, driver: Inspectable, notes: NoteAccess) -> Snapshot:
@@ -48,7 +49,8 @@ def _choose_postponed(
 ) -> set[str]:
     if not any(queue.size.delayed or queue.size.ready or queue.size.reserved for queue in snapshot.queues):
         return set()
-    known_ids, failing = {job.envelope.id for job in known}, find_failing_names(snapshot)
+    known_ids = {job.envelope.id for job in known}
+    failing = find_failing_names(snapshot)
     noted = (job for job in read_postponed(notes, now=snapshot.now) if job.id not in known_ids)
     oldest_first = sorted(noted, key=lambda job: job.since)
     retries = [job for job in oldest_first if job.is_retry]

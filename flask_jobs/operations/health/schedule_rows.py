@@ -23,7 +23,9 @@ from .failures import IN_A_ROW, name_error
 from .snapshot import RowRuns, Snapshot
 
 # How many failed jobs and rows of a schedule are examined, and how many jobs of any name for each row.
-_MAX_FAILURES, _MAX_ROWS, _MAX_JOBS = 200, 5, 500
+_MAX_FAILURES = 200
+_MAX_ROWS = 5
+_MAX_JOBS = 500
 
 
 def read_row_runs(bound: BoundConnection, schedules: Sequence[ScheduleStatus]) -> Iterator[RowRuns]:
@@ -72,7 +74,8 @@ def _has_failed_in_a_row(runs: RowRuns) -> bool:
 
 
 def _describe(name: str, rows: Sequence[RowRuns], others: Sequence[Finding]) -> Finding:
-    title, latest = f"Schedule {name} has rows that keep failing", rows[0].failures[0]
+    title = f"Schedule {name} has rows that keep failing"
+    latest = rows[0].failures[0]
     listed = ", ".join(str(runs.row)[:200] for runs in rows) + (
         " and possibly others" if len(rows) == _MAX_ROWS else ""
     )

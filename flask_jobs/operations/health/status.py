@@ -143,7 +143,8 @@ def read_findings(
 
 def read_queue_findings(bound: BoundConnection, snapshot: Snapshot, notes: NoteAccess) -> list[Finding]:
     """Return the alerts of the snapshot's only queue."""
-    driver, (queue,) = bound.require(Inspectable), snapshot.queues
+    driver = bound.require(Inspectable)
+    (queue,) = snapshot.queues
     findings = check_progress(add_progress(snapshot, bound, notes))
     if queue.size.waiting:
         # A scan covers the whole store, so whether to reuse the leader's result depends on the sizes of all queues.

@@ -56,7 +56,9 @@ def check_successes(snapshot: Snapshot, others: Sequence[Finding]) -> tuple[list
     """
     if snapshot.outcomes is None:
         return [], {}
-    outcomes, now, findings = dict(snapshot.outcomes), snapshot.now, []
+    outcomes = dict(snapshot.outcomes)
+    now = snapshot.now
+    findings = []
     pending = _find_pending(snapshot, outcomes)
     failing = {one.job_name for one in others if one.kind in ("failing-attempts", "new-failure", "rising-failure")}
     explained = {one.job_name for one in others}
@@ -79,7 +81,8 @@ def check_successes(snapshot: Snapshot, others: Sequence[Finding]) -> tuple[list
 
 
 def _is_overdue(snapshot: Snapshot, setbacks: Sequence[_Setback], after: float) -> bool:
-    now, threshold = snapshot.now, snapshot.late_after(setbacks[0].queue)
+    now = snapshot.now
+    threshold = snapshot.late_after(setbacks[0].queue)
     if sum(setback.lost for setback in setbacks) >= IN_A_ROW and now - after > threshold:
         return True
     return any(now - max(after, setback.since) > setback.grace + threshold for setback in setbacks)
@@ -87,7 +90,8 @@ def _is_overdue(snapshot: Snapshot, setbacks: Sequence[_Setback], after: float) 
 
 def _find_expired(snapshot: Snapshot, name: str, last: NameOutcomes) -> Iterator[_Setback]:
     if last.expired and (name in snapshot.scheduled_names or snapshot.now - last.last_expired_at < _REPORT_EXPIRED_FOR):
-        cause, advice = "its jobs expire before they run", "Add workers to its queue, or increase its `expires`."
+        cause = "its jobs expire before they run"
+        advice = "Add workers to its queue, or increase its `expires`."
         yield _Setback(last.first_expired_at, last.expired_queue, cause, advice, last.expired)
 
 
@@ -129,7 +133,8 @@ def _find_setback(job: StoredJob, last: NameOutcomes) -> _Setback | None:
     setback = partial(
         _Setback, since, job.envelope.queue, advice=advice, pending_id=job.envelope.id, is_truncated=is_truncated
     )
-    latest, hold = entries[0], hold_of(entries[0])
+    latest = entries[0]
+    hold = hold_of(entries[0])
     if hold in OUTAGES:  # one alert covers all names
         return None
     if history.failing_since(job.history) and (error := latest_error(job)) is not None:

@@ -32,7 +32,8 @@ PAGE = 20
 """The initial page size. It is small because a job body may be a megabyte."""
 
 # The approximate size limit for later pages, and the maximum factor by which the page size grows each time.
-_PAGE_BYTES, _GROWTH = 10_000_000, 8
+_PAGE_BYTES = 10_000_000
+_GROWTH = 8
 
 # The time budget for grouping failed jobs. Any remaining jobs are grouped by the next call.
 _GROUP_SECONDS = 0.5
@@ -152,7 +153,8 @@ def read_failures_by_name(driver: Driver, names: Sequence[str], *, limit: int) -
     if len(names) == 1:
         return {names[0]: driver.failed(name=names[0], limit=limit)}
     page_size = min(limit * len(names), PORTION)
-    newest, found = driver.failed(limit=page_size), {}
+    newest = driver.failed(limit=page_size)
+    found = {}
     for name in names:
         own = [job for job in newest if job.name == name][:limit]
         is_complete = len(newest) < page_size or len(own) == limit
@@ -214,13 +216,16 @@ def first_matches(
     these limits. The time starts at the first row, because some drivers must first read a page of every queue.
     """
     matches: list[dict[str, Any]] = []
-    read, last, deadline = 0, None, float("inf")
+    read = 0
+    last = None
+    deadline = float("inf")
     for row in rows:
         if len(matches) == limit or (len(matches) < read and clock.monotonic() > deadline):
             return Page(matches, last, read)
         if not read:
             deadline = clock.monotonic() + (seconds or _SEARCH_SECONDS)
-        read, last = read + 1, row
+        read = read + 1
+        last = row
         if row["is_match"]:
             matches.append(row)
         if read == (scan or SEARCHED_JOBS):
@@ -243,7 +248,8 @@ def read_causes(driver: Driver, *, limit: int = 50, with_latest: bool = True) ->
 
 def group_new_failures(driver: Driver, *, seconds: float = _GROUP_SECONDS) -> int:
     """Assign causes to ungrouped failed jobs for about `seconds`, and return how many were grouped."""
-    deadline, total = clock.monotonic() + seconds, 0
+    deadline = clock.monotonic() + seconds
+    total = 0
     while isinstance(driver, GroupsFailedJobs) and (grouped := driver.group_failed()):
         total += grouped
         if clock.monotonic() >= deadline:

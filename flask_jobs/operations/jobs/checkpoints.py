@@ -139,7 +139,8 @@ def _name_redactor(
     # A retry may have edited the arguments that the names were derived from.
     if body is None or (record is not None and record.first_id != record.job_id):
         return lambda _: HIDDEN
-    envelope, serializer = Envelope("", name, "", body), bound.state.serializer
+    envelope = Envelope("", name, "", body)
+    serializer = bound.state.serializer
     return serializer.redactor(envelope) or (str if serializer.open_fields(envelope) else lambda _: HIDDEN)
 
 

@@ -162,7 +162,8 @@ def is_annotated_as(cls: type[Job], field: str, value: object) -> bool:
 
 
 def _keep_type(old: Any, raw: object) -> object:
-    kind, value = type(old), raw.value if isinstance(raw, FieldText) else raw
+    kind = type(old)
+    value = raw.value if isinstance(raw, FieldText) else raw
     if old is None or raw is None:
         return value
     if kind is dict and isinstance(value, dict):
@@ -233,7 +234,8 @@ def _annotation(function: Callable[..., object], field: str) -> object:
 def _convert(kind: Any, raw: object) -> object:
     """Convert the value to this type. A non-string JSON value is left unchanged if the type accepts it."""
     kind = getattr(kind, "__supertype__", getattr(kind, "__value__", kind))
-    origin, parts = typing.get_origin(kind), typing.get_args(kind)
+    origin = typing.get_origin(kind)
+    parts = typing.get_args(kind)
     if origin in (typing.Union, types.UnionType):
         return _convert_to_union(parts, raw)
     if origin is typing.Literal:

@@ -109,7 +109,8 @@ def scan_retries(
     Matching rows have "retry" and "envelope" keys. `cause` may be a prefix. No store has an index of retries, because
     maintaining one would slow down every failed attempt.
     """
-    driver, read_fields = bound.require(Inspectable), bound.state.serializer.open_fields
+    driver = bound.require(Inspectable)
+    read_fields = bound.state.serializer.open_fields
 
     def row(job: StoredJob) -> dict[str, Any]:
         retry = Retry.of(redact(job)) if name in (None, job.name) else None

@@ -111,7 +111,8 @@ def parse_row(text: str, registry: Registry) -> tuple[str, ...]:
     exact = [model for model in models if text.startswith((f"{model}:", f"{model}#"))]
     keys = []
     for model in exact or models:
-        name, short_name = re.escape(model), re.escape(re.split("[.:/]", model)[-1])
+        name = re.escape(model)
+        short_name = re.escape(re.split("[.:/]", model)[-1])
         pattern = rf"(?:{name}|{short_name})(?P<table>{TABLE_SEPARATOR}[^:#]+)?(?:[:#]|=(?:{name}#)?)(?P<key>.*)"
         if (found := re.fullmatch(pattern, text, re.IGNORECASE | re.DOTALL)) is None:
             continue

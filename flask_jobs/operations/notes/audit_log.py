@@ -20,10 +20,12 @@ logger = logging.getLogger(__name__)
 
 
 # Maximum number of job ids per entry, and per note that lists the other jobs of a deletion.
-_MAX_LISTED_IDS, _IDS_PER_NOTE = 20, 500
+_MAX_LISTED_IDS = 20
+_IDS_PER_NOTE = 500
 
 # Maximum lengths, in characters.
-_MAX_NAME_LENGTH, _MAX_REASON_LENGTH = 200, 500
+_MAX_NAME_LENGTH = 200
+_MAX_REASON_LENGTH = 500
 
 
 @dataclass(frozen=True, slots=True)

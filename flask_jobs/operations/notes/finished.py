@@ -23,10 +23,12 @@ MAX_FINISHED = 10_000
 """The maximum number of finished jobs per connection, across all supervisors."""
 
 
-_JOBS_PER_NOTE, _SECONDS_PER_NOTE = 150, 60.0
+_JOBS_PER_NOTE = 150
+_SECONDS_PER_NOTE = 60.0
 
 # Page sizes, in notes.
-_PAGE_SIZE, _BODY_PAGE_SIZE = 20, 100
+_PAGE_SIZE = 20
+_BODY_PAGE_SIZE = 100
 
 # Tolerance between the timestamps of a job and its body, in seconds.
 _ROUNDING = 0.001
@@ -104,7 +106,8 @@ class FinishedNotes:
         """Record the attempts that finished their jobs, and return the notes to write."""
         now = clock.monotonic()
         refill = (now - self._refilled_at) * self.max_jobs / 2 / self._keep
-        self._tokens, self._refilled_at = min(self._tokens + refill, self.max_jobs / 2), now
+        self._tokens = min(self._tokens + refill, self.max_jobs / 2)
+        self._refilled_at = now
         if self._tokens < 1:
             return []
         finished = [attempt for attempt in attempts if attempt.outcome in (DONE, SKIPPED)]
@@ -126,7 +129,8 @@ class FinishedNotes:
         """Add as many jobs as fit, and return the count. Starts a new note if the current note is full or too old."""
         first = _ended_at(chosen[0])
         if self._size >= _JOBS_PER_NOTE or (self._size and first - self._first > _SECONDS_PER_NOTE):
-            self._number, self._size = self._number + 1, 0
+            self._number = self._number + 1
+            self._size = 0
             self._parts.clear()
             self._names.clear()
         if not self._size:
@@ -252,7 +256,8 @@ def _parse(note: StoredNote) -> Iterator[EndedJob]:
             due, start, seconds, *more = (
                 number / 1e6 for number in microseconds[:4] if isinstance(number, int | float)
             )
-            host, has_expired = document["host"], _EXPIRED in microseconds
+            host = document["host"]
+            has_expired = _EXPIRED in microseconds
             yield EndedJob(job_id, name, queue, outcome, attempts, due, start, seconds, host, sum(more), has_expired)
     except (ValueError, KeyError, TypeError):
         return

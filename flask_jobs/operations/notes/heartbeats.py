@@ -33,7 +33,8 @@ LONG_RUN = 60.0
 
 
 # Seconds between heartbeats, and between checks for changed workers.
-_REPORT_INTERVAL, _POLL_INTERVAL = 10.0, 1.0
+_REPORT_INTERVAL = 10.0
+_POLL_INTERVAL = 1.0
 
 
 READ_REPORTS = 1_000
@@ -198,7 +199,8 @@ class SupervisorHeartbeat(RunsPeriodically):
         )
 
     def _write_if_due(self) -> None:
-        report, now = self._report(), clock.monotonic()
+        report = self._report()
+        now = clock.monotonic()
         states = [replace(worker, jobs=(), memory=None, done=None) for worker in report.workers]
         # Report the end of a long job promptly, because `status` alerts on it.
         long = [job.id for job in report.jobs if job.seconds >= LONG_RUN]
@@ -216,11 +218,13 @@ class SupervisorHeartbeat(RunsPeriodically):
         if changing == self._written and now - self._written_at < _REPORT_INTERVAL:
             return
         # A failed write is retried at the normal interval, because the outage may be a long one.
-        self._written, self._written_at = changing, now
+        self._written = changing
+        self._written_at = now
         self._write(report)
 
     def _write(self, report: SupervisorReport) -> None:
-        text, listed = _text(report), 0
+        text = _text(report)
+        listed = 0
         try:
             if NoteAccess(self._driver).write_if_possible(HEARTBEATS, {report.key: text}):
                 self._key = report.key
@@ -282,7 +286,8 @@ def check_heartbeats(
 
 
 def _describe_deaths(host: str, deaths: Sequence[WorkerDeath]) -> Finding:
-    title, last = f"Workers on {host} keep crashing", min(deaths, key=lambda death: death.seconds_ago)
+    title = f"Workers on {host} keep crashing"
+    last = min(deaths, key=lambda death: death.seconds_ago)
     problem = f"{title}: {len(deaths)} have died in ten minutes. The last one {last.cause}."
     advice = "Check the log of `flask jobs work` for the jobs they were running."
     if blocked := sum(death.was_blocked for death in deaths):
@@ -308,7 +313,8 @@ def _replaces(new: SupervisorReport, old: SupervisorReport) -> bool:
 def _silence(report: SupervisorReport, retry_after: float) -> Finding:
     left = retry_after - report.seconds_ago
     jobs = f"will be requeued within {duration(left)}" if left > 0 else "have been requeued"
-    title, silence = f"Host {report.host} is not reporting", duration(report.seconds_ago)
+    title = f"Host {report.host} is not reporting"
+    silence = duration(report.seconds_ago)
     problem = f"{title}: supervisor {report.pid} sent its last heartbeat {silence} ago. Its jobs {jobs}."
     advice = "Check that the host is up and can reach the store, then restart `flask jobs work` on it."
     return Finding("silent-host", problem, advice, report.host, title=title)
@@ -401,7 +407,8 @@ def _worker(values: dict[str, Any]) -> WorkerReport:
         )
         for job in values.get("jobs", ())
     )
-    is_ready, is_paused = bool(values.get("is_ready", True)), bool(values.get("is_paused"))
+    is_ready = bool(values.get("is_ready", True))
+    is_paused = bool(values.get("is_paused"))
     memory, done = (None if values.get(key) is None else int(values[key]) for key in ("memory", "done"))
     return WorkerReport(
         int(values["number"]),

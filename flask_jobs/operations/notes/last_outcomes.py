@@ -61,7 +61,9 @@ class NameOutcomes:
     def add_success(self, at: float) -> None:
         """Record a success, which clears whatever preceded it."""
         if at > self.succeeded_at:
-            self.succeeded_at, self.is_reported, self.pending_id = at, False, ""
+            self.succeeded_at = at
+            self.is_reported = False
+            self.pending_id = ""
             if at >= self.first_expired_at:
                 self.expired, self.first_expired_at = int(self.last_expired_at > at), self.last_expired_at
 
@@ -74,7 +76,8 @@ class NameOutcomes:
         if not self.expired:
             self.first_expired_at = first_at
         self.expired = self.expired + count if first_at > known_until else max(self.expired + 1, count)
-        self.last_expired_at, self.expired_queue = jobs.last_at, jobs.queue
+        self.last_expired_at = jobs.last_at
+        self.expired_queue = jobs.queue
 
 
 class LastOutcomes:
@@ -94,7 +97,8 @@ class LastOutcomes:
             with suppress(ValueError, KeyError, TypeError, AttributeError):  # written by a different release
                 document = json.loads(note.text)
                 self.by_name.update({name: NameOutcomes(*row[:9]) for name, row in document["names"].items()})
-                self.known_since, self._read_until = float(document["since"]), min(now, document["until"])
+                self.known_since = float(document["since"])
+                self._read_until = min(now, document["until"])
                 self._discarded_at = float(document.get("discarded", 0))
                 self.discarded = {name: at for name, at in document.get("lost", {}).items() if now - at < HOUR}
         self._stored = {name: replace(last) for name, last in self.by_name.items()}, dict(self.discarded)

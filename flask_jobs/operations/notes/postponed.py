@@ -18,7 +18,8 @@ from .kinds import POSTPONED_JOBS, NoteAccess
 READ_SAMPLES = 50
 """The maximum number of notes read."""
 
-_PER_NAME, _MAX_JOBS = 3, 100
+_PER_NAME = 3
+_MAX_JOBS = 100
 
 # Seconds for which a job stays in the sample after it is due. By then, a job that is still stuck has been seen again.
 _MARGIN = 30.0
@@ -46,7 +47,8 @@ class PostponedSample:
         now = 0.0
         for attempt in attempts:
             if attempt.postponed is not None:
-                job, now = PostponedJob(*attempt[:2], attempt.outcome == RETRIED, *attempt.postponed), attempt.started
+                job = PostponedJob(*attempt[:2], attempt.outcome == RETRIED, *attempt.postponed)
+                now = attempt.started
                 group = self._groups.setdefault((attempt.queue, job.name, job.is_retry), [])
                 others = [other for other in group if other.id != job.id and other.until + _MARGIN > now]
                 group[:] = sorted([*others, job], key=lambda each: each.since)[:_PER_NAME]

@@ -31,7 +31,8 @@ _FAILED = ""
 
 
 # The snapshot interval in seconds. If this multiple of the counting time is longer, it is used instead.
-_SNAPSHOT_INTERVAL, _COST_MULTIPLIER = 28.0, 50.0
+_SNAPSHOT_INTERVAL = 28.0
+_COST_MULTIPLIER = 50.0
 
 _MAX_QUEUES = 500
 
@@ -69,7 +70,8 @@ class QueueSizeRecorder:
         """The number of failed jobs at the last snapshot."""
 
     def __call__(self) -> None:
-        driver, began = self._driver, clock.monotonic()
+        driver = self._driver
+        began = clock.monotonic()
         if began < self._due or not isinstance(driver, KeepsNotes):
             return
         snapshots = {queue: astuple(driver.size(queue)) for queue in driver.queues()[:_MAX_QUEUES]}

@@ -34,7 +34,8 @@ MAX_JOBS = 200
 
 _MAX_CAUSES = 200
 
-MINUTE, HOUR = 60.0, 3_600.0
+MINUTE = 60.0
+HOUR = 3_600.0
 
 Row = Sequence[Any]
 """A stored `JobStats`: queue, name, outcomes, wait buckets and sum, run buckets and sum, longest wait and run.
@@ -83,13 +84,15 @@ class Histogram:
         """Estimate a quantile in seconds by interpolation. Return None if there are no values."""
         # The values in a bucket cannot exceed its lower bound by more than the combined excess of all values.
         excess = self.seconds - sum(map(mul, self.counts, (0.0, *BOUNDS)))
-        rank, low = math.ceil(share * self.total), 0.0
+        rank = math.ceil(share * self.total)
+        low = 0.0
         for count, bound in zip(self.counts, (*BOUNDS, math.inf), strict=True):
             if 0 < rank <= count:
                 if math.isinf(width := min(bound, self.longest) - low):
                     return low
                 return low + min(width * rank / count, excess / (count - rank + 1) if excess > 0 else width)
-            rank, low = rank - count, bound
+            rank = rank - count
+            low = bound
         return None
 
 
@@ -146,12 +149,18 @@ class Stats:
 
     def add(self, attempts: Iterable[EndedAttempt]) -> None:
         """Add these attempts to the statistics."""
-        last, outcomes, waits, runs = None, Counter[str](), Histogram(), Histogram()
+        last = None
+        outcomes = Counter[str]()
+        waits = Histogram()
+        runs = Histogram()
         # Inlined, because the supervisor runs this for every job.
         for _, name, queue, outcome, _, due, started, seconds, cause, _, earlier, _, has_expired in attempts:
             if last != (queue, name):
-                last, stats = (queue, name), self._at(queue, name)
-                outcomes, waits, runs = stats.outcomes, stats.waits, stats.runs
+                last = (queue, name)
+                stats = self._at(queue, name)
+                outcomes = stats.outcomes
+                waits = stats.waits
+                runs = stats.runs
             outcomes[outcome] += 1
             if outcome in _TIMED:
                 seconds += earlier  # a resumed job's run time is its total
@@ -206,7 +215,8 @@ class Stats:
         found = self._jobs.get((queue, name))
         if found is None:
             if len(self._jobs) >= MAX_JOBS:
-                queue, name = (queue if len(self._jobs) < 2 * MAX_JOBS else OTHERS), OTHERS
+                queue = queue if len(self._jobs) < 2 * MAX_JOBS else OTHERS
+                name = OTHERS
             found = self._jobs.setdefault((queue, name), JobStats())
         return found
 
@@ -260,7 +270,8 @@ def _count_expired(row: Row) -> int:
 
 def _load_row(outcomes: Mapping[str, int], *numbers: Any, expired: int) -> JobStats:
     """Parse the columns that follow the queue and job name. Rows from earlier releases lack the two maximums."""
-    waits, runs = _histogram(*numbers[:2], *numbers[4:5]), _histogram(*numbers[2:4], *numbers[5:])
+    waits = _histogram(*numbers[:2], *numbers[4:5])
+    runs = _histogram(*numbers[2:4], *numbers[5:])
     return JobStats(Counter(outcomes), waits, runs, expired)
 
 
@@ -319,7 +330,8 @@ def _read(reader: NoteAccess, span: float, *, since: float, rows: Sequence[Store
 
 def read_rows(reader: NoteAccess, *, since: float, span: float) -> Iterator[tuple[float, Row]]:
     """Yield the stored rows that `read_stats` is based on, with their timestamps. Add them up with `sum_rows`."""
-    raw, rolled_up = reader.newest(RAW_STATS, since=since, limit=PORTION), set()
+    raw = reader.newest(RAW_STATS, since=since, limit=PORTION)
+    rolled_up = set()
     for note in (*reader.newest(_ROLLUPS[span], since=since, limit=PORTION), *raw):
         with suppress(ValueError, KeyError, TypeError, AttributeError):  # an unknown format
             document = json.loads(note.text)

@@ -30,7 +30,8 @@ FORK_SERVER_VARIABLE = "_TEMPLATE_OF_FLASK_JOBS"
 _PATIENCE = 5.0
 
 # The maximum size of a message in bytes, and the maximum number of file descriptors per message.
-_LONGEST, _FILES = 131_072, 8
+_LONGEST = 131_072
+_FILES = 8
 
 # Linux's `PR_SET_CHILD_SUBREAPER`.
 _SET_SUBREAPER = 36
@@ -112,7 +113,8 @@ class ForkServer:
         """Shut down the server. Its workers keep running."""
         if self._connection is not None:
             self._connection.close()
-        self._connection, self.pid = None, 0
+        self._connection = None
+        self.pid = 0
 
 
 def requested_connection(environment: MutableMapping[str, str] = os.environ) -> socket.socket | None:

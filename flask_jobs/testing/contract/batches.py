@@ -221,7 +221,8 @@ class RunsBatchesContract(PruningContract):
         assert _stored(driver, plan).callbacks == 0
 
     def test_members_settled_in_one_call_are_all_counted(self, driver: _Batches) -> None:
-        plan, other = _push_batch(driver, 20), _push_batch(driver, 5)
+        plan = _push_batch(driver, 20)
+        other = _push_batch(driver, 5)
         reservations = pop(driver, room=room_for()).reservations
 
         settled = driver.settle([Ack(one, skipped=index % 4 == 0) for index, one in enumerate(reservations)])
@@ -401,7 +402,8 @@ class RunsBatchesContract(PruningContract):
 
 def _settle_in_parallel(shares: Sequence[tuple[Driver, Sequence[Reservation]]]) -> list[str]:
     """Settle each worker's reservations concurrently, and return the names of the pushed callbacks."""
-    barrier, followed = threading.Barrier(len(shares)), list[str]()
+    barrier = threading.Barrier(len(shares))
+    followed = list[str]()
 
     def settle(worker: Driver, share: Sequence[Reservation]) -> None:
         barrier.wait(timeout=10)

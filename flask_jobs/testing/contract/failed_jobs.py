@@ -77,7 +77,8 @@ class StoresFailedJobsContract(Contract):
         self, driver: StoresFailedJobs, second: StoresFailedJobs
     ) -> None:
         (old_id,) = failed_jobs(driver, 1)
-        old, fresh = existing(driver.find_failed(old_id)), new_id()
+        old = existing(driver.find_failed(old_id))
+        fresh = new_id()
 
         retried = driver.retry(old_id, fresh)
 

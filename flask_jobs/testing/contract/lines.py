@@ -47,7 +47,8 @@ class LinesContract(Contract):
         return driver
 
     def test_only_the_heads_of_each_line_are_popped(self, lines: RunsLines, second: Driver) -> None:
-        many, few = push_in(lines, line(3), 10), push_in(second, line(3, customer=8), 1)
+        many = push_in(lines, line(3), 10)
+        few = push_in(second, line(3, customer=8), 1)
 
         popped = pop_all(lines)
 
@@ -102,7 +103,8 @@ class LinesContract(Contract):
         assert id_list(pop_all(lines)) == ids[:1]
 
     def test_a_head_that_is_blocked_by_another_lock_changes_lines(self, lines: RunsLines) -> None:
-        first, other = push_in(lines, line(1), 2), push_in(lines, line(1, customer=8), 1)
+        first = push_in(lines, line(1), 2)
+        other = push_in(lines, line(1, customer=8), 1)
         moved, holder = pop_all(lines)
 
         lines.settle([blocked(moved, line(1, customer=8))])
@@ -136,7 +138,8 @@ class LinesContract(Contract):
 
     def test_a_retried_job_goes_into_the_queue_and_joins_the_line_when_blocked(self, lines: StoresFailedJobs) -> None:
         skip_unless(lines, StoresFailedJobs)
-        ids, new_id = push_in(lines, line(1), 2), envelope().id
+        ids = push_in(lines, line(1), 2)
+        new_id = envelope().id
         lines.settle([fail(pop_one(lines))])
         lines.retry(ids[0], new_id)
         head, retried = pop_all(lines)
@@ -149,7 +152,8 @@ class LinesContract(Contract):
         assert id_list(pop_all(lines)) == [ids[1], new_id]
 
     def test_lines_with_waiting_jobs_are_listed_oldest_first(self, lines: RunsLines) -> None:
-        older, newer = push_in(lines, line(2, customer=9), 5), push_in(lines, line(1), 2)
+        older = push_in(lines, line(2, customer=9), 5)
+        newer = push_in(lines, line(1), 2)
         push_in(lines, line(1, customer=8), 1)
 
         found = [(one.line, one.waiting, one.next_job.envelope.id) for one in lines.lines()]

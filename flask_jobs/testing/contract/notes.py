@@ -68,7 +68,8 @@ class KeepsNotesContract(Contract):
         written = [note(f"{number % 4}-{number}", at=At(now + number % 4), seconds=60.0) for number in range(20)]
         driver.write_notes(written)
 
-        pages, before = [], None
+        pages = []
+        before = None
         while page := driver.notes("roster", before=before, limit=3):
             pages.append([found.key for found in page])
             before = page[-1].at, page[-1].key

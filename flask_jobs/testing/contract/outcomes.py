@@ -16,7 +16,8 @@ from ...driver.pushes import BATCH_PARTS, BatchPush, ChainPush, Push, Role
 from .arranging import existing, prefetch, push_and_fail, skip_unless
 from .support import Advance, Contract, envelope, fail, pop, pop_one, release
 
-_ROW, _OTHER_ROW = digest_of("row:order:1234"), digest_of("row:order:1235")
+_ROW = digest_of("row:order:1234")
+_OTHER_ROW = digest_of("row:order:1235")
 _KEY = Key("k" * 64, "invoice:7")
 
 

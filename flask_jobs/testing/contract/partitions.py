@@ -116,7 +116,8 @@ class RunsPartitionsContract(LinesContract):
         assert id_list(exchange.popped.reservations) == ids[1:]
 
     def test_held_reservations_include_the_partition(self, driver: Driver) -> None:
-        job, token = partitioned(stops=True), new_id()
+        job = partitioned(stops=True)
+        token = new_id()
         driver.push([job])
 
         popped = pop(driver, token=token).reservations
@@ -157,7 +158,8 @@ class RunsPartitionsContract(LinesContract):
     def test_a_recovered_or_reclaimed_job_keeps_its_position_in_the_partition(
         self, driver: Driver, second: Driver, advance: Advance
     ) -> None:
-        ids, token = _push_partition(driver, 2), new_id()
+        ids = _push_partition(driver, 2)
+        token = new_id()
         pop(driver, token=token)
         second.recover(token)
         pop(driver)
@@ -245,7 +247,8 @@ class RunsPartitionsContract(LinesContract):
         self, driver: StoresFailedJobs, advance: Advance
     ) -> None:
         skip_unless(driver, StoresFailedJobs)
-        blocking, waiting = partitioned(stops=True), partitioned(stops=True)
+        blocking = partitioned(stops=True)
+        waiting = partitioned(stops=True)
         push_and_fail(driver, blocking, partitioned(8), Push(envelope()))
         advance(self.delay)
 
@@ -273,7 +276,8 @@ class RunsPartitionsContract(LinesContract):
     def test_a_job_is_still_popped_if_its_deadline_passes_while_it_waits_in_a_partition(
         self, driver: Driver, advance: Advance
     ) -> None:
-        first, waiting = partitioned(), partitioned()
+        first = partitioned()
+        waiting = partitioned()
         driver.push([first, Push(waiting.envelope, retry_until=After(self.delay))])
         reservation = pop_one(driver)
         advance(self.delay + 0.01)

@@ -133,7 +133,9 @@ class PopContract(Contract):
         assert driver.size("default") == Sizes()
 
 
-QUICK, SLOW, UNKNOWN = "shop.quick", "shop.slow", "shop.unknown"
+QUICK = "shop.quick"
+SLOW = "shop.slow"
+UNKNOWN = "shop.unknown"
 
 ROOM = Room(limit=10, box=0.02, means={QUICK: 0.004, SLOW: 3.0})
 
@@ -159,17 +161,21 @@ class RoomContract(Contract):
         assert id_list(pop(driver, "high", "low", room=ROOM).reservations) == high + low
 
     def test_a_slow_job_is_popped_alone(self, driver: Driver) -> None:
-        slow, quick = push(driver, name=SLOW), push(driver, name=QUICK)
+        slow = push(driver, name=SLOW)
+        quick = push(driver, name=QUICK)
 
         assert _prefetches(driver, 2) == [slow, quick]
 
     def test_prefetch_stops_at_the_first_job_that_exceeds_the_time_budget(self, driver: Driver) -> None:
-        first, unknown, last = push(driver, 2, name=QUICK), push(driver, name=UNKNOWN), push(driver, 2, name=QUICK)
+        first = push(driver, 2, name=QUICK)
+        unknown = push(driver, name=UNKNOWN)
+        last = push(driver, 2, name=QUICK)
 
         assert _prefetches(driver, 3) == [first, unknown, last]
 
     def test_prefetch_does_not_skip_ahead_to_a_shorter_job_of_lower_priority(self, driver: Driver) -> None:
-        quick, slow = push(driver, queue="high", name=QUICK), push(driver, queue="high", name=SLOW)
+        quick = push(driver, queue="high", name=QUICK)
+        slow = push(driver, queue="high", name=SLOW)
         push(driver, queue="low", name=QUICK)
 
         assert _prefetches(driver, 2, "high", "low") == [quick, slow]

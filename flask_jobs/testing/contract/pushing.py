@@ -92,7 +92,8 @@ class PushContract(Contract):
 
     @pytest.mark.parametrize("ends", ["acked", "failed"])
     def test_a_bulk_push_skips_the_ids_of_finished_jobs(self, driver: Driver, ends: str) -> None:
-        used, new = envelope(), envelope()
+        used = envelope()
+        new = envelope()
         driver.push([Push(used)])
         reservation = pop_one(driver)
         driver.settle([Ack(reservation) if ends == "acked" else fail(reservation)])
@@ -103,7 +104,9 @@ class PushContract(Contract):
         assert pop_ids(driver, amount=3) == [new.id]
 
     def test_a_bulk_push_returns_a_result_for_each_job(self, driver: Driver) -> None:
-        known, new, other = envelope(), envelope(), envelope()
+        known = envelope()
+        new = envelope()
+        other = envelope()
         driver.push([Push(known)])
 
         results = driver.push([Push(new), Push(known), Push(other), Push(new)])

@@ -162,7 +162,8 @@ class SettleContract(Contract):
 
 def snapshot(driver: Driver, reservation: Reservation) -> list[object]:
     """Collect everything the driver reports about the job, for later comparison."""
-    job_id, queue = reservation.envelope.id, reservation.envelope.queue
+    job_id = reservation.envelope.id
+    queue = reservation.envelope.queue
     stored = driver.find(job_id) if isinstance(driver, Inspectable) else None
     failed = driver.failed() if isinstance(driver, StoresFailedJobs) else []
     return [driver.size(queue), stored, failed]
@@ -203,7 +204,8 @@ class HoldingContract(Contract):
 
     def test_held_reservations_are_filtered_by_token(self, driver: Driver, second: Driver) -> None:
         push(driver, 4)
-        one, other = new_id(), new_id()
+        one = new_id()
+        other = new_id()
         first = pop(driver, room=room_for(2), token=one).reservations
         rest = pop(second, room=room_for(2), token=other).reservations
 

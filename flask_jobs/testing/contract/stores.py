@@ -37,7 +37,8 @@ class LockContract(StoreFixtures):
     """A lock has at most one holder per slot, and a holder whose lock has expired cannot release it."""
 
     def test_acquiring_a_held_lock_reports_the_job_that_holds_it(self, store: Store, other: Store) -> None:
-        first, second = holder(), holder()
+        first = holder()
+        second = holder()
 
         results = [one.acquire("k", who, seconds=self.hold) for one, who in ((store, first), (other, second))]
 
@@ -61,7 +62,8 @@ class LockContract(StoreFixtures):
     def test_a_pair_is_acquired_in_order_up_to_a_lock_that_is_taken(
         self, store: Store, other: Store, taken: str
     ) -> None:
-        rival, pair = holder(), {"a": holder(), "b": holder()}
+        rival = holder()
+        pair = {"a": holder(), "b": holder()}
         other.acquire(taken, rival, seconds=self.hold)
 
         results = acquire_both(store, pair, seconds=self.hold)
@@ -114,7 +116,8 @@ class LockContract(StoreFixtures):
     def test_a_stale_holder_cannot_release_a_lock_after_expiry(
         self, store: Store, other: Store, advance: Advance
     ) -> None:
-        late, successor = holder(), holder()
+        late = holder()
+        successor = holder()
         store.acquire("k", late, seconds=self.hold)
         advance(self.hold + 0.01)
 
@@ -147,7 +150,8 @@ class LockContract(StoreFixtures):
 
     def test_handing_over_a_lock_replaces_its_holder_and_expiry(self, store: Store, other: Store) -> None:
         _skip_without_hand_over(store)
-        first, second = holder(), holder()
+        first = holder()
+        second = holder()
         store.acquire("ä", first, seconds=600)
 
         results = [store.hand_over("ä", first, second, seconds=seconds) for seconds in (6_000, 60)]
@@ -161,7 +165,9 @@ class LockContract(StoreFixtures):
 
     def test_handing_over_a_slot_leaves_the_other_slots(self, store: Store, other: Store) -> None:
         _skip_without_hand_over(store)
-        first, second, third = holder(), holder(), holder()
+        first = holder()
+        second = holder()
+        third = holder()
         for one in (first, second):
             store.acquire("k", one, places=2, seconds=600)
 
@@ -169,7 +175,8 @@ class LockContract(StoreFixtures):
         assert [other.release("k", one) for one in (first, second, third)] == [True, False, True]
 
     def test_a_lost_lock_cannot_be_handed_over(self, store: Store, other: Store, advance: Advance) -> None:
-        late, successor = holder(), holder()
+        late = holder()
+        successor = holder()
         store.acquire("k", late, seconds=self.hold)
         advance(self.hold + 0.01)
 
@@ -301,7 +308,8 @@ class KeepsLocksContract(StoreContract, Contract):
         self, driver: KeepsLocks, second: KeepsLocks, advance: Advance
     ) -> None:
         push(driver, 2)
-        first, another = next_job_holder(driver), next_job_holder(second)
+        first = next_job_holder(driver)
+        another = next_job_holder(second)
 
         taken = [driver.store.acquire("k", first, seconds=0), second.store.acquire("k", another, seconds=0)]
         advance(self.lease + 0.01)
@@ -427,7 +435,8 @@ class InspectableStoreContract(StoreFixtures):
         store.acquire("a", late := holder(), seconds=self.hold)
         store.release("a", late)
 
-        pages, after = [], ("", -1)
+        pages = []
+        after = ("", -1)
         while page := other.holds(after=after, limit=3):
             pages.append(page)
             after = page[-1].key, page[-1].place
@@ -442,7 +451,8 @@ class InspectableStoreContract(StoreFixtures):
 
     def test_force_releasing_a_lock_does_not_affect_a_later_holder(self, store: Store, other: Store) -> None:
         assert isinstance(other, InspectableStore)
-        first, second = holder(), holder()
+        first = holder()
+        second = holder()
         store.acquire("a key with blanks", first, seconds=self.hold)
         (hold,) = other.holds()
 

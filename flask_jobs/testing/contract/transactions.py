@@ -125,7 +125,8 @@ class TransactionalContract(Contract):
             assert connection.execute(sa.select(sa.func.count()).select_from(NOTES)).scalar() == 2
 
     def test_duplicate_ids_are_reported_in_a_transaction(self, driver: Transactional, app_engine: sa.Engine) -> None:
-        known, new = Push(envelope()), Push(envelope())
+        known = Push(envelope())
+        new = Push(envelope())
         driver.push([known])
 
         results = _commit(driver, app_engine, [known, new, new])
@@ -136,7 +137,9 @@ class TransactionalContract(Contract):
     def test_the_delay_deadline_and_front_options_apply_within_a_transaction(
         self, driver: Transactional, app_engine: sa.Engine
     ) -> None:
-        first, front, delayed = envelope(), envelope(), envelope()
+        first = envelope()
+        front = envelope()
+        delayed = envelope()
         with app_engine.begin() as connection:
             driver.push_within(connection, [Push(first)])
             driver.push_within(connection, [Push(front, front=True, retry_until=After(50.0))])
@@ -202,7 +205,8 @@ class TransactionalContract(Contract):
     def test_a_job_that_finishes_after_the_transaction_begins_is_still_deduplicated(
         self, driver: Transactional, app_engine: sa.Engine, kind: str
     ) -> None:
-        ended, new = Push(envelope()), Push(envelope())
+        ended = Push(envelope())
+        new = Push(envelope())
         with _repeatable_read(app_engine).begin() as connection:
             # In some isolation levels the transaction's snapshot begins here.
             connection.execute(sa.select(NOTES)).all()
@@ -224,7 +228,9 @@ class TransactionalContract(Contract):
 
     def test_a_unique_key_is_acquired_only_on_commit(self, driver: _Capable, app_engine: sa.Engine) -> None:
         skip_unless(driver, HoldsKeys)
-        never, first, again = unique_keys.keyed(), unique_keys.keyed(), unique_keys.keyed()
+        never = unique_keys.keyed()
+        first = unique_keys.keyed()
+        again = unique_keys.keyed()
         with app_engine.connect() as connection:
             driver.push_within(connection, [never])
             connection.rollback()
@@ -254,7 +260,9 @@ class TransactionalContract(Contract):
         self, driver: Transactional, app_engine: sa.Engine
     ) -> None:
         skip_unless(driver, HoldsKeys)
-        rounds, both_ready, results = 5, threading.Barrier(2), []
+        rounds = 5
+        both_ready = threading.Barrier(2)
+        results = []
 
         def commit(pushes: Sequence[Push]) -> list[Pushed]:
             with _read_committed(app_engine).begin() as connection:
@@ -289,7 +297,8 @@ class CancelsWithinContract(TransactionalContract):
     def test_a_cancellation_takes_effect_when_the_app_commits(
         self, driver: CancelsWithin, app_engine: sa.Engine
     ) -> None:
-        gone, stays = Push(envelope()), Push(envelope(), due=After(self.delay))
+        gone = Push(envelope())
+        stays = Push(envelope(), due=After(self.delay))
         driver.push([gone, stays])
         with app_engine.connect() as connection:
             connection.execute(sa.insert(NOTES).values(text="with the jobs"))
@@ -318,7 +327,8 @@ class CancelsWithinContract(TransactionalContract):
         assert sorted(pop_ids(driver, amount=2)) == ids[4:]
 
     def test_a_rollback_undoes_the_cancellation(self, driver: CancelsWithin, app_engine: sa.Engine) -> None:
-        first, second = Push(envelope()), Push(envelope())
+        first = Push(envelope())
+        second = Push(envelope())
         driver.push([first, second])
         with app_engine.connect() as connection:
             results = driver.cancel_within(connection, [first.envelope.id])
@@ -396,7 +406,8 @@ class KeepsTablesContract(Contract):
     def test_create_sql_returns_the_ddl_without_running_it(self, driver: KeepsTables) -> None:
         ids = push(driver)
 
-        first, again = driver.create_sql(), driver.create_sql()
+        first = driver.create_sql()
+        again = driver.create_sql()
 
         assert first == again
         assert first.count("CREATE TABLE") > 0

@@ -54,7 +54,9 @@ class HoldsKeysContract(Contract):
     def test_a_push_with_a_duplicate_key_stores_nothing_and_reports_the_holder(
         self, driver: HoldsKeys, second: Driver
     ) -> None:
-        first, again, other = keyed(), keyed(), keyed("invoice:8")
+        first = keyed()
+        again = keyed()
+        other = keyed("invoice:8")
 
         results = [*driver.push([first]), *second.push([again, other])]
 
@@ -75,7 +77,8 @@ class HoldsKeysContract(Contract):
         assert driver.holder(digest(job)) is None
 
     def test_duplicate_keys_within_one_push_are_detected(self, driver: Driver) -> None:
-        first, again = keyed(), keyed()
+        first = keyed()
+        again = keyed()
 
         results = driver.push([first, Push(envelope()), again])
 
@@ -111,7 +114,8 @@ class HoldsKeysContract(Contract):
 
     @pytest.mark.parametrize("kind", ["ack", "skip", "fail"])
     def test_finishing_a_job_releases_its_key(self, driver: HoldsKeys, kind: str) -> None:
-        push, following = push_keyed(driver), keyed()
+        push = push_keyed(driver)
+        following = keyed()
         reservation = pop_one(driver)
 
         end = fail(reservation) if kind == "fail" else Ack(reservation, skipped=kind == "skip")
@@ -145,7 +149,8 @@ class HoldsKeysContract(Contract):
         assert second.settle([Ack(current)]).stale == ()
 
     def test_a_stale_holder_cannot_release_a_key_after_expiry(self, driver: HoldsKeys, advance: Advance) -> None:
-        first, following = push_keyed(driver, seconds=self.delay), keyed()
+        first = push_keyed(driver, seconds=self.delay)
+        following = keyed()
         advance(self.delay + 0.01)
 
         results = driver.push([following])
@@ -157,7 +162,9 @@ class HoldsKeysContract(Contract):
         assert driver.holder(digest(first)) == following.envelope.id
 
     def test_a_key_released_when_processing_starts_is_not_reacquired(self, driver: HoldsKeys, advance: Advance) -> None:
-        first, following, third = keyed(until_processing=True), keyed(), keyed()
+        first = keyed(until_processing=True)
+        following = keyed()
+        third = keyed()
         driver.push([first])
         reservation = pop_one(driver)
 
@@ -181,7 +188,8 @@ class HoldsKeysContract(Contract):
 
     def test_a_cancelled_or_cleared_job_releases_its_key(self, driver: _Capable) -> None:
         skip_unless(driver, Inspectable, Clearable)
-        first, following = keyed(), keyed("invoice:8")
+        first = keyed()
+        following = keyed("invoice:8")
         driver.push([first, following])
 
         assert driver.cancel(first.envelope.id)
@@ -191,7 +199,8 @@ class HoldsKeysContract(Contract):
 
     def test_a_failed_job_is_retried_only_if_its_unique_key_can_be_reacquired(self, driver: _Capable) -> None:
         skip_unless(driver, StoresFailedJobs)
-        push, other = keyed(), keyed()
+        push = keyed()
+        other = keyed()
         push_and_fail(driver, push)
         driver.push([other])
 
@@ -209,7 +218,8 @@ class HoldsKeysContract(Contract):
         skip_unless(driver, StoresFailedJobs)
         push_and_fail(driver, keyed(), keyed(), keyed("invoice:8"))
 
-        upto, retried = driver.newest_failed(), 0
+        upto = driver.newest_failed()
+        retried = 0
         while chunk := driver.retry_many(new_id, upto=upto, limit=1):
             retried += len(chunk)
 

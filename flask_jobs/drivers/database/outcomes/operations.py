@@ -140,7 +140,8 @@ class OutcomeOperations(DatabaseBase):
 
 class _OutcomeStatements:
     def __init__(self, compile_: Compiler) -> None:
-        job_id, other = parameter("job_id", sa.String), outcomes.alias("other")
+        job_id = parameter("job_id", sa.String)
+        other = outcomes.alias("other")
         earlier = sa.select(other.c.id).where(other.c.id.between(parameter("first_id", sa.String), job_id))
         nearest_id = limited(earlier.order_by(other.c.id.desc())).scalar_subquery()
         self.nearest = compile_(sa.select(*OUTCOME_COLUMNS).where(outcomes.c.id == nearest_id))

@@ -37,7 +37,9 @@ class OutcomePruner:
     def prune_chunk(self, *, keep: float, at_least: float, max_outcomes: int) -> bool:
         """Prune one chunk of each table, and return whether more may be due. Durations are in seconds."""
         now, first_at, first_seq, last_seq, entry_at = self._database.read_autocommit(self._extent, {})[0]
-        spare_from, before, surplus = now - at_least, now - keep, (last_seq or 0) - max_outcomes
+        spare_from = now - at_least
+        before = now - keep
+        surplus = (last_seq or 0) - max_outcomes
         horizon = min(spare_from, before if first_at is None else first_at)
         has_expired = first_at is not None and first_at < spare_from and (first_at < before or first_seq <= surplus)
         if not has_expired and (entry_at is None or entry_at >= horizon):

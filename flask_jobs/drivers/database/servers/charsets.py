@@ -21,7 +21,8 @@ _FULL_UNICODE = {"utf8mb4", "UTF8"}
 # MySQL character sets limited to the Basic Multilingual Plane, which excludes emoji.
 _BMP_ONLY = {"utf8", "utf8mb3", "ucs2"}
 _NON_BMP = re.compile("[\U00010000-\U0010ffff]")
-_FIRST_KANA, _CJK_SAMPLE = "\u3041", "\u4e00"
+_FIRST_KANA = "\u3041"
+_CJK_SAMPLE = "\u4e00"
 _NOT_ASCII = re.compile("[^\x00-\x7f]")
 
 
@@ -63,7 +64,8 @@ def _escaped(text: str, charset: str) -> str:
         return text
     if charset in _BMP_ONLY:
         return _NON_BMP.sub(_escape, text)
-    codec, lacking = _CODECS.get(charset) or _CODE_PAGE.sub(r"cp\1", charset), _MISSING_ON_MYSQL.get(charset, "")
+    codec = _CODECS.get(charset) or _CODE_PAGE.sub(r"cp\1", charset)
+    lacking = _MISSING_ON_MYSQL.get(charset, "")
     return _NOT_ASCII.sub(
         lambda found: found[0] if found[0] not in lacking and _is_encodable(codec, found[0]) else _escape(found), text
     )

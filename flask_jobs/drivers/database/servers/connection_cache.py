@@ -69,7 +69,9 @@ class ReconnectingWatch:
             self._disconnect()
 
     def _disconnect(self) -> None:
-        pooled, self._pooled, self._connection = self._pooled, None, None
+        pooled = self._pooled
+        self._pooled = None
+        self._connection = None
         if pooled is not None:
             with contextlib.suppress(self._engine.dialect.loaded_dbapi.Error, sa.exc.SQLAlchemyError, OSError):
                 pooled.close()

@@ -398,7 +398,8 @@ class FileWatch:
 # Flags of inotify(7).
 
 
-_MODIFIED, _ATTRIBUTES = 0x2, 0x4
+_MODIFIED = 0x2
+_ATTRIBUTES = 0x4
 
 
 class FileEvents:

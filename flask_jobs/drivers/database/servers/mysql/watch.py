@@ -106,7 +106,8 @@ class PollingWatch(ReconnectingWatch):
         except (sa.exc.SQLAlchemyError, self._engine.dialect.loaded_dbapi.Error) as error:
             logger.debug("Cannot watch for jobs right now; falling back to polling: %s", error)
             return
-        self._pooled, self._connection = pooled, connection
+        self._pooled = pooled
+        self._connection = connection
 
     def _disconnect(self) -> None:
         self._responses.clear()

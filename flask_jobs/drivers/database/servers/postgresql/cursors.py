@@ -51,10 +51,12 @@ class QueueCursors:
 
     def summarize(self, queues: Sequence[str]) -> QueueSummary | None:
         """Look for work from the cursors, if there are any. `next_due` is no later than their expiry."""
-        cursors, remaining = self._cursors, self._expires_at - clock.monotonic()
+        cursors = self._cursors
+        remaining = self._expires_at - clock.monotonic()
         if not cursors or remaining <= 0 or not (rows := self._read(queues, cursors)):
             return None
-        now, due_times = rows[0][1], [due_at for *_, due_at, _, _ in rows if due_at is not None]
+        now = rows[0][1]
+        due_times = [due_at for *_, due_at, _, _ in rows if due_at is not None]
         return QueueSummary(now, any(row[3] for row in rows), min([now + remaining, *due_times]))
 
     def _scan(self, queues: Sequence[str]) -> None:
