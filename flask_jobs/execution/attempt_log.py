@@ -50,7 +50,7 @@ class EndedAttempt(NamedTuple):
 
 
 # Equivalent to `EndedAttempt._make`, but twice as fast.
-_as_attempt = partial(tuple.__new__, EndedAttempt)
+_as_ended_attempt = partial(tuple.__new__, EndedAttempt)
 
 _FIELD_COUNT = len(EndedAttempt._fields)
 _BODY = EndedAttempt._fields.index("body")
@@ -80,7 +80,7 @@ class AttemptLog:
         if settled.stale:
             stale = {settlement.reservation.receipt for settlement in settled.stale}
             ended = [one for one in ended if one[1].reservation.receipt not in stale]
-        rows = [_row(attempt, settlement, self._keep_fields) for attempt, settlement in ended]
+        rows = [_row(result, settlement, self._keep_fields) for result, settlement in ended]
         if not rows:
             return
         with self._lock:
@@ -100,7 +100,7 @@ def read_attempts(message: bytes) -> tuple[int, Sequence[EndedAttempt]]:
     lost, rows, *_ = marshal.loads(message)
     if {*map(len, rows)} != {_FIELD_COUNT}:  # from a worker of another release
         return lost, [EndedAttempt(*row[:_FIELD_COUNT]) for row in rows]
-    return lost, list(map(_as_attempt, rows))
+    return lost, list(map(_as_ended_attempt, rows))
 
 
 def count_done(message: bytes) -> int:
@@ -108,7 +108,7 @@ def count_done(message: bytes) -> int:
     return sum(row[3] == DONE for row in marshal.loads(message)[1])
 
 
-def _row(attempt: AttemptResult, settlement: Settlement, keep_fields: bool) -> tuple[object, ...]:
+def _row(result: AttemptResult, settlement: Settlement, keep_fields: bool) -> tuple[object, ...]:
     held = settlement.reservation
     job = held.envelope
     cause = ""
@@ -136,11 +136,11 @@ def _row(attempt: AttemptResult, settlement: Settlement, keep_fields: bool) -> t
         outcome,
         held.counters.attempts,
         held.due_since,
-        attempt.started_at,
-        attempt.seconds,
+        result.started_at,
+        result.seconds,
         cause,
         job.body if keep_fields and len(job.body) <= LONGEST_NOTE else "",
-        0.0 if attempt.checkpoints is None else attempt.checkpoints.earlier_seconds,
+        0.0 if result.checkpoints is None else result.checkpoints.earlier_seconds,
         postponed,
         has_expired,
     )

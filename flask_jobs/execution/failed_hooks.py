@@ -42,10 +42,10 @@ class FailedHooks:
         self._requests: deque[str] = deque() if requests is None else requests
         self._on_call = on_call
 
-    def call(self, attempt: AttemptResult, fail: Fail, error: BaseException) -> None:
+    def call(self, result: AttemptResult, fail: Fail, error: BaseException) -> None:
         """Call `failed()` for a job that has failed in this process."""
-        if _may_have_hook(attempt):
-            self._call(fail.reservation, error, timeout=attempt.options.timeout)
+        if _may_have_hook(result):
+            self._call(fail.reservation, error, timeout=result.options.timeout)
         else:
             self._record(fail.reservation, Hook.NONE)
 
@@ -107,13 +107,13 @@ class FailedHooks:
             log.exception(logger, message, job_id, hook.value, fields=log_fields(reservation))
 
 
-def _may_have_hook(attempt: AttemptResult) -> bool:
-    if attempt.job is None:
-        if isinstance(attempt.outcome, Unretryable) and isinstance(attempt.outcome.error, JobStopped):
+def _may_have_hook(result: AttemptResult) -> bool:
+    if result.job is None:
+        if isinstance(result.outcome, Unretryable) and isinstance(result.outcome.error, JobStopped):
             return True
         # If the job failed because it could not be rebuilt, rebuilding it for the hook would fail too.
-        return not isinstance(attempt.outcome, Unretryable | NewerThanWorker | UnknownJobName)
-    return type(attempt.job).failed is not Job.failed
+        return not isinstance(result.outcome, Unretryable | NewerThanWorker | UnknownJobName)
+    return type(result.job).failed is not Job.failed
 
 
 # The errors that a supervisor records when a worker process dies.

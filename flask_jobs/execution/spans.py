@@ -22,19 +22,21 @@ _REASON = "flask_jobs.reason"
 _DELAY = "flask_jobs.delay"
 
 
-def _find_outcome(run: Attempt) -> Outcome | None:
+def _find_outcome(attempt: Attempt) -> Outcome | None:
     """Return the attempt's outcome. The span ends before the worker distinguishes a cancellation from a stop."""
     # A job that its first worker could not cancel may have no attempt left.
-    if run.outcome is not None and isinstance(getattr(run.outcome, "error", None), JobStopped | MaxAttemptsExceeded):
+    if attempt.outcome is not None and isinstance(
+        getattr(attempt.outcome, "error", None), JobStopped | MaxAttemptsExceeded
+    ):
         with suppress(ConnectionLost):
-            if read_cancel_request(run.driver, run.reservation):
-                return Cancelled(run.outcome)
-    return run.outcome
+            if read_cancel_request(attempt.driver, attempt.reservation):
+                return Cancelled(attempt.outcome)
+    return attempt.outcome
 
 
-def record_outcome(tracing: Tracing, span: Span, run: Attempt) -> None:
+def record_outcome(tracing: Tracing, span: Span, attempt: Attempt) -> None:
     """Record the attempt's outcome on the span: whether the job was released, or which error it raised."""
-    if (outcome := _find_outcome(run)) is not None:
+    if (outcome := _find_outcome(attempt)) is not None:
         span.set_attribute(_OUTCOME, type(outcome).__name__.lower())
     match outcome:
         case None | Done() | Cancelled():

@@ -47,19 +47,19 @@ class Skip:
             raise
         if not is_met or not _has_checkpoint(surely=True):
             return is_met
-        run = running.get()
-        if run.has_only() == Only.WAITED:
-            run.warn(
+        attempt = running.get()
+        if attempt.has_only() == Only.WAITED:
+            attempt.warn(
                 "skip",
                 "Skip does not end it after wait_until(), because the condition may be the awaited event. To end it, "
                 "test the condition in the job and call current_job.delete().",
             )
-        return run.has_only() == Only.SLEPT
+        return attempt.has_only() == Only.SLEPT
 
 
 def _has_checkpoint(*, surely: bool) -> bool:
-    run = running.get(None)
-    return run is not None and run.has_checkpoint(surely=surely)
+    attempt = running.get(None)
+    return attempt is not None and attempt.has_checkpoint(surely=surely)
 
 
 class FailOnException:

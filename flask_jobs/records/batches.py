@@ -75,9 +75,9 @@ class BatchRecords:
 
     def inherited_options(self, driver: Driver, batch_id: str) -> Metadata:
         """Return the dispatch options that give a new member the metadata of its batch."""
-        run = running.get(None)
-        if run is not None and run.reservation.envelope.owner == batch_id:
-            meta: Mapping[str, JSON] = self._records.meta_of(run.reservation.envelope)
+        attempt = running.get(None)
+        if attempt is not None and attempt.reservation.envelope.owner == batch_id:
+            meta: Mapping[str, JSON] = self._records.meta_of(attempt.reservation.envelope)
         else:
             meta = next(filter(None, self._find_meta(store_of(driver), batch_id)), {})
         return encoded_meta_option(meta) if meta else {}

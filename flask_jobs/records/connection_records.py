@@ -31,9 +31,9 @@ class ConnectionRecords(JobRecords):
         """Whether the job has `keep_result`, `atomic` or metadata."""
         return self._records.options_for(envelope) is not None
 
-    def open_checkpoints(self, run: Attempt) -> AttemptRecord:
+    def open_checkpoints(self, attempt: Attempt) -> AttemptRecord:
         """Create the checkpoints of an attempt."""
-        return DurableWaits(self._records, self._connection, self._simulation, run)
+        return DurableWaits(self._records, self._connection, self._simulation, attempt)
 
     def has_checkpoint(self, driver: Driver, reservation: Reservation, *, surely: bool = False) -> bool:
         """Whether an earlier attempt reached a checkpoint.
@@ -76,6 +76,6 @@ class ConnectionRecords(JobRecords):
             return None
         return self._records.workflows.find_batch(envelope.ties.batch, Options(connection=self._connection))
 
-    def remember_ending(self, run: Attempt) -> None:
+    def remember_ending(self, attempt: Attempt) -> None:
         """Store why the job was skipped, its last progress, and whether it swallowed an interruption."""
-        endings.remember_ending(self._records, run)
+        endings.remember_ending(self._records, attempt)

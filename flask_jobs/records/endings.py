@@ -38,35 +38,37 @@ _MAX_IN_MEMORY = 1_000
 _MAX_MESSAGE = 2_000
 
 
-def remember_ending(records: AppRecords, run: Attempt) -> None:
+def remember_ending(records: AppRecords, attempt: Attempt) -> None:
     """Store why the job was skipped, or else the attempt's last progress, which its settlement clears."""
-    match run.outcome:
+    match attempt.outcome:
         case Skipped(has_expired=has_expired):
             # A plain job is left to the list of finished jobs, which costs no statement.
-            has_details = run.progress is not None or records.options_for(run.reservation.envelope) is not None
-            if has_expired or not run.driver.durable or has_details:
+            has_details = attempt.progress is not None or records.options_for(attempt.reservation.envelope) is not None
+            if has_expired or not attempt.driver.durable or has_details:
                 reason = "expired" if has_expired else "skipped"
-                _remember(records, run.driver, run.reservation, reason, progress=run.progress)
+                _remember(records, attempt.driver, attempt.reservation, reason, progress=attempt.progress)
         case Yielded() | Done(has_result=True):  # the record has the progress already
             pass
-        case _ if run.progress is not None:
-            _remember(records, run.driver, run.reservation, None, progress=run.progress)
-    if run.swallowed is not None and isinstance(run.outcome, Done):
-        _report_swallowed(records, run)
+        case _ if attempt.progress is not None:
+            _remember(records, attempt.driver, attempt.reservation, None, progress=attempt.progress)
+    if attempt.swallowed is not None and isinstance(attempt.outcome, Done):
+        _report_swallowed(records, attempt)
 
 
-def _report_swallowed(records: AppRecords, run: Attempt) -> None:
+def _report_swallowed(records: AppRecords, attempt: Attempt) -> None:
     """Warn about a job that succeeded by swallowing its interruption, and store the warning for the job's page."""
-    job = run.reservation
-    names = (run.reservation.envelope.id, run.reservation.envelope.name)
+    job = attempt.reservation
+    names = (attempt.reservation.envelope.id, attempt.reservation.envelope.name)
     message = (
-        f"It caught {type(run.swallowed).__name__} and returned, so it counts as succeeded and will not run again, "
+        f"It caught {type(attempt.swallowed).__name__} and returned, so it counts as succeeded and will not run again, "
         "although its work may be incomplete. Replace a bare `except:` with `except Exception:`, and do not `return` "
         "in a `finally` block."
     )
     if warn(logger, "swallowed-interruption", "Job %s (%s): %s", *names, message, fields=log_fields(job)):
         # Not in the job's record: a failure to write that would change the outcome.
-        _remember(records, run.driver, job, None, progress=run.progress, warnings={"swallowed-interruption": message})
+        _remember(
+            records, attempt.driver, job, None, progress=attempt.progress, warnings={"swallowed-interruption": message}
+        )
 
 
 def find_progress(records: AppRecords, driver: Driver, job: Reservation | StoredJob | FailedJob) -> Progress | None:

@@ -372,12 +372,12 @@ class MeanRunTimes:
 
     def add(self, attempts: Iterable[EndedAttempt]) -> None:
         """Record finished attempts."""
-        for attempt in attempts:
-            self._runs[attempt.queue] += 1
-            self._latest_runs[attempt.queue, attempt.name] = self._runs[attempt.queue]
-            for means, key in ((self._queues, attempt.queue), (self._names, attempt.name)):
-                before = means.get(key, attempt.seconds)
-                means[key] = before + _SMOOTHING * (attempt.seconds - before)
+        for ended in attempts:
+            self._runs[ended.queue] += 1
+            self._latest_runs[ended.queue, ended.name] = self._runs[ended.queue]
+            for means, key in ((self._queues, ended.queue), (self._names, ended.name)):
+                before = means.get(key, ended.seconds)
+                means[key] = before + _SMOOTHING * (ended.seconds - before)
 
     def of_queue(self, queue: str, names: Collection[str] = ()) -> float:
         """Return the expected run time of a job waiting in this queue, in seconds.

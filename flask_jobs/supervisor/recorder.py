@@ -113,7 +113,7 @@ class Recorder(RunsPeriodically):
             stats.lost += lost
             all_attempts += attempts
             if stats.causes:
-                self._failed_ids.extend(attempt.id for attempt in attempts if attempt.cause)
+                self._failed_ids.extend(ended.id for ended in attempts if ended.cause)
         for minute, stats in added.items():
             self._minutes[minute].merge(stats)
             self.totals.merge(stats)

@@ -123,9 +123,9 @@ class Settler:
                 continue
             self._scoreboard.job_settled(finished.held_job.position)
             reason = "the store was unavailable until the lease expired"
-            self._reporter.report_lost(finished.attempt, finished.settlement, reason, known=False)
-            if finished.attempt.unclosed is not None:
-                finished.attempt.unclosed.close()
+            self._reporter.report_lost(finished.result, finished.settlement, reason, known=False)
+            if finished.result.unclosed is not None:
+                finished.result.unclosed.close()
         self._finished = kept
 
     def _record_settled(self, settled: Settled, *, is_recorded: bool = False) -> None:
@@ -135,7 +135,7 @@ class Settler:
         if not is_recorded:
             for finished in jobs:
                 self._scoreboard.job_settled(finished.held_job.position)
-        ended = [(finished.attempt, finished.settlement) for finished in jobs]
+        ended = [(finished.result, finished.settlement) for finished in jobs]
         if self._attempt_log is not None:
             self._attempt_log.add(ended, settled)
         self._unreported.append((ended, settled))
@@ -152,9 +152,9 @@ class Settler:
             self._reporter.report_all(ended, settled)
         finally:
             self._scoreboard.idle()
-        for attempt, _ in ended:
-            if attempt.unclosed is not None:
-                attempt.unclosed.close()
+        for result, _ in ended:
+            if result.unclosed is not None:
+                result.unclosed.close()
         # The duration of a `failed()` hook is not representative of other jobs.
         if all(isinstance(settlement, Ack) for _, settlement in ended):
             self.report_seconds = (clock.monotonic() - began) / len(ended)

@@ -110,7 +110,7 @@ class FinishedNotes:
         self._refilled_at = now
         if self._tokens < 1:
             return []
-        finished = [attempt for attempt in attempts if attempt.outcome in (DONE, SKIPPED)]
+        finished = [ended for ended in attempts if ended.outcome in (DONE, SKIPPED)]
         chosen = sample_jobs(finished, int(self._tokens), self._names)
         self._tokens -= len(chosen)
         notes: list[Note] = []
@@ -138,13 +138,13 @@ class FinishedNotes:
         fitting = chosen[: _JOBS_PER_NOTE - self._size]
         self._size += len(fitting)
         self._last = max(self._last, *map(_ended_at, fitting))
-        self._names.update(attempt.name for attempt in fitting)
+        self._names.update(ended.name for ended in fitting)
         # Use integers, because formatting floats would dominate the cost.
         rows = [
-            (*attempt[:5], int(attempt.due * 1e6), int(attempt.started * 1e6), int(attempt.seconds * 1e6))
-            + ((int(attempt.earlier_seconds * 1e6),) if attempt.earlier_seconds else ())
-            + ((_EXPIRED,) if attempt.has_expired else ())
-            for attempt in fitting
+            (*ended[:5], int(ended.due * 1e6), int(ended.started * 1e6), int(ended.seconds * 1e6))
+            + ((int(ended.earlier_seconds * 1e6),) if ended.earlier_seconds else ())
+            + ((_EXPIRED,) if ended.has_expired else ())
+            for ended in fitting
         ]
         self._parts.append(json.dumps(rows)[1:-1])
         return len(fitting)
@@ -154,16 +154,16 @@ class FinishedNotes:
         return Note(FINISHED_JOBS.name, self._key, text, self._keep, At(self._last))
 
     def _bodies(self, chosen: Sequence[EndedAttempt]) -> Iterator[Note]:
-        for attempt in chosen if self._keep_fields else ():
-            if attempt.body and len(text := json.dumps(attempt.body)) <= LONGEST_NOTE:
-                yield Note(FINISHED_BODIES.name, attempt.id, text, self._keep, At(_ended_at(attempt)))
+        for ended in chosen if self._keep_fields else ():
+            if ended.body and len(text := json.dumps(ended.body)) <= LONGEST_NOTE:
+                yield Note(FINISHED_BODIES.name, ended.id, text, self._keep, At(_ended_at(ended)))
 
 
 _SECONDS = attrgetter("seconds")
 
 
-def _ended_at(attempt: EndedAttempt) -> float:
-    return attempt.started + attempt.seconds
+def _ended_at(ended: EndedAttempt) -> float:
+    return ended.started + ended.seconds
 
 
 def sample_jobs(finished: Sequence[EndedAttempt], limit: int, known: Counter[str]) -> Sequence[EndedAttempt]:
@@ -171,14 +171,14 @@ def sample_jobs(finished: Sequence[EndedAttempt], limit: int, known: Counter[str
     if len(finished) <= limit:
         return finished
     by_name: defaultdict[str, list[EndedAttempt]] = defaultdict(list)
-    for attempt in finished:
-        by_name[attempt.name].append(attempt)
+    for ended in finished:
+        by_name[ended.name].append(ended)
     ranked = [
-        (known[name] + rank, -attempt.seconds, attempt.id, attempt)
+        (known[name] + rank, -ended.seconds, ended.id, ended)
         for name, attempts in by_name.items()
-        for rank, attempt in enumerate(heapq.nlargest(limit, attempts, key=_SECONDS))
+        for rank, ended in enumerate(heapq.nlargest(limit, attempts, key=_SECONDS))
     ]
-    return [attempt for *_, attempt in heapq.nsmallest(limit, ranked)]
+    return [ended for *_, ended in heapq.nsmallest(limit, ranked)]
 
 
 def finished_jobs(driver: Driver, *, queue: str | None = None, after: EndedJob | None = None) -> Iterator[EndedJob]:

@@ -45,11 +45,11 @@ class PostponedSample:
     def add(self, attempts: Iterable[EndedAttempt]) -> list[Note]:
         """Update the sample, and return the note to write if any of the attempts postponed its job."""
         now = 0.0
-        for attempt in attempts:
-            if attempt.postponed is not None:
-                job = PostponedJob(*attempt[:2], attempt.outcome == RETRIED, *attempt.postponed)
-                now = attempt.started
-                group = self._groups.setdefault((attempt.queue, job.name, job.is_retry), [])
+        for ended in attempts:
+            if ended.postponed is not None:
+                job = PostponedJob(*ended[:2], ended.outcome == RETRIED, *ended.postponed)
+                now = ended.started
+                group = self._groups.setdefault((ended.queue, job.name, job.is_retry), [])
                 others = [other for other in group if other.id != job.id and other.until + _MARGIN > now]
                 group[:] = sorted([*others, job], key=lambda each: each.since)[:_PER_NAME]
         if not now:

@@ -29,9 +29,9 @@ _REUSED_ERROR = (
 class ImpliedRetry:
     """The implied retries of one attempt. They precede the call of `sleep`, so the record says which are due."""
 
-    def __init__(self, record: RecordWriter, *, run: Attempt, replay: Replay, caught: CaughtErrors) -> None:
+    def __init__(self, record: RecordWriter, *, attempt: Attempt, replay: Replay, caught: CaughtErrors) -> None:
         self._record = record
-        self._run = run
+        self._attempt = attempt
         self._replay = replay
         self._caught = caught
         # The steps that this attempt has retried, each with its call while that can replace the next.
@@ -104,7 +104,7 @@ class ImpliedRetry:
         if error is None or call is None or not retry.matches(call):
             return None
         self._caught.add(name, error)
-        reservation = self._run.reservation
+        reservation = self._attempt.reservation
         names = reservation.envelope.id, reservation.envelope.name, quote(name)
         log.write(logger, logging.INFO, _REUSED_ERROR, *names, fields=log_fields(reservation))
         return error
