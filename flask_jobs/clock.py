@@ -1,7 +1,9 @@
-"""The library's only source of time, and a time-based cache.
+"""This host's wall clock and monotonic clock, and a time-based cache.
 
 Timestamps are epoch seconds from `time.time`, so tests can freeze or shift them. Waits use the system's monotonic clock
 directly, because they must time out even if a test has patched `time.monotonic`.
+
+A store may use its server's clock instead, so its timestamps can differ from `now()`.
 """
 
 from __future__ import annotations
