@@ -25,9 +25,7 @@ _DELAY = "flask_jobs.delay"
 def _find_outcome(attempt: Attempt) -> Outcome | None:
     """Return the attempt's outcome. The span ends before the worker distinguishes a cancellation from a stop."""
     # A job that its first worker could not cancel may have no attempt left.
-    if attempt.outcome is not None and isinstance(
-        getattr(attempt.outcome, "error", None), JobStopped | MaxAttemptsExceeded
-    ):
+    if attempt.outcome is not None and isinstance(attempt.outcome.error, JobStopped | MaxAttemptsExceeded):
         with suppress(ConnectionLost):
             if read_cancel_request(attempt.driver, attempt.reservation):
                 return Cancelled(attempt.outcome)
@@ -48,6 +46,5 @@ def record_outcome(tracing: Tracing, span: Span, attempt: Attempt) -> None:
         case Interrupted(reason):
             span.add_event(_RELEASED, {_REASON: reason})
         case _:
-            error = getattr(outcome, "error", None)
-            if isinstance(error, BaseException):
-                tracing.record_error(span, error)
+            if outcome.error is not None:
+                tracing.record_error(span, outcome.error)
