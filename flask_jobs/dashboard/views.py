@@ -139,7 +139,16 @@ def queue(current: DashboardRequest, queue: str) -> Response:
     ]
     rates = read_rates(driver, now=upto, supervisors=supervisors, backlogs={name: (status.size.ready, status.waiting)})
     late_after = current.state.config.queue_is_late_after
-    snapshot = Snapshot(current.settings, late_after, upto, now, supervisors, [status], minutes, rates)
+    snapshot = Snapshot(
+        connection=current.settings,
+        late_after=late_after,
+        now=upto,
+        host_time=now,
+        supervisors=supervisors,
+        queues=[status],
+        minutes=minutes,
+        rates=rates,
+    )
     return current.show(
         "queue.html",
         {**documents.queue(status), "next": [{**row["document"], "state_text": row["state_text"]} for row in ready]},

@@ -275,7 +275,14 @@ def _record(row: Mapping[str, Any]) -> Record:
         push = replace(push, retry_until=At(at + float(row["retry_for"])))
     part = None if row.get("part") is None else _part(row["part"])
     # Records from early releases have no `may_be_stored` field.
-    return Record(connection, id_, push, at, bool(row.get("may_be_stored", at is None)), part)
+    return Record(
+        connection=connection,
+        id=id_,
+        push=push,
+        at=at,
+        may_be_stored=bool(row.get("may_be_stored", at is None)),
+        part=part,
+    )
 
 
 def _part(row: Mapping[str, Any]) -> Part:

@@ -136,18 +136,18 @@ class Schedules:
             own_name = job_name(self._name_of(kind) if name is None else name)
             connection = read_or_default(job if isinstance(job, Job) else kind, "connection")
             return Schedule(
-                own_name,
-                make,
-                kind,
-                fields,
-                connection,
-                text,
-                interval,
-                zone,
-                missed,
-                grace_seconds,
-                own_queue,
-                lifetime,
+                name=own_name,
+                make=make,
+                kind=kind,
+                fields=fields,
+                connection=connection,
+                cron=text,
+                every=interval,
+                timezone=zone,
+                missed=missed,
+                grace=grace_seconds,
+                queue=own_queue,
+                expires=lifetime,
             )
 
         return build

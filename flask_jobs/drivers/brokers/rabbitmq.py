@@ -263,7 +263,14 @@ class RabbitMq(Transport):
 def _to_message(delivery: Delivery) -> BrokerMessage:
     text = decode_losslessly(b"".join(delivery.parts))
     local_id = "" if delivery.message_id else new_id()
-    return BrokerMessage(delivery.queue, delivery.message_id, text, delivery.headers, delivery.tag, local_id)
+    return BrokerMessage(
+        queue=delivery.queue,
+        id=delivery.message_id,
+        text=text,
+        attributes=delivery.headers,
+        receipt=delivery.tag,
+        local_id=local_id,
+    )
 
 
 def _policy_advice(queues: Sequence[str], virtual_host: str) -> str:

@@ -64,7 +64,9 @@ class Chains:
         waiting = tuple(envelope for role, envelope in kept if role == Role.LINK.value)
         catch = next((envelope for role, envelope in kept if role == Role.CATCH.value), None)
         total, link, job_id, created_at, *_ = rows[0]
-        return StoredChain(chain_id, total, link, job_id, created_at, waiting, catch)
+        return StoredChain(
+            id=chain_id, total=total, link=link, job_id=job_id, created_at=created_at, waiting=waiting, catch=catch
+        )
 
     def handle_end(self, transaction: Transaction, chain_id: str, ended: JobEnd) -> Followed | None:
         """Advance the chain after a link has finished. Return the follow-up job that was pushed or dropped, if any."""

@@ -291,7 +291,9 @@ _STOPS_PARTITION = '%"partition":[%,true]}'
 
 def _failure_cause(key: str, count: int, first: Sequence[Any], last: Sequence[Any]) -> FailureCause:
     failed_at, job_id, name, *error = last
-    return FailureCause(key, name, count, first[0], failed_at, job_id, ErrorRecord(*error))
+    return FailureCause(
+        key=key, name=name, count=count, first_at=first[0], last_at=failed_at, last_id=job_id, error=ErrorRecord(*error)
+    )
 
 
 class _Retried(NamedTuple):

@@ -217,4 +217,12 @@ class FailedJobs(Records, GroupsFailedJobs, RetriesInPlace, SpreadsRetries, Find
 def _failure_cause(key: str, failures: Sequence[FailedRecord]) -> FailureCause:
     first, last = failures[0], failures[-1]
     job = last.job.envelope
-    return FailureCause(key, job.name, len(failures), first.failed_at, last.failed_at, job.id, last.error)
+    return FailureCause(
+        key=key,
+        name=job.name,
+        count=len(failures),
+        first_at=first.failed_at,
+        last_at=last.failed_at,
+        last_id=job.id,
+        error=last.error,
+    )

@@ -58,7 +58,14 @@ class OutcomeLog:
             if at < since:
                 return
             if stored is not None and stored.outcome is not None:
-                yield OutcomeSummary(stored.name or "", stored.queue or "", stored.outcome, 1, at, at)
+                yield OutcomeSummary(
+                    name=stored.name or "",
+                    queue=stored.queue or "",
+                    outcome=stored.outcome,
+                    count=1,
+                    first_at=at,
+                    last_at=at,
+                )
 
     def under(self, digest: str) -> Iterator[tuple[str, StoredOutcome | None]]:
         """Yield the id and outcome of each job with this digest."""

@@ -72,7 +72,16 @@ class MemoryBase(KeepsHistory, KeepsLocks, RunsLines, RunsPartitions):
     ) -> None:
         """Record how a job has left the store."""
         self.outcome_log().add(
-            job, StoredOutcome(job.id, outcome, self.now(), job.name, job.queue, attempts, retried_as)
+            job,
+            StoredOutcome(
+                job_id=job.id,
+                outcome=outcome,
+                at=self.now(),
+                name=job.name,
+                queue=job.queue,
+                attempts=attempts,
+                retried_as=retried_as,
+            ),
         )
 
     def reserved_job(self, reservation: Reservation) -> JobRecord | None:

@@ -95,7 +95,17 @@ class Workflows(MemoryBase, HoldsKeys, RunsChains, RunsBatches):
         with self.lock:
             if batch.id in self._batches:
                 return [Pushed(push.envelope.id, stored=False) for push in batch.members]
-            new = StoredBatch(batch.id, batch.name, 0, 0, 0, 0, 0, batch.allow_failures, self.now())
+            new = StoredBatch(
+                id=batch.id,
+                name=batch.name,
+                total=0,
+                pending=0,
+                done=0,
+                failed=0,
+                skipped=0,
+                allow_failures=batch.allow_failures,
+                created_at=self.now(),
+            )
             self._batches[batch.id] = _Batch(new, dict(batch.callbacks))
             self.outcome_log().add_planned(self.planned_callbacks(batch.id), self.now())
             results = self._add_members(batch.id, batch.members)

@@ -184,4 +184,12 @@ class RedisFailedJobs(GroupsFailedJobs, RetriesInPlace, SpreadsRetries):
 
 def _failure_cause(key: bytes, count: int, first_at: bytes, last_id: bytes, record: bytes) -> FailureCause:
     last = failed_job(last_id, record)
-    return FailureCause(decoded(key), last.name, count, float(first_at), last.failed_at, last.envelope.id, last.error)
+    return FailureCause(
+        key=decoded(key),
+        name=last.name,
+        count=count,
+        first_at=float(first_at),
+        last_at=last.failed_at,
+        last_id=last.envelope.id,
+        error=last.error,
+    )

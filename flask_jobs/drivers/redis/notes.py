@@ -88,6 +88,6 @@ def _stored_notes(kind: str, found: Sequence[bytes], now: bytes) -> list[StoredN
     """Parse a list of alternating keys and values."""
     values = [decoded(value).split(SEPARATOR, 2) for value in found[1::2]]
     return [
-        StoredNote(kind, decoded(key), text, float(at), float(until), float(now) - float(at))
+        StoredNote(kind=kind, key=decoded(key), text=text, at=float(at), until=float(until), age=float(now) - float(at))
         for key, (at, until, text) in zip(found[::2], values, strict=True)
     ]

@@ -38,7 +38,13 @@ def parse_outcome(job_id: str, head: str) -> StoredOutcome | None:
     try:
         at, outcome, attempts, name, queue, retried_as = head.split(SEPARATOR)
         return StoredOutcome(
-            job_id, cast("Ending", outcome), float(at), name or None, queue or None, int(attempts), retried_as or None
+            job_id=job_id,
+            outcome=cast("Ending", outcome),
+            at=float(at),
+            name=name or None,
+            queue=queue or None,
+            attempts=int(attempts),
+            retried_as=retried_as or None,
         )
     except ValueError:
         return None

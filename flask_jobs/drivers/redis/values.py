@@ -244,7 +244,14 @@ def _job_parts(job_id: bytes, value: bytes, *, delivered: int = 0) -> _JobParts:
 def planned_envelope(push: bytes) -> Envelope:
     """Parse a planned push into an envelope. Raises `ValueError` if the data is corrupt."""
     job_id, queue, _, _, _, name, origin, ties, _, body = decoded(push).split(SEPARATOR, 9)
-    return Envelope(job_id, name, queue, body, origin or None, _ties(ties, queue) if ties else None)
+    return Envelope(
+        id=job_id,
+        name=name,
+        queue=queue,
+        body=body,
+        retried_from=origin or None,
+        ties=_ties(ties, queue) if ties else None,
+    )
 
 
 def _ties(text: str, queue: str) -> Ties | None:

@@ -87,7 +87,17 @@ def _read_queues(bound: BoundConnection, notes: NoteAccess, *, now: float, last_
         rates = read_rates(
             driver, now=now, supervisors=supervisors, minutes=recent, snapshots=levels, backlogs=backlogs
         )
-    return Snapshot(bound.settings, late_after, now, host_time, supervisors, queues, minutes, rates, levels or {})
+    return Snapshot(
+        connection=bound.settings,
+        late_after=late_after,
+        now=now,
+        host_time=host_time,
+        supervisors=supervisors,
+        queues=queues,
+        minutes=minutes,
+        rates=rates,
+        levels=levels or {},
+    )
 
 
 def _add_schedules(snapshot: Snapshot, bound: BoundConnection) -> Snapshot:

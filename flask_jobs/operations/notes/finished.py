@@ -258,6 +258,18 @@ def _parse(note: StoredNote) -> Iterator[EndedJob]:
             )
             host = document["host"]
             has_expired = _EXPIRED in microseconds
-            yield EndedJob(job_id, name, queue, outcome, attempts, due, start, seconds, host, sum(more), has_expired)
+            yield EndedJob(
+                id=job_id,
+                name=name,
+                queue=queue,
+                outcome=outcome,
+                attempts=attempts,
+                due_at=due,
+                started_at=start,
+                seconds=seconds,
+                host=host,
+                earlier_seconds=sum(more),
+                has_expired=has_expired,
+            )
     except (ValueError, KeyError, TypeError):
         return

@@ -395,15 +395,15 @@ def _death(values: dict[str, Any]) -> WorkerDeath:
 def _worker(values: dict[str, Any]) -> WorkerReport:
     jobs = tuple(
         RunningJob(
-            job["id"],
-            job["name"],
-            job["queue"],
-            int(job["attempt"]),
-            float(job["seconds"]),
-            float(job.get("limit", 0.0)),
-            None if job.get("progressed_ago") is None else float(job["progressed_ago"]),
-            bool(job.get("waits_for_database_lock")),
-            job.get("blocking_session"),
+            id=job["id"],
+            name=job["name"],
+            queue=job["queue"],
+            attempt=int(job["attempt"]),
+            seconds=float(job["seconds"]),
+            limit=float(job.get("limit", 0.0)),
+            progressed_ago=None if job.get("progressed_ago") is None else float(job["progressed_ago"]),
+            waits_for_database_lock=bool(job.get("waits_for_database_lock")),
+            blocking_session=job.get("blocking_session"),
         )
         for job in values.get("jobs", ())
     )
@@ -411,13 +411,13 @@ def _worker(values: dict[str, Any]) -> WorkerReport:
     is_paused = bool(values.get("is_paused"))
     memory, done = (None if values.get(key) is None else int(values[key]) for key in ("memory", "done"))
     return WorkerReport(
-        int(values["number"]),
-        int(values["pid"]),
-        is_ready,
-        jobs,
-        is_paused,
-        memory,
-        done,
+        number=int(values["number"]),
+        pid=int(values["pid"]),
+        is_ready=is_ready,
+        jobs=jobs,
+        is_paused=is_paused,
+        memory=memory,
+        done=done,
         is_stopping=bool(values.get("is_stopping")),
         is_in_maintenance=bool(values.get("is_in_maintenance")),
         is_unresponsive=bool(values.get("is_unresponsive")),
