@@ -66,11 +66,12 @@ def taken_in(counters: Counters, *, alone: bool, now: float) -> tuple[Counters, 
     If the job was popped alone, it may have crashed its worker, so the attempt counts. If it was popped with other
     jobs, it may never have started, so the attempt does not count. Such a job is popped alone from then on.
     """
-    attempt = counters.attempts
+    attempt_number = counters.attempts
     if alone:
-        return counters, Entry(Event.LEASE_EXPIRED, now, attempt, "the lease expired")
+        return counters, Entry(Event.LEASE_EXPIRED, now, attempt_number, "the lease expired")
     given_back = counters.plus(attempts=-1, interruptions=1)
-    return given_back, Entry(Event.INTERRUPTED, now, attempt, "the lease expired; fetched together with other jobs")
+    reason = "the lease expired; fetched together with other jobs"
+    return given_back, Entry(Event.INTERRUPTED, now, attempt_number, reason)
 
 
 def retried(job_id: str, counters: Counters, now: float, due: float | None = None) -> Entry:

@@ -118,9 +118,9 @@ class Load:
         runner = self.worker.processor
         while reservations := pop(self.driver, *queues).reservations:
             for held in map(HeldJob, reservations):
-                attempt = runner.attempt(held)
-                self.worker.settle(runner.decide(held, attempt))
-                attempt.run_undo()
+                result = runner.run_attempt(held)
+                self.worker.settle(runner.decide(held, result))
+                result.run_undo()
 
     def maintain(self):
         """Do what the leading supervisor does, and the pruning that the manual asks for."""

@@ -134,7 +134,9 @@ def test_the_outcome_is_kept_if_the_worker_dies_before_settling(shop, outcome, s
     job_id, driver = shop.jobs.dispatch(quote()).id, shop.driver()
     (held,) = driver.pop(["default"], "a", Room()).reservations
     held = replace(held, now=held.now + 7200) if outcome == "expired" else held
-    ReservationProcessor(WorkerRuntime(driver), shop.state.executor("fake"), jitter=lambda: 0).attempt(HeldJob(held))
+    ReservationProcessor(WorkerRuntime(driver), shop.state.executor("fake"), jitter=lambda: 0).run_attempt(
+        HeldJob(held)
+    )
 
     start_rescuer(driver, Hooks()).rescue(dead_with(HeldEntry(job_id, held.receipt, "default", "quote", 1, stage)))
     wait_until(lambda: driver.find_outcome(job_id))

@@ -89,11 +89,11 @@ class SqsClient(Transport):
 
         Raises `NotSent` if it is certain that no entry took effect, and `SendUnconfirmed` after any other failure.
         """
-        for attempt, pause in enumerate((*_RETRY_PAUSES, None)):
+        for retries, pause in enumerate((*_RETRY_PAUSES, None)):
             try:
                 failed = _retry_throttled(partial(action, QueueUrl=url, Entries=entries)).get("Failed")
             except ERRORS as error:
-                raise (SendUnconfirmed if attempt or _may_have_run(error) else NotSent)(str(error)) from error
+                raise (SendUnconfirmed if retries or _may_have_run(error) else NotSent)(str(error)) from error
             if not failed:
                 return
             if pause is None or all(each.get("SenderFault") and not _is_throttling(each["Code"]) for each in failed):
