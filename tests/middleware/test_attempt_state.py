@@ -1,6 +1,7 @@
 """What an application's middleware can see of the library's middleware through `current_job.run`."""
 
 from flask_jobs import Limit, RateLimited, WithoutOverlapping, current_job
+from tests.support.stores import command
 
 
 def test_the_attempt_shows_its_locks_and_calls(jobs):
@@ -40,3 +41,18 @@ def test_middleware_can_assign_the_attempts_locks_and_calls(jobs):
     jobs.work_one().assert_done()
 
     assert seen == [[("store", "key")], {("store", "api")}, True]
+
+
+def test_an_attempt_that_has_ended_still_shows_them(shop, jobs):
+    attempts = []
+    jobs.limiter("api", lambda job: Limit.per_day(5))
+
+    @jobs.task("guarded", middleware=[WithoutOverlapping("account")])
+    def guarded():
+        with current_job.rate_limit("api"):
+            attempts.append(current_job.run)
+
+    jobs.dispatch(guarded())
+    command(shop, "work", "--in-process", "--stop-when-empty")
+
+    assert [(bool(each.held_locks), each.has_made_calls) for each in attempts] == [(True, True)]
