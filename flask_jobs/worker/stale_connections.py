@@ -85,7 +85,7 @@ class _ConnectionTester:
             return
         may_be_demoted = info.get(_KNOWN_REFUSALS, 0) != self._refusals
         may_be_closed = self._pings and clock.monotonic() - info.get(_USED_AT, -math.inf) >= _PING_AFTER
-        if (may_be_demoted or may_be_closed) and not _is_in_use(connection):
+        if (may_be_demoted or may_be_closed) and not _is_in_use(self._engine.pool, connection):
             info[_KNOWN_REFUSALS] = self._refusals
             self._replace_unless(_is_writable if may_be_demoted else _ping, connection)
 
@@ -105,9 +105,15 @@ def _mark_used(connection: object, entry: ConnectionPoolEntry) -> None:
     entry.info[_USED_AT] = clock.monotonic()
 
 
-def _is_in_use(connection: object) -> bool:
-    """Whether psycopg's connection is in a transaction, as one from a `StaticPool` may be, and cannot be tested."""
-    return bool(getattr(getattr(connection, "info", None), "transaction_status", 0))
+def _is_in_use(pool: sa.Pool, connection: object) -> bool:
+    """Whether psycopg's connection is shared and in a transaction, where it would fail any test.
+
+    In other pools, such a transaction was left over, for example by a listener, so the connection may be replaced.
+    """
+    from sqlalchemy.pool import SingletonThreadPool, StaticPool
+
+    is_shared = isinstance(pool, StaticPool | SingletonThreadPool)
+    return is_shared and bool(getattr(getattr(connection, "info", None), "transaction_status", 0))
 
 
 def _ping(dialect: sa.Dialect, connection: Any) -> bool:

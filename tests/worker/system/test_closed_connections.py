@@ -66,6 +66,30 @@ def test_a_job_saves_after_working_for_longer_than_the_idle_timeout(open_app, pr
     assert committed(shop)[-1] == "rendered"
 
 
+@pytest.mark.parametrize("url", ["psycopg", "psycopg2"], indirect=True)
+def test_a_connection_is_replaced_although_a_pool_listener_has_left_a_transaction_open(open_app, proxy, idle):
+    shop = open_app()
+
+    def reset_role(connection, entry):
+        with connection.cursor() as cursor:
+            cursor.execute("RESET ROLE")
+
+    @shop.jobs.task("render", max_attempts=1)
+    def render():
+        sa.event.listen(shop.engine, "checkin", reset_role)
+        shop.session.scalar(sa.select(Order.id))
+        shop.session.commit()
+        sa.event.remove(shop.engine, "checkin", reset_role)
+        idle()
+        proxy.drop_clients()
+        shop.add_order("rendered")
+
+    shop.jobs.dispatch(render())
+    work(shop)
+
+    assert committed(shop) == ["rendered"]
+
+
 def test_a_ping_leaves_no_transaction_that_would_swallow_an_autocommit_write(open_app, idle):
     shop = open_app()
     shop.add_order("first")
