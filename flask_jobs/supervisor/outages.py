@@ -50,6 +50,7 @@ class OutageWatch:
         self._round_began: float | None = None
         self._unanswered_since: float | None = None
         self._recovered_at: float | None = None
+        self._first_recovered_at: float | None = None
         self._is_refusing = False
         self._was_leader = False
         self._reported_problem = ""
@@ -86,7 +87,9 @@ class OutageWatch:
 
     def is_catching_up(self) -> bool:
         """Whether an outage is so recent that findings may only reflect it, as with stale heartbeats."""
-        if self._is_down or self._recovered_at is not None:
+        is_unstable = self._is_down or self._recovered_at is not None
+        # Brief outages may recur without end, as with long write locks on SQLite. No alert would say so.
+        if is_unstable and (self._reported_problem or _seconds_since(self._first_recovered_at) < CATCH_UP_FOR):
             return True
         note = self._bound.require(KeepsNotes).find_note(OPEN_FINDINGS.name, _RECOVERY_KEY)
         return note is not None and note.age < CATCH_UP_FOR
@@ -110,8 +113,11 @@ class OutageWatch:
             return
         if self._is_down or not is_first_try:
             self._recovered_at = clock.monotonic()
+            if self._first_recovered_at is None:
+                self._first_recovered_at = self._recovered_at
         elif _seconds_since(self._recovered_at) >= RESOLVE_AFTER:
             self._recovered_at = None
+            self._first_recovered_at = None
         self._unanswered_since = None
         self._is_refusing = False
 

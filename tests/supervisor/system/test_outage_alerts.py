@@ -175,3 +175,17 @@ def test_a_blocked_log_holds_back_neither_the_alert_nor_later_checks(site, monke
     site.wait_for_checks()
 
     assert site.signals == OUTAGE
+
+
+def test_brief_outages_that_keep_recurring_do_not_hold_back_alerts_forever(site, monkeypatch):
+    monkeypatch.setattr(outages, "ALERT_AFTER", 600.0)
+    monkeypatch.setattr(outages, "RESOLVE_AFTER", 600.0)  # the store never stays healthy for long enough
+    with site.read_only():
+        time.sleep(1.0)  # in which rounds and probes fail
+    site.wait_for_checks()
+    site.findings = [Finding("late-queue", "Late.")]
+    monkeypatch.setattr(outages, "CATCH_UP_FOR", 0.0)
+
+    wait_until(lambda: site.signals, what="the alert")
+
+    assert site.signals == [("opened", "late-queue", False)]
