@@ -23,7 +23,6 @@ from ..driver.envelope import Event
 from ..driver.holds import OPENED_ON_REQUEST, circuit_closes_at, pause_of_release
 from ..driver.operator_capabilities import Promotable
 from ..driver.stored import FailedJob, State, StoredJob
-from ..errors import JobsError
 from ..middleware.throttles_exceptions import CIRCUIT_PREFIX, ThrottlesExceptions
 from .formatting import iso
 from .jobs.browsing import AnyJob, failed_jobs, listed_jobs
@@ -215,7 +214,7 @@ class _JobScan:
         """Make the result partial if a connection other than the selected one is unavailable."""
         try:
             yield
-        except JobsError as error:
+        except Exception as error:  # a third-party driver may raise anything
             if connection == self._bound.name:
                 raise
             self.is_partial = True

@@ -198,3 +198,20 @@ def test_the_circuit_of_a_subclass_that_delegates_is_listed(open_store):
     call_api(shop, [Delegating()])
 
     assert [circuit["key"] for circuit in circuits(shop)] == ["errors/api"]
+
+
+@on_one_store
+def test_locks_are_listed_although_the_driver_of_another_connection_raises_its_own_error(open_store, monkeypatch):
+    def fail():
+        raise OSError("The broker's certificate is missing.")
+
+    shop = open_store()
+    call_api(shop, [breaker()])
+    connections = shop.jobs.state.connections
+    reader = connections.reader
+    monkeypatch.setattr(connections, "reader", lambda name: fail() if name == "other" else reader(name))
+
+    listed = document(shop, "locks")
+
+    assert [circuit["key"] for circuit in listed["circuits"]] == ["errors/api"]
+    assert listed["circuits_partial"]
