@@ -10,6 +10,7 @@ import pytest
 from flask_jobs.driver.stored import Sizes
 from flask_jobs.drivers.database import DatabaseDriver, open_engine
 from flask_jobs.drivers.redis.driver import RedisDriver
+from flask_jobs.testing import contract
 from flask_jobs.testing.contract.support import push
 from tests.support.servers import own_prefix, required_redis
 from tests.support.tiers import first_then
@@ -108,3 +109,26 @@ def test_an_overridden_cancellation_committed_is_called_for_each_job(open_with):
     driver.cancellations_committed(removed)
 
     assert seen == removed
+
+
+@pytest.mark.parametrize("kind", ["sqlite"])
+def test_the_contract_lets_cancel_within_repeat_the_result_of_a_repeated_id(open_with):
+    class AnswersById:
+        def cancel_within(self, connection, job_ids):
+            distinct = list(dict.fromkeys(job_ids))
+            results = dict(zip(distinct, super().cancel_within(connection, distinct), strict=True))
+            return [results[job_id] for job_id in job_ids]
+
+    driver = open_with(AnswersById)
+    suite = contract.CancelsWithinContract()
+
+    suite.test_partitions_advance_after_many_jobs_are_cancelled_in_a_transaction(driver, driver.engine)
+
+
+@pytest.mark.parametrize("kind", ["sqlite"])
+def test_the_built_in_cancel_within_counts_a_repeated_id_once(open_with):
+    driver = open_with(type("Plain", (), {}))
+    job_ids = push(driver, 2)
+
+    with driver.engine.begin() as connection:
+        assert driver.cancel_within(connection, [*job_ids, job_ids[0]]) == [True, True, False]

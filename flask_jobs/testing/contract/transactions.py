@@ -318,11 +318,11 @@ class CancelsWithinContract(TransactionalContract):
         ids = [pushed.id for pushed in driver.push([partitions.partitioned(customer) for customer in (7, 8) * 3])]
         removed = [existing(driver.find(job_id)) for job_id in ids[:4]]
         with app_engine.begin() as connection:
-            results = driver.cancel_within(connection, [*ids[:4], ids[0]])
+            results = driver.cancel_within(connection, ids[:4])
 
         driver.cancellations_committed(removed)
 
-        assert results == [True] * 4 + [False]
+        assert results == [True] * 4
         until(lambda: driver.size("default") == Sizes(ready=2))
         assert sorted(pop_ids(driver, amount=2)) == ids[4:]
 
