@@ -163,9 +163,9 @@ def count_queries() -> Iterator[QueryCounts]:
 
         return call
 
-    def read(job: Envelope, job_id: str, name: str, queue: str, body: str, *rest: Any, **kwargs: Any) -> None:
-        counts.bodies += bool(body)
-        create(job, job_id, name, queue, body, *rest, **kwargs)
+    def read(job: Envelope, *arguments: Any, **kwargs: Any) -> None:
+        create(job, *arguments, **kwargs)
+        counts.bodies += bool(job.body)
 
     def sent(*_: object) -> None:
         counts.statements += 1
