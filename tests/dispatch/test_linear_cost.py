@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import sys
 import threading
 from collections import Counter
@@ -64,11 +65,13 @@ def counting(counts):
             counts["threads"] += event == "call" and frame.f_code is threading.Thread.start.__code__
 
     previous = sys.getprofile()
+    gc.disable()  # a collection would add the finalizers and weak reference callbacks of earlier tests
     sys.setprofile(count)
     try:
         yield
     finally:
         sys.setprofile(previous)
+        gc.enable()
 
 
 def write(shop):
