@@ -1,4 +1,4 @@
-"""Compares the results of `programs/` on the release in `OLD_PYTHON` and on the checkout.
+"""Compares the results of `programs/` and `apps/` on the release in `OLD_PYTHON` and on the checkout.
 
 Only the matrix's `differential` rows collect this file.
 """
@@ -22,6 +22,9 @@ from tests.support.servers import own_prefix, required_redis
 PYTHONS = {"old": os.environ["OLD_PYTHON"], "new": sys.executable}
 RELEASE = os.environ["OLD_RELEASE"]
 MAIN = Path(__file__).with_name("programs") / "main.py"
+
+# Programs that need an app of their own, written against this release. Each name starts with the program's store.
+APPS = sorted((Path(__file__).with_name("apps") / RELEASE).glob("*.py"))
 
 
 @contextmanager
@@ -65,3 +68,23 @@ def test_programs_give_the_same_results_except_for_listed_corrections(store, tmp
 
     if problems := find_problems(old, new, corrections):
         pytest.fail("\n\n".join([f"Compared with {RELEASE} on {store}:", *problems]), pytrace=False)
+
+
+def run_app(side, app, folder):
+    folder.mkdir()
+    store = app.name.partition("_")[0]
+    assert store in STORES
+    with own_store(store, f"flask_jobs_{side}_{os.getpid()}") as variables:
+        env = {**os.environ, **variables}
+        process = subprocess.run([PYTHONS[side], app], cwd=folder, env=env, capture_output=True, text=True, timeout=100)
+    assert process.returncode == 0, f"The {side} version failed:\n{process.stderr}"
+    return process.stdout
+
+
+@pytest.mark.parametrize("app", APPS, ids=lambda app: app.stem)
+def test_an_app_prints_the_same(app, tmp_path):
+    old = run_app("old", app, tmp_path / "old")
+    new = run_app("new", app, tmp_path / "new")
+
+    assert old
+    assert new == old
