@@ -6,7 +6,9 @@ from contextlib import ExitStack, closing
 from functools import partial
 
 import pytest
+from flask import Flask
 
+from flask_jobs import Jobs
 from flask_jobs.driver.stored import Sizes
 from flask_jobs.drivers.database import DatabaseDriver, open_engine
 from flask_jobs.drivers.redis.driver import RedisDriver
@@ -132,3 +134,26 @@ def test_the_built_in_cancel_within_counts_a_repeated_id_once(open_with):
 
     with driver.engine.begin() as connection:
         assert driver.cancel_within(connection, [*job_ids, job_ids[0]]) == [True, True, False]
+
+
+def test_cancelling_one_job_calls_cancel_although_cancel_many_is_overridden_too(open_with):
+    class WithoutBulk:
+        def cancel(self, job_id):
+            return super().cancel(job_id)
+
+        def cancel_many(self, job_ids):
+            raise PermissionError("Bulk cancellations are not allowed.")
+
+    def create_driver(*args, **kwargs):
+        return open_with(WithoutBulk)
+
+    create_driver.keys = frozenset()
+    app = Flask("shop")
+    app.config.update(SECRET_KEY="invented", JOBS_DEFAULT="own", JOBS_CONNECTIONS={"own": {"driver": "own"}})
+    jobs = Jobs()
+    jobs.extend("own", create_driver)
+    jobs.init_app(app)
+    greet = jobs.task("greet")(lambda: None)
+
+    with app.app_context():
+        assert jobs.cancel(jobs.dispatch(greet()).id)
