@@ -174,3 +174,16 @@ def test_an_error_inside_a_property_is_not_masked(base: type, name: str) -> None
         getattr(object.__new__(type("Own", (base,), {name: property(broken)})), name)
 
     assert raised.traceback[-1].name == "broken"
+
+
+def test_a_failing_property_of_a_jobs_subclass_runs_once() -> None:
+    calls = []
+
+    class TenantJobs(Jobs):
+        @property
+        def tenant(self) -> str:
+            calls.append("tenant")
+            raise AttributeError("no tenant")
+
+    assert not hasattr(TenantJobs(), "tenant")
+    assert calls == ["tenant"]
