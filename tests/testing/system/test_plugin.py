@@ -361,13 +361,14 @@ def test_the_app_fixture_is_set_up_if_possible_although_another_fixture_has_an_a
         test_parametrized=with_app_fixture("@pytest.fixture(params=[1, 2])\ndef app(): return shop.create_app()"),
         test_dependent=with_app_fixture("@pytest.fixture\ndef app(jobs_fake): return shop.create_app()"),
         test_indirect=with_app_fixture("@pytest.fixture\ndef app(request): return request.param"),
+        test_proxy=with_app_fixture("@pytest.fixture\ndef app(): return flask.current_app"),
         test_skipping=with_app_fixture("@pytest.fixture\ndef app(): pytest.skip('no server')"),
         test_fake_first=with_app_fixture("@pytest.fixture\ndef app(): return ()").replace(
             "client, jobs_fake", "jobs_fake, client"
         ),
     )
 
-    assert "9 passed in" in output, output
+    assert "10 passed in" in output, output
 
 
 def test_strict_mode_fails_only_the_tests_that_cause_a_warning(tmp_path: Path) -> None:
@@ -500,3 +501,32 @@ def test_the_first_app_of_the_readme_passes_in_strict_mode(tmp_path: Path) -> No
     )
 
     assert "1 passed in" in output
+
+
+def test_the_app_fixture_does_not_hide_the_context_of_the_app_that_the_test_uses(tmp_path: Path) -> None:
+    output = run(
+        tmp_path,
+        shop=APP,
+        test_admin="""
+            import flask, pytest
+            from shop import Greet, create_app, jobs
+
+            @pytest.fixture
+            def app():
+                with create_app().app_context() as context:
+                    yield context.app
+
+            @pytest.fixture
+            def admin():
+                with create_app().app_context() as context:
+                    flask.g.user = "ada"
+                    yield context.app
+
+            def test_admin(admin, jobs_fake):
+                jobs.dispatch(Greet(flask.g.user))
+                assert flask.current_app == admin
+                jobs_fake.assert_count(1)
+        """,
+    )
+
+    assert "1 passed in" in output, output
