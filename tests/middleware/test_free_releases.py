@@ -142,6 +142,7 @@ def test_raising_release_job_in_the_body_still_uses_an_attempt(jobs):
         ("9" * 30, DAY),
         (30 * DAY, DAY),
         (1e9, DAY),
+        pytest.param(10**400, DAY, id="too large for a float"),
         ("Dec 31, 2999 11:00:00 GMT", DAY),
         ("120, 120", 120),
         ("5,120", 120),
