@@ -23,9 +23,10 @@ from ..driver.envelope import Event
 from ..driver.holds import OPENED_ON_REQUEST, circuit_closes_at, pause_of_release
 from ..driver.operator_capabilities import Promotable
 from ..driver.stored import FailedJob, State, StoredJob
-from ..middleware.throttles_exceptions import CIRCUIT_PREFIX, ThrottlesExceptions
+from ..middleware.throttles_exceptions import CIRCUIT_PREFIX
 from .formatting import iso
 from .jobs.browsing import AnyJob, failed_jobs, listed_jobs
+from .jobs.stored_middleware import describe_circuits, read_middleware
 from .locks import redact_key
 from .notes.audit_log import Action, record_action
 
@@ -197,9 +198,8 @@ class _JobScan:
 
     def group_by_counter(self) -> dict[ErrorCounter, list[_BlockedJob]]:
         """Return the blocked jobs of the circuits that the connection stores, or that block one of its jobs."""
-        config = self._bound.state.config
         groups: dict[ErrorCounter, list[_BlockedJob]] = defaultdict(list)
-        for connection in dict.fromkeys([self._bound.name, config.default, *sorted(config.named)]):
+        for connection in self._choose_connections():
             with self.tolerating_errors_of(connection):
                 for job in self._read_jobs(connection):
                     groups[job.counter].append(job)
@@ -219,6 +219,14 @@ class _JobScan:
                 raise
             self.is_partial = True
             logger.warning("Could not look for circuits on connection %r: %s", connection, error)
+
+    def _choose_connections(self) -> list[str]:
+        """Return the connections whose jobs are read. A list must not wait for one that has its own lock backend."""
+        config = self._bound.state.config
+        connections = [self._bound.name, config.default]
+        if self._key is not None or config.store == self._bound.name:
+            connections += sorted(config.named)
+        return list(dict.fromkeys(connections))
 
     def _read_jobs(self, connection: str) -> Iterator[_BlockedJob]:
         driver = _reader(self._bound, connection)
@@ -290,7 +298,7 @@ def _find_counter(
     store = None
     found = recorded
     redact = state.serializer.redactor(job.envelope) or str
-    for key, threshold, its_store in _describe_circuits(state, job):
+    for key, threshold, its_store in describe_circuits(read_middleware(state, job.envelope), job.name):
         reason = redact(f"{_REASON_BEGINS}{key.removeprefix(CIRCUIT_PREFIX)!r} is open")
         if job.history[-1].reason.startswith(reason[:_COMPARED]):
             store = its_store
@@ -300,16 +308,3 @@ def _find_counter(
     if found is None or store == MEMORY:  # only the worker's own process can read that store
         return None
     return ErrorCounter(store, found[0]), found[1]
-
-
-def _describe_circuits(state: AppState, job: AnyJob) -> list[tuple[str, int, str | None]]:
-    layers = [*state.config.middleware]
-    # Application code: the job's rows may have been deleted, and `middleware()` may raise anything.
-    with suppress(Exception), state.isolated_context():
-        layers += state.serializer.decode(job.envelope, restores=True).middleware()
-    circuits = []
-    for layer in layers:
-        if isinstance(layer, ThrottlesExceptions):
-            with suppress(AttributeError):  # a subclass may delegate to another breaker, and never set up its own
-                circuits.append(layer.describe_circuit(job.name))
-    return circuits

@@ -9,7 +9,7 @@ import sqlalchemy as sa
 from flask import Flask
 from flask_sqlalchemy import SQLAlchemy
 
-from flask_jobs import ConcurrencyLimit, Jobs, ThrottlesExceptions, WithoutOverlapping
+from flask_jobs import ConcurrencyLimit, Jobs, ReleaseJob, ThrottlesExceptions, WithoutOverlapping
 from flask_jobs.cli import jobs_cli
 
 OLD, NEW = "billing.remind", "invoices.remind"
@@ -149,6 +149,28 @@ def test_check_saves_no_change_that_middleware_makes_to_a_row(deploy):
 
     with new.app.app_context():
         assert new.db.session.get(new.model, 7) is not None
+
+
+def test_check_passes_although_middleware_releases_the_job(deploy):
+    def release(order):
+        raise ReleaseJob(600)
+
+    deploy(OLD).dispatch()
+
+    assert deploy(NEW, aliases=[OLD], middleware=release).check() == []
+
+
+def test_check_passes_with_a_circuit_breaker_that_delegates(deploy):
+    class Delegating(ThrottlesExceptions):
+        def __init__(self):
+            pass
+
+        def handle(self, job, call_next):
+            ThrottlesExceptions("api").handle(job, call_next)
+
+    deploy(OLD).dispatch()
+
+    assert deploy(NEW, aliases=[OLD], middleware=[Delegating()]).check() == []
 
 
 def test_check_rebuilds_only_some_of_the_jobs(deploy):

@@ -18,9 +18,10 @@ from ...errors import (
 )
 from ...job import Job, TaskJob
 from ...job.fields import advice_on_missing_field
-from ...middleware import ConcurrencyLimit, ThrottlesExceptions
+from ...middleware import ConcurrencyLimit
 from ...serializer.codec import Reference
 from ..findings import Finding
+from ..jobs.stored_middleware import describe_circuits, read_middleware
 from .deployment import Deployment, SkippedCheck
 
 _PAGE = 20
@@ -114,15 +115,14 @@ def _group_by_alias(state: AppState, driver: Driver) -> dict[str, list[Envelope]
 def _find_named_keys(state: AppState, name: str, envelopes: Sequence[Envelope]) -> list[str]:
     """Return the kinds of keys that these jobs of one alias do not share with jobs of the registered name."""
     alias = envelopes[0].name
-    layers = [layer for envelope in envelopes[:_SAMPLED_JOBS] for layer in _read_middleware(state, envelope)]
+    layers = [layer for envelope in envelopes[:_SAMPLED_JOBS] for layer in read_middleware(state, envelope)]
     locks = [layer for layer in layers if isinstance(layer, ConcurrencyLimit)]
-    circuits = [layer for layer in layers if isinstance(layer, ThrottlesExceptions)]
     keys = []
     if any(envelope.ties is not None and envelope.ties.key is not None for envelope in envelopes):
         keys.append("unique key")
     if any(_has_named_key(lock, name, alias) for lock in locks):
         keys.append("lock key")
-    if any(circuit._key is None for circuit in circuits):
+    if describe_circuits(layers, name) != describe_circuits(layers, alias):
         keys.append("circuit key")
     return keys
 
@@ -132,22 +132,6 @@ def _has_named_key(lock: ConcurrencyLimit, name: str, alias: str) -> bool:
         return lock.lock_key(name) != lock.lock_key(alias)
     except Exception:  # the method of a subclass may work only in a worker
         return True
-
-
-def _read_middleware(state: AppState, envelope: Envelope) -> Sequence[object]:
-    """Return the job's middleware, or only the app's if the job cannot be rebuilt or needs a worker for its own."""
-
-    def read() -> Sequence[object]:
-        job = state.serializer.decode(envelope, restores=True)
-        if (session := state.sessions.existing()) is not None:
-            session.expunge_all()  # a check must not save what `middleware()` does to the job's rows
-        return list(job.middleware())
-
-    try:
-        with state.isolated_context():
-            return [*state.config.middleware, *copy_context().run(read)]
-    except Exception:  # the app's code and its database may raise anything
-        return state.config.middleware
 
 
 def _find_unknown_name(state: AppState, envelope: Envelope) -> tuple[str, str] | None:

@@ -6,11 +6,12 @@ import json
 from datetime import datetime
 
 import pytest
+import sqlalchemy as sa
 
-from flask_jobs import Access, ThrottlesExceptions, clock
+from flask_jobs import Access, DiscardJob, FailJob, ReleaseJob, ThrottlesExceptions, clock
 from flask_jobs.cli import jobs_cli
 from tests.dashboard.conftest import Browser
-from tests.support.apps import note
+from tests.support.apps import Order, note
 from tests.support.stores import STORES
 from tests.support.tiers import first_then
 
@@ -205,7 +206,7 @@ def test_locks_are_listed_although_the_driver_of_another_connection_raises_its_o
     def fail():
         raise OSError("The broker's certificate is missing.")
 
-    shop = open_store()
+    shop = open_store(JOBS_STORE="main")
     call_api(shop, [breaker()])
     connections = shop.jobs.state.connections
     reader = connections.reader
@@ -215,3 +216,60 @@ def test_locks_are_listed_although_the_driver_of_another_connection_raises_its_o
 
     assert [circuit["key"] for circuit in listed["circuits"]] == ["errors/api"]
     assert listed["circuits_partial"]
+
+
+@on_one_store
+def test_the_list_does_not_depend_on_a_connection_that_has_its_own_lock_backend(shop, monkeypatch):
+    call_api(shop, [breaker()])
+    opened = []
+    connections = shop.jobs.state.connections
+    reader = connections.reader
+    monkeypatch.setattr(connections, "reader", lambda name: opened.append(name) or reader(name))
+
+    assert [circuit["key"] for circuit in circuits(shop)] == ["errors/api"]
+    assert "other" not in opened
+
+
+@on_one_store
+def test_closing_a_circuit_wakes_the_jobs_of_any_connection_whose_middleware_names_its_store(shop):
+    call_api(shop, [breaker(store="main")], connection="other")
+
+    assert [circuit["store"] for circuit in circuits(shop, "--connection", "other")] == ["main"]
+    assert document(shop, "locks", "free", "errors/api", "--force")["promoted"] == 3
+
+
+@pytest.mark.parametrize("ending", [ReleaseJob(600), DiscardJob(), FailJob("closed")], ids=repr)
+@on_one_store
+def test_a_circuit_is_listed_although_the_middleware_of_its_job_now_ends_the_attempt(shop, ending):
+    endings = []
+
+    def middleware(account):
+        if endings:
+            raise endings[0]
+        return [breaker()]
+
+    call_api(shop, middleware)
+    endings.append(ending)
+
+    assert [circuit["key"] for circuit in circuits(shop)] == ["errors/api"]
+
+
+@on_one_store
+def test_the_list_saves_no_change_that_middleware_makes_to_a_row(shop):
+    is_listing = False
+
+    def middleware(order):
+        if is_listing:
+            order.state = "changed"
+            shop.session.commit()
+        return [breaker()]
+
+    order = Order()
+    shop.session.add(order)
+    shop.session.commit()
+    call_api(shop, middleware, accounts=[order, order])
+    is_listing = True
+
+    assert len(circuits(shop)) == 1
+    shop.session.rollback()
+    assert shop.session.scalar(sa.select(Order.state)) == "new"
