@@ -7,6 +7,7 @@ import threading
 import time
 
 import pytest
+import redis
 
 from flask_jobs.driver.envelope import Ack, Room
 from flask_jobs.driver.pushes import Push
@@ -97,6 +98,25 @@ def test_sentinels_can_have_a_separate_password(primary, tmp_path, open_driver):
             with pytest.raises(StoreRefused, match="sentinel_password="):
                 push(driver)
         assert push(right)
+
+
+def test_a_sentinel_only_has_to_report_the_fields_that_redis_py_reads(primary, tmp_path, open_driver, monkeypatch):
+    read_response = redis.Connection.read_response
+
+    def read_without_epoch(connection, *arguments, **options):
+        reply = read_response(connection, *arguments, **options)
+        for state in reply if isinstance(reply, list) else ():
+            if isinstance(state, list) and "config-epoch" in state:
+                start = state.index("config-epoch")
+                del state[start : start + 2]
+        return reply
+
+    monkeypatch.setattr(redis.Connection, "read_response", read_without_epoch)
+    with sentinel_of(primary, tmp_path, down_after=60_000) as sentinel:
+        driver = open_driver(f"redis+sentinel://127.0.0.1:{sentinel.port}/jobs/0")
+        (job_id,) = push(driver)
+
+        assert pop_one(driver).envelope.id == job_id
 
 
 def test_the_error_for_an_unreachable_sentinel_hides_its_password(open_driver):
