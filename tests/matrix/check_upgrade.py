@@ -1,21 +1,13 @@
 """Runs the release in `OLD_PYTHON` alongside this one. Only the matrix's `upgrade` rows collect this file."""
 
 import json
-import os
-import subprocess
-import sys
 from collections import Counter
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
+from tests.matrix.releases import HAS_HISTORY, HAS_RECORDS, HAS_WAITS, PYTHONS, listed, run, worker
 from tests.support.processes import wait_until
-
-PYTHONS = {"old": os.environ["OLD_PYTHON"], "new": sys.executable}
-HAS_RECORDS = os.environ["OLD_RELEASE"] != "0.1.0"
-HAS_WAITS = os.environ["OLD_RELEASE"] not in ("0.1.0", "0.2.0")
-HAS_HISTORY = os.environ["OLD_RELEASE"] not in ("0.1.0", "0.2.0", "0.3.0")
 
 pytestmark = [pytest.mark.timeout(300), pytest.mark.usefixtures("_store")]
 
@@ -26,29 +18,6 @@ in_both_directions = pytest.mark.parametrize(("first", "second"), [("old", "new"
 @pytest.fixture(autouse=True)
 def _app(monkeypatch):
     monkeypatch.setenv("FLASK_APP", "rolling_records" if HAS_RECORDS else "rolling")
-
-
-def command(release, arguments):
-    return [PYTHONS[release], "-m", "flask", *arguments.split()]
-
-
-def run(release, arguments):
-    return subprocess.check_output(command(release, arguments), text=True, timeout=120)
-
-
-@contextmanager
-def worker(release):
-    with subprocess.Popen(command(release, f"jobs work --queue {release},default")) as process:
-        try:
-            yield
-        finally:
-            process.terminate()
-    assert process.returncode == 0
-
-
-def listed(release, what):
-    key = {"workers": "supervisors", "failed": "failed", "list": "jobs"}[what]
-    return json.loads(run(release, f"jobs {what} --json"))[key]
 
 
 def read_logs():
