@@ -136,6 +136,24 @@ def test_the_built_in_cancel_within_counts_a_repeated_id_once(open_with):
         assert driver.cancel_within(connection, [*job_ids, job_ids[0]]) == [True, True, False]
 
 
+@pytest.mark.ci
+@pytest.mark.parametrize("kind", ["redis"])
+def test_on_redis_cancel_calls_an_overridden_cancel_many(open_with):
+    seen = []
+
+    class Audited:
+        def cancel_many(self, job_ids):
+            seen.extend(job_ids)
+            return super().cancel_many(job_ids)
+
+    driver = open_with(Audited)
+    (job_id,) = push(driver, 1)
+
+    assert driver.cancel(job_id)
+    assert seen == [job_id]
+
+
+@pytest.mark.parametrize("kind", ["sqlite"])
 def test_cancelling_one_job_calls_cancel_although_cancel_many_is_overridden_too(open_with):
     class WithoutBulk:
         def cancel(self, job_id):
