@@ -70,7 +70,7 @@ def _store_metrics(status: StoreStatus | None) -> Iterator[Metric]:
         return
     jobs = GaugeMetricFamily("flask_jobs_queue_jobs", "Jobs in a queue, by state", labels=("queue", "state"))
     oldest = GaugeMetricFamily(
-        "flask_jobs_queue_oldest_seconds", "Queue latency: how long the oldest due job has waited", labels=("queue",)
+        "flask_jobs_queue_oldest_seconds", "How long the oldest due job has waited", labels=("queue",)
     )
     for queue in status.queues:
         size = queue.size
