@@ -125,13 +125,17 @@ def find_unreachable_links(events, cancelled):
 
 
 def find_series_out_of_order(events):
-    """In a partition, line or chain, each job ends before a later one begins."""
+    """In a partition, line or chain, each job ends before a later one begins. Jobs from a broker take any order."""
     ordered = {line["series"] for line in events.find("accepted") if line["kind"] in ("partition", "line", "chain")}
-    steps = {
-        series: [(line["number"], line["event"]) for line in events.find("begin", "end", series=series)]
-        for series in ordered
-    }
-    return [(series, steps[series]) for series in ordered if steps[series] != sorted(steps[series])]
+    in_broker = find_jobs_in_broker(events)
+    faults = []
+    for series in ordered:
+        starts = events.find("begin", series=series)
+        numbers = [line["number"] for line in starts if line["label"] not in in_broker]
+        steps = [line["event"] for line in events.find("begin", "end", series=series)]
+        if numbers != sorted(numbers) or steps != ["begin", "end"] * len(starts):
+            faults.append((series, numbers, steps))
+    return faults
 
 
 def check_outcomes(events, *, cancelled, succeeded):
