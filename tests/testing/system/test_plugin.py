@@ -9,6 +9,8 @@ import sys
 from pathlib import Path
 from textwrap import dedent
 
+import pytest
+
 APP = """
     import pytest
     from flask import Flask
@@ -503,17 +505,21 @@ def test_the_first_app_of_the_readme_passes_in_strict_mode(tmp_path: Path) -> No
     assert "1 passed in" in output
 
 
-def test_the_app_fixture_does_not_hide_the_context_of_the_app_that_the_test_uses(tmp_path: Path) -> None:
+@pytest.mark.parametrize("context", ["app_context", "test_request_context"])
+@pytest.mark.parametrize("scope", ["function", "session"])
+def test_the_app_fixture_does_not_hide_the_context_of_the_app_that_the_test_uses(
+    tmp_path: Path, scope: str, context: str
+) -> None:
     output = run(
         tmp_path,
         shop=APP,
-        test_admin="""
+        test_admin=f"""
             import flask, pytest
             from shop import Greet, create_app, jobs
 
-            @pytest.fixture
+            @pytest.fixture(scope="{scope}")
             def app():
-                with create_app().app_context() as context:
+                with create_app().{context}() as context:
                     yield context.app
 
             @pytest.fixture
@@ -525,8 +531,12 @@ def test_the_app_fixture_does_not_hide_the_context_of_the_app_that_the_test_uses
             def test_admin(admin, jobs_fake):
                 jobs.dispatch(Greet(flask.g.user))
                 assert flask.current_app == admin
+                assert not flask.has_request_context()
                 jobs_fake.assert_count(1)
+
+            def test_shop(app, jobs_fake):
+                assert flask.current_app == app
         """,
     )
 
-    assert "1 passed in" in output, output
+    assert "2 passed in" in output, output

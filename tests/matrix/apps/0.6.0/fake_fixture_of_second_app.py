@@ -6,7 +6,7 @@ from pathlib import Path
 
 TESTS = """
 import pytest
-from flask import Flask, current_app, g
+from flask import Flask, current_app, g, has_request_context
 from flask_jobs import Jobs
 
 jobs = Jobs()
@@ -21,10 +21,10 @@ def create_app(name):
     jobs.init_app(app)
     return app
 
-@pytest.fixture
+@pytest.fixture(scope="session")
 def app():
     app = create_app("shop")
-    with app.app_context():
+    with app.test_request_context():
         yield app
 
 @pytest.fixture
@@ -35,7 +35,7 @@ def admin():
         yield admin
 
 def test_admin(admin, jobs_fake):
-    print("result:", g.get("user"))
+    print("result:", g.get("user"), has_request_context())
     jobs.dispatch(greet())
     jobs_fake.drain()
 """
