@@ -18,13 +18,25 @@ class Product(Base):
     name = sa.Column(sa.String)
 
 
+class Tenant(Base):
+    __tablename__ = "tenants"
+    id = sa.Column(sa.Integer, primary_key=True)
+
+
 primary = sa.create_engine("sqlite:///primary.db")
 catalog = sa.create_engine("sqlite:///catalog.db")
 
 
 class RoutingSession(orm.Session):
+    """Looks up the tenant for each statement, and stays on the primary after a write."""
+
     def get_bind(self, mapper=None, clause=None, **kwargs):
-        return catalog if isinstance(clause, sa.Select) and mapper is sa.inspect(Product) else primary
+        if mapper is not sa.inspect(Product):
+            return primary
+        self.get(Tenant, 1)
+        if not isinstance(clause, sa.Select):
+            self.info["has_written"] = True
+        return primary if "has_written" in self.info else catalog
 
 
 app = Flask("shop")
