@@ -18,7 +18,10 @@ def read_middleware(state: AppState, envelope: Envelope) -> Sequence[object]:
     def read() -> Sequence[object]:
         job = state.serializer.decode(envelope, restores=True)
         if (session := state.sessions.existing()) is not None:
+            rows = list(session)
             session.expunge_all()  # what `middleware()` does to the job's rows must not be saved
+            for row in rows:
+                session.enable_relationship_loading(row)
         return list(job.middleware())
 
     try:

@@ -7,6 +7,7 @@ from datetime import datetime
 
 import pytest
 import sqlalchemy as sa
+from sqlalchemy import orm
 
 from flask_jobs import Access, DiscardJob, FailJob, ReleaseJob, ThrottlesExceptions, clock
 from flask_jobs.cli import jobs_cli
@@ -273,3 +274,25 @@ def test_the_list_saves_no_change_that_middleware_makes_to_a_row(shop):
     assert len(circuits(shop)) == 1
     shop.session.rollback()
     assert shop.session.scalar(sa.select(Order.state)) == "new"
+
+
+@on_one_store
+def test_a_circuit_is_listed_if_its_middleware_reads_a_lazy_relationship(shop):
+    class Base(orm.DeclarativeBase):
+        pass
+
+    class Account(Base):
+        __tablename__ = "accounts"
+        id = sa.Column(sa.Integer, primary_key=True)
+        parent_id = sa.Column(sa.ForeignKey("accounts.id"))
+        parent = orm.relationship("Account", remote_side="Account.id")
+
+    shop.jobs.model("account")(Account)
+    Base.metadata.create_all(shop.session.get_bind())
+    account = Account(id=2, parent=Account(id=1))
+    shop.session.add(account)
+    shop.session.commit()
+
+    call_api(shop, lambda account: [breaker(f"api/{account.parent.id}", store="other")], accounts=[account, account])
+
+    assert [(circuit["key"], circuit["store"]) for circuit in circuits(shop)] == [("errors/api/1", "other")]
