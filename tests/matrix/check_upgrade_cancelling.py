@@ -73,7 +73,7 @@ def keep_workers_busy(events):
     run_both(old="prepare old new", new="prepare new old")
     for release in PYTHONS:
         wait_until(
-            lambda release=release: len(events.find("begin", release=release)) == 3,
+            lambda release=release: len(events.find("begin", release=release, gate="held")) == 3,
             what=f"the held jobs on the {release} release",
         )
     run_both(old="load old", new="load new")
