@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import datetime as dt
+import gc
 import logging
 import time
 import uuid
@@ -97,7 +98,16 @@ def test_progress_reported_after_the_last_checkpoint_survives_a_yield(jobs, use_
     assert jobs.work_one().steps == ["two"]
 
 
+@pytest.fixture
+def _without_collector():
+    """A timeout that interrupts a weak reference callback of an earlier test is reported as unraisable."""
+    gc.disable()
+    yield
+    gc.enable()
+
+
 @on(*QUEUED)
+@pytest.mark.usefixtures("_without_collector")
 def test_a_job_whose_cursor_does_not_advance_times_out(jobs):
     @jobs.task("stuck", timeout=0.15, max_attempts=1)
     def stuck():
