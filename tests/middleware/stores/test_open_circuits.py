@@ -296,3 +296,32 @@ def test_a_circuit_is_listed_if_its_middleware_reads_a_lazy_relationship(shop):
     call_api(shop, lambda account: [breaker(f"api/{account.parent.id}", store="other")], accounts=[account, account])
 
     assert [(circuit["key"], circuit["store"]) for circuit in circuits(shop)] == [("errors/api/1", "other")]
+
+
+@on_one_store
+@pytest.mark.parametrize("takes_a_row", [True, False])
+@pytest.mark.parametrize("change", ["update", "insert", "delete"])
+def test_the_list_saves_no_change_that_middleware_makes_to_another_row(shop, change, takes_a_row):
+    is_listing = False
+
+    def middleware(account):
+        if is_listing:
+            other = shop.session.get(Order, 2)
+            if change == "update":
+                other.state = "changed"
+            elif change == "insert":
+                shop.session.add(Order(id=3))
+            else:
+                shop.session.delete(other)
+            shop.session.commit()
+        return [breaker()]
+
+    order = Order(id=1)
+    shop.session.add_all([order, Order(id=2)])
+    shop.session.commit()
+    call_api(shop, middleware, accounts=[order if takes_a_row else 1] * 2)
+    is_listing = True
+
+    assert len(circuits(shop)) == 1
+    shop.session.rollback()
+    assert shop.session.scalars(sa.select(Order.state)).all() == ["new", "new"]
