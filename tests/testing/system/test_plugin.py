@@ -540,3 +540,122 @@ def test_the_app_fixture_does_not_hide_the_context_of_the_app_that_the_test_uses
     )
 
     assert "2 passed in" in output, output
+
+
+TWO_APPS = """
+    import flask, pytest
+    from shop import create_app
+
+    @pytest.fixture
+    def app():
+        with create_app().app_context() as context:
+            yield context.app
+
+    @pytest.fixture
+    def admin():
+        return create_app()
+"""
+
+
+def test_the_fake_of_an_earlier_test_does_not_change_the_active_app(tmp_path: Path) -> None:
+    output = run(
+        tmp_path,
+        shop=APP,
+        conftest=TWO_APPS,
+        test_admin="""
+            import flask, pytest
+            from shop import create_app, jobs
+
+            @pytest.fixture(scope="session")
+            def reports_queue():
+                with create_app().app_context():
+                    return jobs.fake_queue("fake")
+
+            @pytest.fixture
+            def active_admin(admin):
+                with admin.app_context():
+                    yield admin
+
+            def test_reports(reports_queue):
+                reports_queue.assert_nothing_pushed()
+
+            def test_admin(active_admin, jobs_fake):
+                assert flask.current_app == active_admin
+        """,
+    )
+
+    assert "2 passed in" in output, output
+
+
+def test_a_client_that_keeps_its_context_ends_it_before_the_app_fixture_ends_its_own(tmp_path: Path) -> None:
+    output = run(
+        tmp_path,
+        shop=APP,
+        conftest=TWO_APPS,
+        test_admin="""
+            import flask, pytest
+
+            @pytest.fixture
+            def client(admin):
+                with admin.test_client() as client:
+                    yield client
+
+            def test_client_first(client, jobs_fake):
+                client.post("/greet/ada")
+                assert flask.request.path == "/greet/ada"
+                jobs_fake.assert_count(1)
+
+            def test_fake_first(jobs_fake, client):
+                test_client_first(client, jobs_fake)
+
+            def test_no_context_is_left():
+                assert not flask.has_app_context()
+        """,
+    )
+
+    assert "3 passed in" in output, output
+
+
+def test_a_suite_can_keep_the_app_fixture_out_of_the_tests_of_another_app(tmp_path: Path) -> None:
+    output = run(
+        tmp_path,
+        "-ojobs_fake_sets_up_app=false",
+        shop=APP,
+        conftest=TWO_APPS,
+        test_admin="""
+            import flask, pytest
+            from flask_jobs import Jobs
+            from shop import Greet, jobs
+
+            @pytest.fixture
+            def reports():
+                reports = flask.Flask("reports")
+                reports.config.update(SECRET_KEY="x", TESTING=True)
+                own_jobs = Jobs(reports)
+                own_jobs.schedule("0 * * * *", job=own_jobs.task("report")(lambda: None))
+                return reports
+
+            @pytest.fixture
+            def faked_admin(admin):
+                with admin.app_context(), jobs.fake():
+                    yield admin
+
+            def test_command(admin, jobs_fake):
+                admin.cli.command("check")(lambda: print(flask.current_app == admin))
+                assert admin.test_cli_runner().invoke(args="check").output == "True\\n"
+
+            def test_schedule(reports, jobs_fake):
+                jobs_fake.travel(3600)
+                jobs_fake.assert_count(1)
+
+            def test_own_fake(faked_admin, jobs_fake):
+                faked_admin.test_client().post("/greet/ada")
+                jobs_fake.assert_count(1)
+
+            def test_without_another_app(jobs_fake):
+                jobs.dispatch(Greet("ada"))
+                jobs_fake.assert_count(1)
+        """,
+    )
+
+    assert "4 passed in" in output, output
