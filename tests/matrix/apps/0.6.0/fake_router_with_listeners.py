@@ -28,7 +28,10 @@ engines = {name: sa.create_engine(f"sqlite:///{name}.db") for name in ("main", "
 
 class RoutingSession(orm.Session):
     def get_bind(self, mapper=None, clause=None, **kwargs):
-        return engines[self.get(Tenant, 1).shard if mapper is sa.inspect(Order) else "main"]
+        if mapper is not sa.inspect(Order):
+            return engines["main"]
+        with self.no_autoflush:
+            return engines[self.get(Tenant, 1).shard]
 
 
 @sa.event.listens_for(RoutingSession, "after_transaction_create")
@@ -54,6 +57,7 @@ jobs.model("order")(Order)
 
 @jobs.task("ship")
 def ship(order):
+    print("autoflush:", session.autoflush)
     order.state = "shipped"
     session.commit()
 
