@@ -587,29 +587,38 @@ def test_the_fake_of_an_earlier_test_does_not_change_the_active_app(tmp_path: Pa
     assert "2 passed in" in output, output
 
 
-def test_a_client_that_keeps_its_context_ends_it_before_the_app_fixture_ends_its_own(tmp_path: Path) -> None:
+@pytest.mark.parametrize("client_scope", ["function", "module"])
+@pytest.mark.parametrize("app_scope", ["function", "session"])
+def test_a_client_keeps_its_context_beside_the_context_of_the_app_fixture(
+    tmp_path: Path, app_scope: str, client_scope: str
+) -> None:
     output = run(
         tmp_path,
         shop=APP,
-        conftest=TWO_APPS,
-        test_admin="""
+        test_admin=f"""
             import flask, pytest
+            from shop import create_app
 
-            @pytest.fixture
-            def client(admin):
-                with admin.test_client() as client:
+            @pytest.fixture(scope="{app_scope}")
+            def app():
+                with create_app().app_context() as context:
+                    yield context.app
+
+            @pytest.fixture(scope="{client_scope}")
+            def client():
+                with create_app().test_client() as client:
                     yield client
+                    if "{app_scope}" == "session":  # otherwise the kept context has to end before that of `app`
+                        assert flask.request.path == "/greet/ada"
 
-            def test_client_first(client, jobs_fake):
+            @pytest.mark.parametrize("repetition", [1, 2])
+            def test_client_first(client, jobs_fake, repetition):
                 client.post("/greet/ada")
                 assert flask.request.path == "/greet/ada"
                 jobs_fake.assert_count(1)
 
             def test_fake_first(jobs_fake, client):
-                test_client_first(client, jobs_fake)
-
-            def test_no_context_is_left():
-                assert not flask.has_app_context()
+                test_client_first(client, jobs_fake, 1)
         """,
     )
 
