@@ -620,9 +620,16 @@ def test_a_client_keeps_its_context_beside_the_context_of_the_app_fixture(
             def test_fake_first(jobs_fake, client):
                 test_client_first(client, jobs_fake, 1)
         """,
+        test_later=f"""
+            import flask
+
+            def test_no_context_outlives_its_fixture():
+                assert not flask.has_request_context()
+                assert flask.has_app_context() == ("{app_scope}" == "session")
+        """,
     )
 
-    assert "3 passed in" in output, output
+    assert "4 passed in" in output, output
 
 
 def test_a_suite_can_keep_the_app_fixture_out_of_the_tests_of_another_app(tmp_path: Path) -> None:
